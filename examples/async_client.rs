@@ -1,6 +1,7 @@
-//! Many sessions at once on one thread, each a future: they count together.
+//! Runs many sessions on one thread, each as a future. Together they increment a counter.
 //!
-//! `chinwag cluster --service counter &`, then `cargo run --release --example async_client`.
+//! Start a cluster with `chinwag cluster --service counter &`, then run `cargo run --release --example
+//! async_client`.
 
 use chinwag::{
     runtime::{

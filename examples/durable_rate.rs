@@ -1,9 +1,9 @@
-//! Durable updates a second at one replica manager, beside what the disk itself does in the same run.
+//! Measures durable updates per second at one replica, and the speed of the disk in the same run.
 //!
 //! `cargo run --release --example durable_rate -- DIRECTORY`
 //!
-//! The limit is a loop of a 128-byte write and a sync into a file that is filled with zeros: what an update
-//! would cost if each had a sync of its own. Group commit gets beyond it as soon as requests wait together.
+//! The comparison is a loop that writes 128 bytes and syncs them. This is the cost of an update with its
+//! own sync. Group commit exceeds this limit when several requests wait together.
 
 use chinwag::{
     FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Update,
@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     measured
 }
 
-/// The loop before and after each case, since the disk of a shared machine changes its mind.
+/// Runs the loop before and after each case, because the speed of a shared disk varies.
 fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
     println!("level     outstanding  updates/s  syncs/s alone  ratio  updates/batch");
     let interval = Durability::Interval(Duration::from_millis(100));
@@ -88,9 +88,9 @@ fn updates(
     let (cluster, service) = ("rate".into(), "counter".into());
     let codec = Codec::new(ClusterId::of("rate", "counter", GROUP), GROUP);
     let (cluster_id, replica) = (codec.cluster, ReplicaId(0));
-    let identity = Identity { cluster, service, cluster_id, group: GROUP, replica };
+    let identity =
+        Identity { cluster, service, cluster_id, group: GROUP, replica, types: Default::default() };
     let config = HostConfig {
-        paced: true,
         node: ReplicaManager::new(replica, GROUP),
         codec,
         gossip_every: Duration::from_millis(100),
@@ -120,11 +120,11 @@ fn updates(
     let batch = seen.changes as f64 / seen.batches as f64;
     drop(host);
     std::fs::remove_dir_all(data)?;
-    // A second change is the record's leaving the log, which happens at once where there is no peer.
+    // Without peers, a record leaves the log at once. This is a second change for each update.
     Ok((rate?, batch / 2.0))
 }
 
-/// So many front ends, each with one request under way.
+/// Runs this number of clients, each with one request in progress.
 fn closed_loop(
     codec: Codec,
     at: std::net::SocketAddr,

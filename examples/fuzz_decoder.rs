@@ -1,18 +1,18 @@
-//! Feeds damaged datagrams to the decoder, and damaged sealed ones to the sealer, for as long as one likes.
+//! Feeds damaged datagrams to the decoder, and damaged encrypted datagrams to the sealer.
 //!
 //! ```sh
 //! cargo run --release --example fuzz_decoder -- --inputs 100000000 --seed 1
 //! ```
 //!
-//! It starts from a datagram of each kind and from what is in `tests/corpus`, and knows how they are made up;
-//! it does not look which code was reached. A panic is a finding, and so is a datagram that is read, written
-//! again and then reads otherwise, or a changed sealed one that is opened. With `--keep DIR`, the first input
-//! of each outcome is kept there.
+//! The fuzzer starts with a datagram of each kind and with the files in `tests/corpus`, and knows their
+//! structure. It does not measure coverage. Findings are a panic, a datagram that reads differently after it
+//! is written again, and a modified encrypted datagram that is accepted. `--keep DIR` keeps the first input
+//! of each outcome.
 
 use chinwag::{
     Service,
-    runtime::{DecodeError, KeyRing, KeyUse, Opened, Party, Sealer},
-    services::{BulletinBoard, Counter, OrSet, RegisterMap},
+    runtime::{DecodeError, KeyRing, KeyUse, Opened, Packet, Party, Sealer},
+    services::{BulletinBoard, Counter, OrSet, Store},
 };
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, time::Instant};
 
@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, time::Instant}
 mod mutate;
 use mutate::{Chance, codec, mutate as damage, seeds};
 
-/// One input in so many goes to the sealer.
+/// One input in this number is encrypted.
 const SEALED_EVERY: u64 = 16;
 
 /// Inputs between two lines of progress.
@@ -52,7 +52,7 @@ fn main() {
                 0 => one::<Counter>(&bytes),
                 1 => one::<OrSet>(&bytes),
                 2 => one::<BulletinBoard>(&bytes),
-                _ => one::<RegisterMap>(&bytes),
+                _ => one::<Store>(&bytes),
             };
             if let (Some(directory), false) = (option("--keep"), outcomes.contains_key(outcome)) {
                 let name = outcome.replace(' ', "-");
@@ -71,7 +71,7 @@ fn main() {
     println!("{inputs} inputs, seed {seed}: no finding");
 }
 
-/// What is checked in.
+/// Returns the files in the corpus.
 fn kept() -> Vec<Vec<u8>> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus");
     let mut files: Vec<_> =
@@ -82,11 +82,11 @@ fn kept() -> Vec<Vec<u8>> {
 
 fn one<S: Service>(bytes: &[u8]) -> &'static str {
     match codec().decode::<S>(bytes) {
+        // No program writes such a packet, so the test cannot write it again.
+        Ok((_, Packet::OtherVersion { .. })) => "read",
         Ok((sender, packet)) => {
-            // Towards one for whom this kind has the form that the low half of the version names.
-            let same = codec().towards(bytes[2] & 0x0f);
-            let written = same.encode(sender, &packet);
-            // Numbers have longer forms than those that we write, never shorter ones.
+            let written = codec().encode(sender, &packet);
+            // A number can have a longer form than the one that we write, but never a shorter one.
             let written = written.expect("what was read can be written");
             let again = codec().decode::<S>(&written).expect("and read again");
             assert!(again == (sender, packet), "it reads otherwise: {bytes:02x?}");
@@ -96,7 +96,7 @@ fn one<S: Service>(bytes: &[u8]) -> &'static str {
     }
 }
 
-/// A replica manager that knows a client, and a datagram of that client's.
+/// A replica, a client that it knows, and a datagram from that client.
 struct Sealed {
     replica: Sealer,
     good: Vec<u8>,

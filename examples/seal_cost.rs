@@ -1,5 +1,5 @@
-//! What sealing costs: datagrams a second with and without it, in turns, in one run. Time is noisy; look at
-//! the ratio.
+//! Measures the cost of encryption: datagrams per second with and without it, alternately in one run.
+//! Compare only the ratio, because times vary.
 //!
 //! ```sh
 //! cargo run --release --example seal_cost
@@ -11,7 +11,7 @@ use chinwag::{
         Channel, ClusterId, Codec, KeyRing, KeyUse, Packet, Party, Sealer, Transport,
         udp::UdpTransport,
     },
-    services::{RegisterMap, RegisterQuery},
+    services::{Store, StoreQuery},
 };
 use std::{
     net::SocketAddr,
@@ -48,8 +48,8 @@ fn median(mut rates: Vec<f64>) -> f64 {
 fn query(key: usize) -> Vec<u8> {
     let front_end = FrontEndId(1 << 60);
     let id = RequestId { front_end, serial: Serial { incarnation: 0, number: 1 } };
-    let query = RegisterQuery::Get("k".repeat(key));
-    let message = Message::<RegisterMap>::Query { id, prev: GROUP.zero(), query };
+    let query = StoreQuery::Get("k".repeat(key));
+    let message = Message::<Store>::Query { id, prev: GROUP.zero(), query };
     let codec = Codec::new(cluster(), GROUP);
     codec.encode(Sender::FrontEnd(front_end), &Packet::Message(message)).expect("it fits")
 }
@@ -58,7 +58,7 @@ fn cluster() -> ClusterId {
     ClusterId::of("cost", "kv", GROUP)
 }
 
-/// Sends and receives on one thread, one datagram at a time: only the processor's work counts.
+/// Returns the rate at which one thread sends and receives datagrams, one at a time. No network is involved.
 fn rate(key: usize, sealed: bool) -> f64 {
     let mut ring = KeyRing::default();
     ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).expect("there is room");

@@ -1,13 +1,15 @@
-//! The application of the models: whatever the service, its value also shows the order of execution.
+//! The application of the models. Its value also records the order in which updates are applied.
 //!
-//! Each update carries a tag that names the client's operation, whatever identifiers the protocol gives it.
-//! So properties can say what ran where, in which order and how often, without looking at timestamps.
+//! Each update has a tag that names the client's operation, independent of the identifiers of the protocol.
+//! So properties can tell which operation was applied where, in which order and how often, without
+//! timestamps.
 
+use crate::user::{UserOp, UserValue};
 use chinwag::{
-    Applied, Service,
+    AppliedUpdate, Order, Service,
     services::{
-        BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, RegisterMap, RegisterOp,
-        RegisterQuery, Shown,
+        BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
+        Shown, Store, StoreOp, StoreQuery,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -34,7 +36,7 @@ impl Tags {
         Self(self.0 | 1 << tag)
     }
 
-    /// What is in either.
+    /// Returns the union.
     pub fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
@@ -64,7 +66,7 @@ impl fmt::Debug for Tags {
     }
 }
 
-/// What people see of a tag: `a`, `b`, ..
+/// Returns the printed name of a tag: `a`, `b`, ..
 pub fn name(tag: Tag) -> String {
     let letter = char::from(b'a' + tag % 26);
     if tag < 26 { letter.into() } else { format!("{letter}{}", tag / 26) }
@@ -75,11 +77,30 @@ pub fn name(tag: Tag) -> String {
 pub struct Op {
     /// Which operation of which client.
     pub tag: Tag,
-    /// What it does to the service's value.
+    /// The effect on the value of the service.
     pub act: Act,
 }
 
-/// What an update does to the value of the service that the model is about.
+/// The operation for each tag.
+#[derive(Clone, Copy, Debug)]
+pub enum Operations {
+    /// Those of a model of this crate.
+    Of(fn(Tag) -> Op),
+    /// Those of a user's model, again from the first one if there are more tags.
+    User(&'static [UserOp]),
+}
+
+impl Operations {
+    /// Returns the operation for a tag.
+    pub fn get(self, tag: Tag) -> Op {
+        match self {
+            Self::Of(op) => op(tag),
+            Self::User(all) => Op { tag, act: Act::User(all[usize::from(tag) % all.len()]) },
+        }
+    }
+}
+
+/// The effect of an update on the value of the service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Act {
     /// Transcript: nothing but to be executed.
@@ -89,11 +110,17 @@ pub enum Act {
     /// Observed-remove set.
     Set(OrSetOp),
     /// Register map.
-    Register(RegisterOp),
+    Register(StoreOp),
     /// Bulletin board.
     Post(Post),
     /// Bank account.
     Bank(BankOp),
+    /// Bank account without forced withdrawals.
+    NaiveBank(NaiveOp),
+    /// Transcript: an operation with a place in the total order.
+    Ordered,
+    /// A service that a user wrote.
+    User(UserOp),
 }
 
 /// The value of the service that the model is about.
@@ -107,11 +134,15 @@ pub enum Value {
     /// Observed-remove set.
     Set(OrSet),
     /// Register map.
-    Registers(RegisterMap),
+    Registers(Store),
     /// Bulletin board.
     Board(BulletinBoard),
     /// Bank account.
     Bank(BankAccount),
+    /// Bank account without forced withdrawals.
+    NaiveBank(NaiveAccount),
+    /// A service that a user wrote.
+    User(UserValue),
 }
 
 /// The application of every model.
@@ -119,11 +150,11 @@ pub enum Value {
 pub struct Application {
     /// The operations in the order in which they ran here.
     pub order: Vec<Tag>,
-    /// What they made of the service's value.
+    /// The value of the service after these updates.
     pub value: Value,
 }
 
-/// What a query of a model returns.
+/// The answer to a query.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Answer {
     /// The operations that the answer reflects, in their order.
@@ -137,25 +168,61 @@ impl Service for Application {
     type Query = ();
     type Answer = Answer;
 
-    fn apply(&mut self, update: Applied<'_, Op>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         self.order.push(update.op.tag);
         self.value.apply(update);
     }
 
-    fn also_stamped(&mut self, update: Applied<'_, Op>) {
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
         match (&mut self.value, &update.op.act) {
-            (Value::Set(set), Act::Set(op)) => set.also_stamped(with(op, update)),
-            (Value::Registers(map), Act::Register(op)) => map.also_stamped(with(op, update)),
+            (Value::Set(set), Act::Set(op)) => set.merge_duplicate(with(op, update)),
+            (Value::Registers(map), Act::Register(op)) => map.merge_duplicate(with(op, update)),
+            (Value::User(value), Act::User(op)) => value.merge_duplicate(*op, with(&(), update)),
             _ => {}
         }
     }
 
-    fn widen(&mut self, entries: usize) {
+    fn resize_timestamps(&mut self, entries: usize) {
         match &mut self.value {
-            Value::Set(set) => set.widen(entries),
-            Value::Registers(map) => map.widen(entries),
+            Value::Set(set) => set.resize_timestamps(entries),
+            Value::Registers(map) => map.resize_timestamps(entries),
+            Value::User(value) => value.resize_timestamps(entries),
             _ => {}
         }
+    }
+
+    fn order(op: &Op) -> Order {
+        match &op.act {
+            Act::Bank(op) => BankAccount::order(op),
+            Act::User(op) => op.order(),
+            Act::Ordered => Order::Forced,
+            _ => Order::Causal,
+        }
+    }
+
+    fn decide(&self, so_far: &[Op], op: &Op) -> Op {
+        let act = match &op.act {
+            Act::Bank(op) => {
+                let earlier = so_far.iter().filter_map(|op| match &op.act {
+                    Act::Bank(op) => Some(op.clone()),
+                    _ => None,
+                });
+                let none = BankAccount::default();
+                let account = if let Value::Bank(account) = &self.value { account } else { &none };
+                Act::Bank(account.decide(&earlier.collect::<Vec<_>>(), op))
+            }
+            Act::User(op) => {
+                let earlier = so_far.iter().filter_map(|op| match op.act {
+                    Act::User(op) => Some(op),
+                    _ => None,
+                });
+                let start = op.start();
+                let value = if let Value::User(value) = &self.value { value } else { &start };
+                Act::User(value.decide(&earlier.collect::<Vec<_>>(), *op))
+            }
+            act => act.clone(),
+        };
+        Op { tag: op.tag, act }
     }
 
     fn answer(&self, (): &()) -> Answer {
@@ -167,44 +234,59 @@ impl Value {
     /// The value of the service that this operation belongs to, if none has run yet.
     fn fresh(act: &Act) -> Self {
         match act {
-            Act::Note => Value::Order,
+            Act::Note | Act::Ordered => Value::Order,
             Act::Count(_) => Value::Count(Counter::default()),
             Act::Set(_) => Value::Set(OrSet::default()),
-            Act::Register(_) => Value::Registers(RegisterMap::default()),
+            Act::Register(_) => Value::Registers(Store::default()),
             Act::Post(_) => Value::Board(BulletinBoard::default()),
             Act::Bank(_) => Value::Bank(BankAccount::default()),
+            Act::NaiveBank(_) => Value::NaiveBank(NaiveAccount::default()),
+            Act::User(op) => Value::User(op.start()),
         }
     }
 
-    fn apply(&mut self, update: Applied<'_, Op>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         if *self == Value::Order {
             *self = Self::fresh(&update.op.act);
         }
         match (self, &update.op.act) {
-            (Value::Order, Act::Note) => {}
+            (Value::Order, Act::Note | Act::Ordered) => {}
             (Value::Count(value), Act::Count(op)) => value.apply(with(op, update)),
             (Value::Set(value), Act::Set(op)) => value.apply(with(op, update)),
             (Value::Registers(value), Act::Register(op)) => value.apply(with(op, update)),
             (Value::Board(value), Act::Post(op)) => value.apply(with(op, update)),
             (Value::Bank(value), Act::Bank(op)) => value.apply(with(op, update)),
+            (Value::NaiveBank(value), Act::NaiveBank(op)) => value.apply(with(op, update)),
+            (Value::User(value), Act::User(op)) => value.apply(*op, with(&(), update)),
             (value, act) => unreachable!("a model has one service, not {value:?} and {act:?}"),
         }
     }
 
-    /// What the service itself would answer, as people would read it; nothing for the transcript.
+    /// Returns the answer of the service as text. It is empty for the transcript.
     pub fn show(&self) -> String {
         match self {
             Value::Order => String::new(),
             Value::Count(value) => format!("{}", value.answer(&())),
             Value::Set(value) => format!("{:?}", value.answer(&())),
             Value::Registers(value) => {
-                format!("{:?}", value.answer(&RegisterQuery::Get(REGISTER.into())))
+                format!("{:?}", value.answer(&StoreQuery::Get(REGISTER.into())))
             }
             Value::Board(value) => {
                 let line = |p: Shown| format!("{}{}", ">".repeat(p.depth), p.text);
                 format!("{:?}", value.answer(&()).into_iter().map(line).collect::<Vec<_>>())
             }
             Value::Bank(value) => format!("{}", value.answer(&())),
+            Value::NaiveBank(value) => format!("{}", value.answer(&())),
+            Value::User(value) => value.show(),
+        }
+    }
+
+    /// Returns the name of a property of the service itself that the value violates.
+    pub fn violated(&self) -> Option<&'static str> {
+        match self {
+            Value::User(value) => value.violated(),
+            Value::Bank(value) if value.answer(&()) < 0 => Some("the balance is below zero"),
+            _ => None,
         }
     }
 }
@@ -212,20 +294,25 @@ impl Value {
 /// The register that the models are about.
 pub const REGISTER: &str = "x";
 
-fn with<'a, Op>(op: &'a Op, update: Applied<'a, super::application::Op>) -> Applied<'a, Op> {
-    Applied { op, id: update.id, prev: update.prev, ts: update.ts }
+fn with<'a, Op>(
+    op: &'a Op,
+    update: AppliedUpdate<'a, super::application::Op>,
+) -> AppliedUpdate<'a, Op> {
+    AppliedUpdate { op, id: update.id, prev: update.prev, ts: update.ts }
 }
 
 impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&name(self.tag))?;
         match &self.act {
-            Act::Note => Ok(()),
+            Act::Note | Act::Ordered => Ok(()),
             Act::Count(n) => write!(f, "({n:+})"),
             Act::Set(op) => write!(f, "({op:?})"),
             Act::Register(op) => write!(f, "({op:?})"),
             Act::Post(post) => write!(f, "({:?})", post.text),
             Act::Bank(op) => write!(f, "({op:?})"),
+            Act::NaiveBank(op) => write!(f, "({op:?})"),
+            Act::User(op) => write!(f, " = {op:?}"),
         }
     }
 }

@@ -1,13 +1,15 @@
-//! The models: what each is for, its bounds, and what is expected of it.
+//! The models: purpose, bounds and expected result of each.
 //!
 //! The bounds of a model are its script lengths and its budgets, nothing else: within them the search is
 //! complete. Unlimited are the order, delay and (where the network repeats) number of deliveries, and the
 //! moments of gossip.
 
+mod corners;
+mod ordered;
 mod replacing;
 
 use crate::{
-    model::{Asks, Expected, Links, Model, Net, PLAIN, Serves},
+    model::{Asks, Links, Model, Net, PLAIN, Serves},
     party::FOREVER,
 };
 
@@ -15,21 +17,21 @@ use crate::{
 pub const CATALOGUE: &[Model] = &[
     Model {
         name: "pair",
-        purpose: "reordering and delay: two clients that may ask any manager at each request",
+        purpose: "reordering and delay: two clients that can use any replica for each request",
         scripts: &["uq", "uq"],
         pinned: (9_253, 18),
         ..PLAIN
     },
     Model {
         name: "reader",
-        purpose: "a client that reads at one manager and then at another",
+        purpose: "a client that reads from one replica and then from another",
         scripts: &["u", "qq"],
         pinned: (291, 10),
         ..PLAIN
     },
     Model {
         name: "three-clients",
-        purpose: "three clients at two managers",
+        purpose: "three clients and two replicas",
         scripts: &["u", "u", "uq"],
         eager: true,
         pinned: (25_593, 19),
@@ -37,21 +39,21 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "independent",
-        purpose: "several updates of one front end under way at once",
+        purpose: "several updates of one client in flight at once",
         scripts: &["iiq", "q"],
         pinned: (15_636, 18),
         ..PLAIN
     },
     Model {
         name: "hearsay",
-        purpose: "clients that tell each other what they know",
+        purpose: "clients that communicate with each other",
         scripts: &["ut1q", "wuq"],
         pinned: (4_059, 19),
         ..PLAIN
     },
     Model {
         name: "loss",
-        purpose: "any message may be lost, gossip is repeated, clients lose patience",
+        purpose: "any message can be lost, gossip is repeated, clients time out",
         scripts: &["uuq", "u"],
         net: Net::Lossy,
         pinned: (456_044, 25),
@@ -59,7 +61,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "retry",
-        purpose: "an unanswered request goes to the other manager, under the same identifier",
+        purpose: "an unanswered request is repeated at the other replica, with the same identifier",
         scripts: &["uq", "uq"],
         asks: Asks::Home(&[0, 1]),
         retries: 1,
@@ -68,7 +70,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "twice",
-        purpose: "each update goes to two managers at once, under the same identifier",
+        purpose: "each update is sent to two replicas at once, with the same identifier",
         scripts: &["uq", "u"],
         asks: Asks::Home(&[0, 1]),
         copies: 2,
@@ -77,7 +79,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "late",
-        purpose: "requests that arrive again and again, also after both collections",
+        purpose: "repeated requests, also after records and identifiers are discarded",
         scripts: &["uu"],
         net: Net::RepeatsRequests,
         late: true,
@@ -86,7 +88,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "repeats",
-        purpose: "every message may arrive any number of times, in any order, or never",
+        purpose: "every message can arrive any number of times, in any order, or never",
         scripts: &["u", "u"],
         net: Net::Repeats,
         pinned: (379_065, 30),
@@ -102,7 +104,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "crash",
-        purpose: "any manager may crash at any point, any number of times",
+        purpose: "any replica can crash at any point, any number of times",
         scripts: &["uuq", "q"],
         crashes: &[FOREVER, FOREVER],
         pinned: (163_282, 26),
@@ -110,7 +112,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "crash-loss",
-        purpose: "crashes, loss and a client that loses patience",
+        purpose: "crashes, loss and a client that times out",
         scripts: &["uq"],
         asks: Asks::Home(&[0]),
         retries: 1,
@@ -121,7 +123,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "fragments",
-        purpose: "one record a message: gossip in fragments, in any order",
+        purpose: "gossip in fragments of one record, in any order",
         scripts: &["uu", "u"],
         records_per_gossip_max: 1,
         pinned: (55_285, 24),
@@ -129,7 +131,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "fragments-late",
-        purpose: "fragments, repeated requests, and both collections",
+        purpose: "fragments and repeated requests, with discarded records and identifiers",
         scripts: &["uu"],
         records_per_gossip_max: 1,
         net: Net::RepeatsRequests,
@@ -139,7 +141,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "batch",
-        purpose: "gossip goes out with every second update",
+        purpose: "gossip after every second update",
         scripts: &["uuq", "u"],
         batch: 2,
         pinned: (45_185, 22),
@@ -147,7 +149,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "pull",
-        purpose: "managers ask for what a request needs and they lack",
+        purpose: "replicas request records that a client needs",
         scripts: &["uq", "uq"],
         pulls: true,
         pinned: (27_969, 20),
@@ -155,7 +157,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "read-only",
-        purpose: "a read-only replica answers, is gossiped to, and is waited for before logs are collected",
+        purpose: "a read-only replica, for which the others wait before they discard records",
         read_only: 1,
         scripts: &["uq", "q"],
         pinned: (55_133, 20),
@@ -163,7 +165,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "read-only-crash",
-        purpose: "a read-only replica that may crash at any point, any number of times",
+        purpose: "a read-only replica that can crash at any point, any number of times",
         read_only: 1,
         scripts: &["uq"],
         crashes: &[0, 0, FOREVER],
@@ -181,7 +183,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "refused",
-        purpose: "a client that first asks a read-only replica for an update",
+        purpose: "a client that first sends an update to a read-only replica",
         read_only: 1,
         scripts: &["uq"],
         asks: Asks::Home(&[2]),
@@ -199,7 +201,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "phantom",
-        purpose: "the same at another manager: the update waits for one that comes to be later",
+        purpose: "the same at another replica, where the missing update is made later",
         scripts: &["u", "u"],
         asks: Asks::Home(&[0, 1]),
         liar: true,
@@ -208,7 +210,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "ring",
-        purpose: "three managers, each gossips to the next only, and the logs drain",
+        purpose: "three replicas that send gossip only to the next one",
         updatable: 3,
         scripts: &["uu"],
         asks: Asks::Home(&[0]),
@@ -218,7 +220,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "chain",
-        purpose: "a partition in which one manager hears of causes after their effects",
+        purpose: "a partition in which one replica receives effects before their causes",
         updatable: 3,
         scripts: &["uuu", "u"],
         links: Links::Only(&[(0, 1), (2, 1)]),
@@ -228,7 +230,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "detour",
-        purpose: "three managers, fragments that overtake each other on two ways",
+        purpose: "three replicas, with fragments that overtake each other on two routes",
         updatable: 3,
         scripts: &["uu"],
         asks: Asks::Route(&[&[1, 0]]),
@@ -241,7 +243,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "crossing",
-        purpose: "fragments after a crash, an update recorded twice, both collections",
+        purpose: "fragments after a crash, and an update with two records",
         scripts: &["uu"],
         net: Net::RepeatsRequests,
         crashes: &[0, 1],
@@ -251,7 +253,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "histories",
-        purpose: "judged by what the clients saw alone: no timestamp, no look inside",
+        purpose: "judged only by the answers that clients saw, without timestamps",
         scripts: &["uq", "qu"],
         histories: true,
         pinned: (5_046, 18),
@@ -270,6 +272,23 @@ pub const CATALOGUE: &[Model] = &[
     replacing::LOSS,
     replacing::LATE,
     replacing::TWO_STAY,
+    corners::FULL,
+    corners::FULL_QUERIES,
+    corners::TWINS,
+    corners::BUSY,
+    corners::PATIENCE,
+    corners::WIDE,
+    corners::FAN,
+    corners::ALONE,
+    corners::REFUSED_TWICE,
+    corners::TWO_READERS,
+    corners::RELAYS,
+    corners::OVERTAKEN,
+    corners::ORACLE,
+    corners::REPLACE_FRAGMENTS,
+    corners::REPLACE_AGAIN,
+    corners::REBORN,
+    corners::INTERRUPTED,
     Model {
         name: "counter",
         purpose: "the counter service",
@@ -299,24 +318,20 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "board",
-        purpose: "the bulletin board: an answer never shows without what it answers",
+        purpose: "the bulletin board: a reply never appears without its post",
         scripts: &["ut1", "wuq", "q"],
         serves: Serves::Board,
         pinned: (5_984, 19),
         ..PLAIN
     },
-    Model {
-        name: "bank",
-        purpose: "a bank account that refuses overdrafts: what must not be built on this [S4]",
-        scripts: &["ut1u", "wu"],
-        serves: Serves::Bank,
-        expected: Expected::Refuted("equal updates mean equal answers"),
-        pinned: (11_703, 22),
-        ..PLAIN
-    },
+    ordered::BANK,
+    ordered::CRASH,
+    ordered::THREE,
+    ordered::INTEREST,
+    ordered::NAIVE_BANK,
     Model {
         name: "mesh",
-        purpose: "three managers that all gossip to all, two clients that ask any",
+        purpose: "three replicas that all exchange gossip, and two clients that can use any",
         updatable: 3,
         scripts: &["u", "u"],
         eager: true,
@@ -325,7 +340,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "all-at-once",
-        purpose: "three meshed managers, three clients that ask any, repeated requests, loss, a crash",
+        purpose: "three replicas and three clients, with repeated requests, loss and a crash",
         updatable: 3,
         scripts: &["uq", "q", "q"],
         net: Net::Echoes,
@@ -336,7 +351,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "mesh-late",
-        purpose: "three meshed managers, requests that arrive again, also after both collections",
+        purpose: "three replicas with repeated requests, also after records are discarded",
         updatable: 3,
         scripts: &["uu"],
         net: Net::Echoes,
@@ -347,7 +362,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "mesh-twice",
-        purpose: "three meshed managers, an update that goes to any two of them, a client that reads at any",
+        purpose: "three replicas, an update that is sent to any two, and a client that reads from any",
         updatable: 3,
         scripts: &["u", "q"],
         net: Net::Copies,
@@ -358,7 +373,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "mesh-twice-crash",
-        purpose: "three meshed managers, an update that goes to any two of them, a crash at any point",
+        purpose: "three replicas, an update that is sent to any two, and a crash at any point",
         updatable: 3,
         scripts: &["u"],
         net: Net::Copies,
@@ -373,16 +388,4 @@ pub const CATALOGUE: &[Model] = &[
 /// The model of this name.
 pub fn find(name: &str) -> Option<&'static Model> {
     CATALOGUE.iter().find(|model| model.name == name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::CATALOGUE;
-
-    #[test]
-    fn replies_are_eager_only_where_a_request_has_one_copy() {
-        for model in CATALOGUE.iter().filter(|model| model.eager) {
-            assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! What the clients of a model saw, for the judges that look at nothing else: no timestamp, no manager.
+//! The observations of the clients in a model, for judges that see neither timestamps nor replicas.
 //!
 //! A model keeps histories if its `histories` is set; without, there is nothing to judge, and all is well.
 
@@ -15,10 +15,10 @@ use serde::Serialize;
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeSet;
 
-/// A message between clients: from whom, to whom. The first of several.
+/// A message between clients, as sender and receiver. Only the first of several counts.
 pub type Word = (usize, usize);
 
-/// What the clients saw.
+/// The observations of all clients.
 ///
 /// A client that tells another one several times tells more each time, and which of the messages arrived
 /// first is not known. It is taken for the first one, of which the least can be expected.
@@ -44,10 +44,10 @@ fn events(me: usize, happenings: &[Happening]) -> Vec<Event<Tag, Word>> {
     events
 }
 
-/// Is there a causal order that explains all that the clients saw? Says also which session guarantee broke,
-/// to whoever asks `sessions::all`.
+/// Returns whether a causal order explains all observations. `sessions::all` names the violated session
+/// guarantee.
 ///
-/// What was refuted stays refuted, so this need be asked only where the histories end.
+/// A violated history stays violated, so this is judged only at the end.
 pub fn histories_are_causal(view: &View<'_>) -> bool {
     sessions::all(&history(view)).is_ok()
 }
@@ -58,9 +58,9 @@ pub fn is_explained(history: &History<Tag, Word>) -> bool {
     for (client, events) in history.iter().enumerate() {
         for event in events {
             let answer = if let Event::Query(answer) = event { answer.clone() } else { Vec::new() };
-            // Only what was sent is received: that it was received is what the object returns.
+            // A client can receive only sent messages, so the receipt is a return value of the object.
             let ret = Said { answer, is_possible: true };
-            // What a query showed is its return; it may not be part of the question.
+            // The answer of a query is its return value and not part of the question.
             let op =
                 if let Event::Query(_) = event { Event::Query(Vec::new()) } else { event.clone() };
             tester.on_invret(client, op, ret).expect("a client does one thing after the other");
@@ -69,15 +69,14 @@ pub fn is_explained(history: &History<Tag, Word>) -> bool {
     tester.is_consistent()
 }
 
-/// A transcript, and messages of which each can be received once it was sent: what clients have dealings
-/// with.
+/// The object that clients use: a transcript, and messages that can be received after they are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Chat {
     order: Vec<Tag>,
     sent: BTreeSet<Word>,
 }
 
-/// What a [`Chat`] says.
+/// A return value of a [`Chat`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Said {
     /// The order of execution, for a query.

@@ -1,22 +1,23 @@
-//! Models, properties and mutants of the protocol in `chinwag`, and what checks them.
+//! Models, properties and seeded bugs of the protocol in `chinwag`, and the tools that check them.
 
 pub mod application;
 pub mod catalogue;
 pub mod consistency;
-pub mod engine;
+pub use chinwag_engine as engine;
 pub mod histories;
-pub mod history;
-pub mod laws;
 pub mod model;
 pub mod mutants;
 pub mod party;
 pub mod plain;
 pub mod properties;
 pub mod recording;
-pub mod render;
+pub use chinwag_render as render;
 pub mod scenario;
+pub mod shard;
 pub mod shows;
+mod spent;
 pub mod story;
 pub mod system;
 pub mod trace;
+pub mod user;
 pub mod view;

@@ -1,13 +1,14 @@
-//! A model: which system, which faults, and what is expected of it.
+//! A model: the system, its faults and the expected result.
 
 use crate::{
-    application::{Act, Op, REGISTER, Tag, Tags},
+    application::{Act, Op, Operations, REGISTER, Tag, Tags},
     party::{Client, Disk, Line, Manager, Part, Party},
+    user::UserOp,
     view::Setting,
 };
 use chinwag::{
-    FrontEnd, FrontEndId, Group, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
-    services::{BankOp, OrSetOp, Post, RegisterOp},
+    FrontEnd, FrontEndId, Group, Limits, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
+    services::{BankOp, NaiveOp, OrSetOp, Post, StoreOp},
 };
 
 /// Which services the models are about.
@@ -23,14 +24,27 @@ pub enum Serves {
     Registers,
     /// The first update of the model is a post, the others answer it.
     Board,
-    /// The first update pays in 10, the second tries to take out 10, the others 5.
+    /// The first update pays in 10, and each other one tries to take out 10.
     Bank,
+    /// The second update adds 100 % interest, and the others pay in 10.
+    Interest,
+    /// The first pays in 10, the second tries to take out 10, the third 5. Withdrawals are causal.
+    NaiveBank,
+    /// A service that a user wrote, with the operations of all updates.
+    User(&'static [UserOp]),
 }
 
-/// Whom clients ask.
+impl Serves {
+    /// Whether the service has ordered updates.
+    pub fn has_order(self) -> bool {
+        matches!(self, Self::Bank | Self::Interest)
+    }
+}
+
+/// The replicas that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asks {
-    /// Any replica manager, at every request and repetition anew: all choices are explored.
+    /// Any replica for each request and repetition. The search tries all choices.
     Any,
     /// Client `i` starts with the `i`-th of these and goes round when it loses patience.
     Home(&'static [u16]),
@@ -43,13 +57,13 @@ pub enum Asks {
 pub enum Links {
     /// Each to each.
     Mesh,
-    /// Each to the next; what each knows of others is passed on.
+    /// Each replica sends gossip to the next one, which relays it.
     Ring,
-    /// Only along these links, for ever: a partition. Then not all end up equal, and that is not asked.
+    /// Only along these links: a permanent partition. Then the replicas need not become equal.
     Only(&'static [(u16, u16)]),
 }
 
-/// What may happen to messages.
+/// The faults of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Net {
     /// Each copy arrives once at most, in any order, at any time or never.
@@ -57,11 +71,11 @@ pub enum Net {
     /// Each copy arrives once at most, and equal messages count as often as they were sent: a request that
     /// goes out in two copies arrives up to twice, where the network chooses. Any copy may be lost.
     Copies,
-    /// Requests and replies may arrive any number of times, but only where they arrived first, as datagrams
-    /// do; gossip once at most. Any of them may be lost. Not for clients that ask again: a repetition to any
-    /// manager could not be told from what stays.
+    /// Requests and replies can arrive any number of times at their first receiver, like datagrams. Gossip
+    /// arrives at most once. Any message can be lost. Not for clients that repeat requests, because a
+    /// repetition could not be distinguished.
     Echoes,
-    /// As `Once`, and losing a message is a step of its own: what is lost is gone when all is quiet.
+    /// As `Once`, but losing a message is a separate step, so lost messages are gone in an idle state.
     Lossy,
     /// Requests and replies may arrive any number of times, gossip once at most.
     RepeatsRequests,
@@ -69,53 +83,64 @@ pub enum Net {
     Repeats,
 }
 
-/// What the check of a model should come to.
+/// The expected result of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// Every property holds.
     Holds,
-    /// This property is violated: the model shows what the protocol does not promise.
+    /// This property is violated. The model shows a limit of the protocol.
     Refuted(&'static str),
 }
 
-/// A bounded system and what is expected of it.
+/// A system with bounds, and the expected result.
 #[derive(Clone, Debug)]
 pub struct Model {
     /// Its name on the command line.
     pub name: &'static str,
     /// Why it is in the catalogue.
     pub purpose: &'static str,
-    /// Replica managers that take updates.
+    /// Replicas that take updates.
     pub updatable: u16,
-    /// Replica managers that do not.
+    /// Replicas that do not.
     pub read_only: u16,
-    /// What each client does: `u` update, `i` independent update, `q` query, `t0` tell client 0, `w` wait to
-    /// be told.
+    /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
+    /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
     pub scripts: &'static [&'static str],
-    /// Whom they ask.
+    /// The replicas that clients use.
     pub asks: Asks,
     /// To how many managers an update is sent at once.
     pub copies: u16,
     /// How often each client loses patience.
     pub retries: u8,
-    /// Is the first manager lost, or an old copy of it put back, and replaced by the last one?
+    /// How often each client loses its state and starts again.
+    pub restarts: u8,
+    /// Is the first manager lost or restored from an old copy, and replaced by the last one?
     pub replaces: bool,
+    /// Which managers were replaced before the start, in this order: each by a new one with the next number.
+    pub gone: &'static [u16],
+    /// How often replicas may replace a leader of ordered updates that does not answer.
+    pub views: u8,
     /// How often each manager may crash; missing ones never.
     pub crashes: &'static [u8],
-    /// What may happen to messages.
+    /// The faults of the network.
     pub net: Net,
-    /// Who gossips to whom.
+    /// The gossip partners.
     pub links: Links,
     /// `G`, or 0.
     pub batch: u32,
-    /// Do managers ask for what they miss?
+    /// Whether replicas request missing updates.
     pub pulls: bool,
     /// Records that fit in one message.
     pub records_per_gossip_max: usize,
+    /// The limits for blocked requests and message sizes.
+    pub limits: Limits,
     /// The service.
     pub serves: Serves,
     /// Does the last client claim, from the start, to have seen the first update of `rm0`?
     pub liar: bool,
+    /// Whether each single step is judged, too. With a seeded bug that violates another property, the
+    /// search goes on to the more serious violation.
+    pub duties: bool,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,
     /// Is it watched that a late duplicate is refused?
@@ -124,14 +149,11 @@ pub struct Model {
     pub eager: bool,
     /// Is it part of `--deep` only?
     pub deep: bool,
-    /// What is expected.
+    /// The expected result.
     pub expected: Expected,
     /// Unique states and depth of the complete search.
     pub pinned: (u64, usize),
 }
-
-/// Who is replaced, where somebody is.
-const OLD: ReplicaId = ReplicaId(0);
 
 /// The defaults of the catalogue: two managers, no faults.
 pub const PLAIN: Model = Model {
@@ -143,15 +165,20 @@ pub const PLAIN: Model = Model {
     asks: Asks::Any,
     copies: 1,
     retries: 0,
+    restarts: 0,
     replaces: false,
+    gone: &[],
+    views: 1,
     crashes: &[],
     net: Net::Once,
     links: Links::Mesh,
     batch: 0,
     pulls: false,
     records_per_gossip_max: usize::MAX,
+    limits: Limits::STANDARD,
     serves: Serves::Transcript,
     liar: false,
+    duties: true,
     histories: false,
     late: false,
     eager: false,
@@ -161,12 +188,28 @@ pub const PLAIN: Model = Model {
 };
 
 impl Model {
-    /// Who is in the cluster.
+    /// Returns the members of the cluster, including a future replacement replica.
     pub fn group(&self) -> Group {
-        Group::of(self.updatable).and_read_only(self.read_only)
+        let (updatable, replicas) = (self.updatable, self.updatable + self.read_only);
+        Group { updatable, replicas, ..self.standing() }
     }
 
-    /// What is fixed, for the judge.
+    /// Returns the members at the start, after all earlier replacements.
+    fn standing(&self) -> Group {
+        let first = Group::of(self.updatable - self.gone.len() as u16 - u16::from(self.replaces));
+        let replaced = |group: Group, old: &u16| {
+            group.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
+        };
+        self.gone.iter().fold(first, replaced)
+    }
+
+    /// Returns the replica that is replaced, if any: the first remaining one.
+    fn old(&self) -> Option<ReplicaId> {
+        let there = |place: &u16| !self.gone.contains(place);
+        (0..self.updatable).find(there).filter(|_| self.replaces).map(ReplicaId)
+    }
+
+    /// Returns the constants for the properties.
     pub fn setting(&self) -> Setting {
         let updates = self.lines().into_iter().flatten().filter_map(|line| match line {
             Line::Update(tag) | Line::Independent(tag) => Some(tag),
@@ -174,45 +217,53 @@ impl Model {
         });
         let asked: Tags = updates.collect();
         let whole = !matches!(self.links, Links::Only(_));
-        let lawful = self.serves != Serves::Bank;
-        let replaced = self.replaces.then_some(OLD);
+        // The value of a user may contain more than its answers show.
+        let lawful = !matches!(self.serves, Serves::NaiveBank | Serves::User(_));
+        let replaced = self.old();
         Setting { group: self.group(), honest: !self.liar, whole, lawful, asked, replaced }
     }
 
-    /// Does a client that gets no answer ask again in the end, however often its patience makes it do so in
-    /// between? Where no request and no reply can get lost, and none is refused for what it claims, it need
-    /// not: it waits, and is quiet while it does.
+    /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
+    /// is unnecessary in models without loss and without refusals: the client waits.
     pub fn asks_on(&self) -> bool {
-        let may_wait_in_vain = self.retries > 0 || self.liar || self.replaces;
-        self.net != Net::Once || !self.crashes.is_empty() || may_wait_in_vain
+        let may_wait_in_vain = self.retries > 0 || self.liar || self.replaces || self.restarts > 0;
+        // Requests beyond a limit are refused, and repeated.
+        let may_be_refused = self.limits != Limits::STANDARD;
+        self.net != Net::Once || !self.crashes.is_empty() || may_wait_in_vain || may_be_refused
     }
 
     /// The parties: managers first, then clients.
     pub fn parties(&self, rules: &'static Rules, disk: Disk) -> Vec<Party> {
         let managers = self.group().places().map(|id| Party::Manager(self.manager(id, disk)));
         let lines = self.lines();
-        let clients =
-            lines.into_iter().enumerate().map(|(i, script)| Party::Client(self.client(i, script)));
+        let clients = lines
+            .into_iter()
+            .enumerate()
+            .map(|(i, script)| Party::Client(self.client(i, script, disk)));
         managers.chain(clients).map(|party| party.with_rules(rules)).collect()
     }
 
-    /// Who is in the cluster before and after the replacement. Timestamps have the newcomer's entry from the
-    /// start, where none has counted yet: that they grow by it is the runtime's business.
-    fn epochs(&self) -> [Group; 2] {
+    /// Returns the members before and after the replacement. Timestamps have the entry of the new replica
+    /// from the start, with the value zero. Another test covers the growth of timestamps.
+    fn epochs(&self, old: ReplicaId) -> [Group; 2] {
+        let standing = self.standing();
         let newcomer = self.updatable - 1;
-        let before = Group { absent: 1 << newcomer, ..self.group() };
-        [before, Group { absent: 1 << OLD.0, epoch: 1, ..self.group() }]
+        let before = Group { absent: standing.absent | 1 << newcomer, ..self.group() };
+        [before, standing.replacing(old).expect("it is a member")]
     }
 
     fn manager(&self, id: ReplicaId, disk: Disk) -> Manager {
-        if !self.replaces {
-            return self.member(id, self.group(), disk, Part::None);
+        if self.gone.contains(&id.0) {
+            return self.member(id, self.group(), disk, Part::Gone);
         }
-        let [before, after] = self.epochs();
+        let Some(old) = self.old() else {
+            return self.member(id, self.group(), disk, Part::None);
+        };
+        let [before, after] = self.epochs(old);
         let node = |group| self.member(id, group, disk, Part::None).node;
         match id {
-            OLD => self.member(id, before, disk, Part::Old),
-            id if after.is_newcomer(id) => self.member(id, after, disk, Part::New),
+            id if id == old => self.member(id, before, disk, Part::Old),
+            id if id.0 + 1 == self.updatable => self.member(id, after, disk, Part::New),
             id => self.member(id, before, disk, Part::Stays(Box::new(node(after)))),
         }
     }
@@ -228,6 +279,7 @@ impl Model {
             node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
         }
         node.batch = self.batch;
+        node.limits = self.limits;
         node.pulls = self.pulls;
         Manager {
             node,
@@ -236,16 +288,17 @@ impl Model {
             watches_late: self.late,
             disk,
             part,
+            duties: self.duties,
         }
     }
 
-    fn client(&self, index: usize, script: Vec<Line>) -> Client {
+    fn client(&self, index: usize, script: Vec<Line>, driver: Disk) -> Client {
         let routing = match self.asks {
             Asks::Any | Asks::Route(_) => Routing::Any,
             Asks::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
         let mut node = FrontEnd::new(FrontEndId(index as u64), 0, self.group(), routing);
-        node.copies = self.copies;
+        (node.copies, node.limits) = (self.copies, self.limits);
         let lies = self.liar && index + 1 == self.scripts.len();
         let seen = if lies {
             self.group().zero().with(ReplicaId(0), 1)
@@ -256,15 +309,26 @@ impl Model {
             Asks::Route(routes) => Some(routes[index]),
             Asks::Any | Asks::Home(_) => None,
         };
-        let (op, retries, keeps_history) = (operation(self.serves), self.retries, self.histories);
-        let gives_up = self.replaces;
-        Client { node, script, route, retries, seen, op, keeps_history, gives_up }
+        Client {
+            node,
+            script,
+            route,
+            retries: self.retries,
+            restarts: self.restarts,
+            seen,
+            op: operation(self.serves),
+            keeps_history: self.histories,
+            gives_up: self.replaces,
+            driver,
+            duties: self.duties,
+        }
     }
 
     /// May replies that are waited for be delivered at once? Only where a request has one copy: else the
     /// order of two replies matters, and the reduction hides violations (`tests/reductions.rs` shows one).
     pub fn may_be_eager(&self) -> bool {
-        let one_copy = self.copies == 1 && self.retries == 0 && self.read_only == 0;
+        let one_copy =
+            self.copies == 1 && self.retries == 0 && self.restarts == 0 && self.read_only == 0;
         one_copy && self.net == Net::Once && self.crashes.is_empty()
     }
 
@@ -287,6 +351,7 @@ fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<Line> {
             'u' => Line::Update(next()),
             'i' => Line::Independent(next()),
             'q' => Line::Query,
+            'a' => Line::Ask,
             'w' => Line::Wait,
             't' => {
                 let to = letters.next().and_then(|digit| digit.to_digit(10));
@@ -298,19 +363,19 @@ fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<Line> {
     lines
 }
 
-/// What each update of a model does.
-pub(crate) fn operation(serves: Serves) -> fn(Tag) -> Op {
-    match serves {
+/// Returns the operation for each tag.
+pub(crate) fn operation(serves: Serves) -> Operations {
+    Operations::Of(match serves {
+        Serves::User(all) => return Operations::User(all),
         Serves::Transcript => |tag| Op { tag, act: Act::Note },
         Serves::Counter => |tag| Op { tag, act: Act::Count(1 << tag) },
         Serves::Set => |tag| {
-            let element = "x".to_owned();
-            let op = if tag % 2 == 0 { OrSetOp::Add(element) } else { OrSetOp::Remove(element) };
+            let op = if tag % 2 == 0 { OrSetOp::Add } else { OrSetOp::Remove }("x".to_owned());
             Op { tag, act: Act::Set(op) }
         },
         Serves::Registers => |tag| {
             let (key, value) = (REGISTER.to_owned(), crate::application::name(tag));
-            Op { tag, act: Act::Register(RegisterOp::Put { key, value }) }
+            Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
         },
         Serves::Board => |tag| {
             let text = crate::application::name(tag);
@@ -318,13 +383,18 @@ pub(crate) fn operation(serves: Serves) -> fn(Tag) -> Op {
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, act: Act::Post(post) }
         },
-        Serves::Bank => |tag| {
-            let op = match tag {
-                0 => BankOp::Deposit(10),
-                1 => BankOp::Withdraw(10),
-                _ => BankOp::Withdraw(5),
-            };
+        Serves::Interest => |tag| {
+            let op = if tag == 1 { BankOp::Interest(100) } else { BankOp::Deposit(10) };
             Op { tag, act: Act::Bank(op) }
         },
-    }
+        Serves::Bank => |tag| {
+            let op = if tag == 0 { BankOp::Deposit(10) } else { BankOp::Withdraw(10) };
+            Op { tag, act: Act::Bank(op) }
+        },
+        Serves::NaiveBank => |tag| {
+            let amount = 10 / u64::from(tag.max(1));
+            let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };
+            Op { tag, act: Act::NaiveBank(op) }
+        },
+    })
 }

@@ -1,30 +1,34 @@
-//! Seeded bugs: what an engineer would plausibly write, and the property that must find it out.
+//! Seeded bugs: plausible mistakes, and the property that finds each of them.
 //!
 //! Each is one or two entries of the table of rules, or a disk that breaks the driver's law; none is in the
 //! protocol's code. A property that kills no mutant is not known to be able to fail.
 
-use crate::party::Disk;
+use crate::{
+    model::Model,
+    party::{Asked, Disk},
+    properties,
+};
 use chinwag::{
-    ReplicaId, Rules, Timestamp,
-    rules::{FAITHFUL, Repeat, first_beyond},
+    ReplicaId, Rules, Serial, Timestamp,
+    rules::{Repeat, STANDARD, first_beyond},
 };
 
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
-    /// What it does wrong.
+    /// The name of the bug, which describes the wrong behaviour.
     pub name: &'static str,
-    /// Why someone would write it, and the corner case of PROTOCOL section 2 that it is.
+    /// The wrong assumption behind the bug.
     pub slip: &'static str,
     /// The rules it goes by.
     pub rules: &'static Rules,
     /// The disk it writes to.
     pub disk: Disk,
-    /// What becomes of it.
+    /// The expected result.
     pub fate: Fate,
 }
 
-/// What becomes of a mutant.
+/// The expected result of a search for the bug.
 #[derive(Clone, Copy, Debug)]
 pub enum Fate {
     /// This property finds it out, in this model.
@@ -39,13 +43,14 @@ pub enum Fate {
 }
 
 macro_rules! mutants {
-    ($($name:literal, $slip:literal, { $($rule:ident: $is:expr),* $(,)? } $(on $disk:ident)?
+    ($($name:literal, $slip:literal, { $($rule:ident: $is:expr),* $(,)? }
+       $(on $disk:ident $(($asked:ident))?)?
        => $fate:ident($($arg:literal),*);)*) => {
         &[$(Mutant {
             name: $name,
             slip: $slip,
-            rules: &Rules { $($rule: $is,)* ..FAITHFUL },
-            disk: disk!($($disk)?),
+            rules: &Rules { $($rule: $is,)* ..STANDARD },
+            disk: disk!($($disk $(($asked))?)?),
             fate: fate!($fate($($arg),*)),
         }),*]
     };
@@ -56,6 +61,9 @@ macro_rules! disk {
     };
     ($disk:ident) => {
         Disk::$disk
+    };
+    ($disk:ident($asked:ident)) => {
+        Disk::$disk(Asked::$asked)
     };
 }
 macro_rules! fate {
@@ -71,144 +79,199 @@ macro_rules! fate {
 #[rustfmt::skip]
 pub const MUTANTS: &[Mutant] = mutants! {
     // ---- the front end ----
-    "does not wait for timestamps", "the update was handed over, so go on (C20)",
-        { waits_for_timestamps: || false } => dies("pair", "a client reads its own writes");
-    "forgets update replies", "the reply only says that it worked (C20)",
-        { observe: |_, _| {} } => dies("histories", "what clients saw is causally consistent");
+    "does not wait for timestamps", "the update was sent, so the next request can follow",
+        { waits_for_timestamps: || false } => dies("pair", "read your writes");
+    "forgets update replies", "the reply only confirms the update",
+        { observe: |_, _| {} } => dies("histories", "client histories are causally consistent");
     "overwrites with update replies", "the last timestamp is the newest",
-        { observe: |ts, reply| ts.clone_from(reply) } => dies("twice", "no timestamp goes down");
+        { observe: |ts, reply| ts.clone_from(reply) } => dies("twice", "timestamps never decrease");
     "forgets answers' timestamps", "reading changes nothing",
-        { observe_answer: |_, _| {} } => dies("reader", "a client never sees less than it has seen");
-    "does not hear timestamps", "the words are what counts (C20)",
-        { hear: |_, _| {} } => dies("hearsay", "a client sees what it was told of");
-    "acknowledges too early", "what was sent will arrive (C11)",
-        { acknowledge: |_, next| next } => dies("late", "every fair continuation becomes silent");
-    "repeats under a new number", "each message has its own number (C21)",
-        { repeat_as: |_, next| next } => dies("retry", "an update is executed at most once");
+        { observe_answer: |_, _| {} } => dies("reader", "monotonic reads");
+    "does not hear timestamps", "only the content of the message matters",
+        { hear: |_, _| {} } => dies("hearsay", "a client sees updates that other clients told it about");
+    "acknowledges too early", "sent messages arrive",
+        { acknowledge: |_, next| next } => dies("late", "gossip terminates");
+    "repeats under a new number", "each message needs a new number",
+        { repeat_as: |_, next| next } => dies("retry", "an update is applied at most once");
+
+    "acknowledges nothing", "memory is cheap",
+        { acknowledge: |oldest, _| Serial { number: 0, ..oldest } } => dies("pair", "an update acknowledges exactly the finished requests");
+    "repeats under the next number", "each message has its own number",
+        { repeat_as: |number, _| number + 1 } => dies("patience", "a request stays the same until it is answered");
+    "overwrites with hearsay", "the newest word counts",
+        { hear: |ts, told| ts.clone_from(told) } => dies("interrupted", "a session's timestamp covers exactly its replies");
+
+    // ---- limits ----
+    "refuses nothing", "there is memory enough",
+        { has_room: |_, _| true } => dies("busy", "client requests never exceed a limit");
+    "has room for one", "one after the other is simpler",
+        { has_room: |held, _| held == 0 } => dies("busy", "a request waits only for the replies that it depends on");
 
     // ---- an update arrives ----
-    "records duplicates", "clients do not repeat themselves (S26)",
-        { is_duplicate: |_| false } => dies("late", "what was forgotten is recorded nowhere again");
-    "looks only into the log", "what ran is in the log (S26)",
-        { is_duplicate: |k| k.finished || k.waiting } => dies("late", "a manager makes one record of an update");
-    "looks only at what ran", "what is in the log will run (S27)",
-        { is_duplicate: |k| k.finished || k.executed } => dies("late", "a manager makes one record of an update");
-    "ignores what is finished", "the executed table tells (C11)",
-        { is_duplicate: |k| k.executed || k.waiting } => dies("late", "what was forgotten is recorded nowhere again");
-    "drops duplicates silently", "it was answered already (C12a)",
-        { repeat: |_| Repeat::Silence } => dies("retry", "a replica manager alone takes updates and answers");
-    "answers duplicates with the value's timestamp", "it covers all that ran (C12b)",
+    "records duplicates", "clients do not repeat themselves",
+        { is_duplicate: |_| false } => dies("late", "a late duplicate is never recorded again");
+    "looks only into the log", "applied updates are in the log",
+        { is_duplicate: |k| k.finished || k.waiting } => dies("late", "a replica records an update once");
+    "looks only at applied updates", "updates in the log will be applied",
+        { is_duplicate: |k| k.finished || k.executed } => dies("late", "a replica records an update once");
+    "ignores finished requests", "the deduplication table tells",
+        { is_duplicate: |k| k.executed || k.waiting } => dies("late", "a late duplicate is never recorded again");
+    "drops duplicates silently", "it was answered already",
+        { repeat: |_| Repeat::Silence } => dies("retry", "an isolated replica still serves clients");
+    "answers duplicates with the value's timestamp", "it covers all applied updates",
         { repeat: |k| if k.finished { Repeat::Silence } else { Repeat::Value } } => dies("late", "a reply covers every record of its update");
-    "believes any past", "clients are honest (C17)",
-        { is_plausible: |_, _, _| true } => dies("liar", "a timestamp is the past with one new update in it");
-    "a read-only replica takes updates", "it is a replica like the others (C23)",
-        { signs: |me, updatable| Some(ReplicaId(me.0 % updatable)) } => dies("refused", "a read-only replica makes no record");
+    "believes any past", "clients are honest",
+        { is_plausible: |_, _, _| true } => dies("liar", "an update's timestamp is its dependencies plus itself");
+    "a read-only replica takes updates", "it is a replica like the others",
+        { own_entry: |me, updatable| Some(ReplicaId(me.0 % updatable)) } => dies("refused", "a read-only replica records no updates");
     "stamps without the past", "the record carries prev anyway",
-        { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => dies("counter", "a timestamp is the past with one new update in it");
-    "stamps with all it holds", "that is what it knows (C4c)",
-        { stamp: |_, me, seq, held| held.with(me, seq) } => dies("pair", "a timestamp is the past with one new update in it");
+        { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => dies("counter", "an update's timestamp is its dependencies plus itself");
+    "stamps with all it holds", "the timestamp shows all that the replica knows",
+        { stamp: |_, me, seq, held| held.with(me, seq) } => dies("pair", "an update's timestamp is its dependencies plus itself");
     "counts from the client's past", "the client has the newest count",
-        { stamp: |prev, me, _, _| prev.with(me, prev.get(me) + 1) } => dies("pair", "a timestamp names one update");
-    "counts the whole timestamp", "it is the replica's timestamp now (C9)",
-        { count: |held, _, ts| { let mut held = held.clone(); held.merge(ts); held } } => dies("counter", "the log has no holes");
+        { stamp: |prev, me, _, _| prev.with(me, prev.get(me) + 1) } => dies("pair", "timestamps are unique");
+    "counts the whole timestamp", "it is the replica's timestamp now",
+        { count: |held, _, ts| { let mut held = held.clone(); held.merge(ts); held } } => dies("counter", "the log has no gaps");
 
     // ---- execution ----
-    "executes before the past", "it was logged, so run it",
-        { awaits: |_, _, _| None } => dies("histories", "a write runs after what its client had read");
-    "waits for what is logged", "the paper tests the replica timestamp (C4)",
+    "executes before the past", "it is in the log, so apply it",
+        { awaits: |_, _, _| None } => dies("histories", "writes follow reads");
+    "waits for the log instead of the value", "the paper tests the replica timestamp",
         { awaits: |prev, _, held| first_beyond(prev, held) } => equivalent("a step ends with every stable record executed, and for honest timestamps the log covers a past exactly if the value does (proved: replica_test_is_value_test)");
-    "compares lexicographically", "timestamps have an order (C4d)",
-        { awaits: |prev, value_ts, _| if prev.total_cmp(value_ts).is_le() { None } else { first_beyond(prev, value_ts) } } => dies("chain", "execution respects causality");
-    "executes in key order", "while any update is stable, execute one (C3b)",
-        { rank: |_, _| 0 } => dies("chain", "execution respects causality");
-    "executes the newest first", "the newest matters most (C3b)",
-        { rank: |_, key| u128::from(u64::MAX - key.seq) } => dies("set", "equal timestamps mean equal values");
-    "makes a single pass", "all stable updates were found (C3)",
-        { goes_on: || false } => dies("counter", "nothing waits that need not wait");
-    "executes duplicates", "each record is an update (C10)",
-        { is_fresh: |_, _, _| true } => dies("twice", "an update is executed at most once");
-    "takes what is covered for executed", "the timestamp says what ran (C2)",
-        { is_fresh: |executed, ts, value_ts| !executed && !value_ts.covers(ts) } => dies("counter", "no update is taken for another");
-    "has no executed table", "the timestamp replaces it (C2)",
-        { is_fresh: |_, ts, value_ts| !value_ts.covers(ts) } => dies("loss", "an answer reflects what its timestamp covers");
-    "skips a duplicate's timestamp", "it did not run (C10)",
-        { reflect: |value_ts, ts, fresh, _| if fresh { value_ts.merge(ts) } } => dies("twice", "the replica is in good shape");
-    "reflects all that is logged", "it will run soon (C4b)",
-        { reflect: |value_ts, ts, _, held| { value_ts.merge(ts); value_ts.merge(held) } } => dies("counter", "the value reflects exactly what its timestamp covers");
+    "compares lexicographically", "timestamps have an order",
+        { awaits: |prev, value_ts, _| if prev.total_cmp(value_ts).is_le() { None } else { first_beyond(prev, value_ts) } } => dies("chain", "updates are applied in causal order");
+    "executes in key order", "apply any update that is ready",
+        { rank: |_, _| 0 } => dies("chain", "updates are applied in causal order");
+    "executes the newest first", "the newest matters most",
+        { rank: |_, key| u128::from(u64::MAX - key.seq) } => dies("set", "replicas with equal timestamps have equal values");
+    "makes a single pass", "one pass finds all updates that are ready",
+        { runs_to_fixpoint: || false } => dies("counter", "nothing stays blocked once its dependencies are met");
+    "executes duplicates", "each record is an update",
+        { is_fresh: |_, _, _| true } => dies("twice", "an update is applied at most once");
+    "takes covered updates for applied", "the timestamp shows which updates are applied",
+        { is_fresh: |executed, ts, value_ts| !executed && !value_ts.covers(ts) } => dies("counter", "no update is mistaken for another");
+    "has no executed table", "the timestamp replaces it",
+        { is_fresh: |_, ts, value_ts| !value_ts.covers(ts) } => dies("loss", "an answer contains the updates that its timestamp covers");
+    "skips a duplicate's timestamp", "the update was not applied again",
+        { reflect: |value_ts, ts, fresh, _| if fresh { value_ts.merge(ts) } } => dies("twice", "replica state is well-formed");
+    "reflects all that is logged", "it will be applied soon",
+        { reflect: |value_ts, ts, _, held| { value_ts.merge(ts); value_ts.merge(held) } } => dies("counter", "the value contains exactly the updates that its timestamp covers");
 
-    "reflects all that came with it", "the message was processed (C4b)",
-        { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => dies("chain", "a timestamp covers the past of what it covers");
+    "reflects all that came with it", "the message was processed",
+        { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => dies("chain", "timestamps are causally closed");
 
     // ---- queries ----
     "answers too early", "stale is better than late",
-        { may_answer: |_, _, _| true } => dies("pair", "an answer is as new as was asked for");
-    "answers from the log", "it was received (C4)",
-        { may_answer: |prev, _, held| held.covers(prev) } => equivalent("as \"waits for what is logged\": at the end of a step, the log covers an honest past exactly if the value does");
-    "drops queries that must wait", "the client asks again (C24)",
-        { holds_back: || false } => dies("pair", "every query ends up answered");
+        { may_answer: |_, _, _| true } => dies("pair", "a read reflects everything its session has seen");
+    "answers from the log", "it was received",
+        { may_answer: |prev, _, held| held.covers(prev) } => equivalent("as \"waits for the log instead of the value\": at the end of a step, the log covers an honest past exactly if the value does");
+    "answers only what is older", "newer is strictly newer",
+        { may_answer: |prev, value_ts, _| value_ts.covers(prev) && value_ts != prev } => dies("pair", "each request gets the correct reply");
+    "drops queries that must wait", "the client repeats the query",
+        { holds_back: || false } => dies("pair", "every query is eventually answered");
 
     // ---- gossip goes out ----
-    "sends only newer records", "timestamps are compared (C5)",
-        { lacks: |known, _, ts, _| ts.covers(known) && ts != known } => dies("pair", "every fair continuation becomes silent");
+    "sends only newer records", "timestamps are compared",
+        { lacks: |known, _, ts, _| ts.covers(known) && ts != known } => dies("pair", "gossip terminates");
+    "sends one record at a time", "small messages get through",
+        { lacks: |known, key, _, _| key.seq == known.get(key.origin) + 1 } => dies("patience", "gossip carries exactly the records that a peer may lack");
     "sends only its own records", "everyone gossips for himself",
-        { lacks: |known, key, _, me| key.origin == me && known.get(me) < key.seq } => dies("ring", "every fair continuation becomes silent");
-    "gossips records only", "without records there is no news (C14a)",
+        { lacks: |known, key, _, me| key.origin == me && known.get(me) < key.seq } => dies("ring", "gossip terminates");
+    "gossips records only", "without records there is no news",
         { has_news: |known, held, records| !known.covers(held) && records > 0 } => equivalent("a record leaves a log only when all hold it, so whoever lacks news lacks a record that is still in the log");
-    "believes what it sent arrived", "UDP on a LAN loses nothing (C7)",
-        { known_after_send: |known, sent| { let mut known = known.clone(); known.merge(sent); known } } => dies("loss", "when all is quiet, all are equal");
-    "gives no receipts", "it has nothing to say (C14)",
-        { owes: |_, _| false } => dies("pair", "every fair continuation becomes silent");
+    "assumes that sent messages arrive", "UDP on a LAN loses nothing",
+        { known_after_send: |known, sent| { let mut known = known.clone(); known.merge(sent); known } } => dies("loss", "idle replicas are equal");
+    "gives no receipts", "it has nothing to say",
+        { owes: |_, _| false } => dies("pair", "gossip terminates");
 
     // ---- gossip comes in ----
-    "merges the timestamp first", "then filters the records (C5)",
-        { takes: |_, _, claimed, ts, held| { let mut merged = held.clone(); merged.merge(claimed); !merged.covers(ts) }, reached: |contiguous, claimed| contiguous.max(claimed) } => dies("pair", "the log has no holes");
-    "takes only newer records", "older ones it has (C5)",
-        { takes: |key, next, _, ts, held| key.seq == next && ts.covers(held) } => dies("pair", "every fair continuation becomes silent");
-    "takes what it has", "the log is a set (C16)",
+    "merges the timestamp first", "then filters the records",
+        { takes: |_, _, claimed, ts, held| { let mut merged = held.clone(); merged.merge(claimed); !merged.covers(ts) }, new_prefix: |contiguous, claimed| contiguous.max(claimed) } => dies("pair", "the log has no gaps");
+    "takes only newer records", "the replica has the older ones",
+        { takes: |key, next, _, ts, held| key.seq == next && ts.covers(held) } => dies("pair", "gossip terminates");
+    "records known updates again", "the log ignores duplicates",
         { takes: |key, next, claimed, _, _| key.seq <= next && key.seq <= claimed.get(key.origin) } => dies("loss", "a record is journalled once");
-    "takes records beyond a gap", "the rest will come (C6)",
-        { takes: |key, next, _, _, _| key.seq >= next } => dies("fragments", "the log has no holes");
-    "believes what gossip claims", "the sender knows what it sent (C8)",
-        { reached: |contiguous, claimed| contiguous.max(claimed) } => dies("fragments", "the log has no holes");
-    "drops a second record", "the update ran already (C10)",
-        { keeps: |executed| !executed } => dies("twice", "the log has no holes");
+    "takes records beyond a gap", "the missing records will arrive",
+        { takes: |key, next, _, _, _| key.seq >= next } => dies("fragments", "the log has no gaps");
+    "believes claims without records", "the sender knows what it sent",
+        { new_prefix: |contiguous, claimed| contiguous.max(claimed) } => dies("fragments", "the log has no gaps");
+    "drops a second record", "the update is applied already",
+        { keeps: |executed| !executed } => dies("twice", "the log has no gaps");
     "learns across a gap", "the sender has it",
-        { learn: |known, ts, complete, _| { let mut known = known.clone(); if complete { known.merge(ts) } known } } => dies("fragments", "knowledge of a peer is never overestimated");
-    "overwrites what it knew", "the last message is the newest (C15)",
-        { learn: |known, ts, complete, covered| if complete && covered { ts.clone() } else { known.clone() } } => dies("pair", "no timestamp goes down");
+        { learn: |known, ts, complete, _| { let mut known = known.clone(); if complete { known.merge(ts) } known } } => dies("fragments", "a replica never overestimates the data of a peer");
+    "learns nothing", "the next message will tell",
+        { learn: |known, _, _, _| known.clone() } => dies("pair", "a replica accepts gossip up to the first gap");
+    "overwrites its knowledge of a peer", "the last message is the newest",
+        { learn: |known, ts, complete, covered| if complete && covered { ts.clone() } else { known.clone() } } => dies("pair", "timestamps never decrease");
 
     // ---- collection ----
-    "discards what only it knows", "it ran here (C13)",
-        { discardable: |_, _, executed| executed.clone() } => dies("pair", "a record leaves a log only when everyone has it");
-    "discards what a majority has", "the others catch up (C13)",
-        { discardable: |known, _, executed| { let mut floor = executed.clone(); known.iter().skip(1).for_each(|k| floor.meet(k)); floor } } => dies("mesh", "a record leaves a log only when everyone has it");
-    "discards what has not run", "everyone has it (P14)",
-        { discardable: |known, _, _| { let mut floor = known[0].clone(); known.iter().for_each(|k| floor.meet(k)); floor } } => dies("phantom", "a record leaves a log only when it has run there");
-    "forgets with the record", "applied by all, says the source (S42, C11)",
-        { forgets: |f| f.everywhere && f.candidate <= f.record } => dies("late", "what was forgotten never comes back");
-    "forgets what is acknowledged", "the client will not send it again (C11)",
-        { looks_back: |_| true, forgets: |f| f.candidate < f.acknowledged && !f.waiting } => dies("late", "what was forgotten is recorded nowhere again");
-    "never forgets", "memory is cheap (P25)",
-        { forgets: |_| false } => dies("counter", "the executed table ends up with what is not acknowledged");
-    "never discards", "disk is cheap (P25)",
-        { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => dies("pair", "the logs end up empty");
+    "discards records that peers lack", "this replica has applied it",
+        { discardable: |_, _, executed| executed.clone() } => dies("pair", "a log record is discarded only after every replica has it");
+    "discards records that a majority has", "the others catch up",
+        { discardable: |known, _, executed| { let mut floor = executed.clone(); known.iter().skip(1).for_each(|k| floor.meet(k)); floor } } => dies("mesh", "a log record is discarded only after every replica has it");
+    "discards records before it applies them", "everyone has it",
+        { discardable: |known, _, executed| { let mut floor = known.first().copied().unwrap_or(executed).clone(); known.iter().for_each(|k| floor.meet(k)); floor } } => dies("phantom", "a log record is discarded only after it is applied");
+    "forgets with the record", "all replicas have applied it",
+        { forgets: |f| f.everywhere && f.candidate <= f.record } => dies("late", "a late duplicate is never applied again");
+    "forgets acknowledged identifiers too early", "the client will not send it again",
+        { collects_on_arrival: |_| true, forgets: |f| f.candidate < f.acknowledged && !f.waiting } => dies("late", "a late duplicate is never recorded again");
+    "never forgets", "memory is cheap",
+        { forgets: |_| false } => dies("counter", "the deduplication table eventually holds only unacknowledged updates");
+    "forgets the last one, too", "it is acknowledged",
+        { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => dies("pair", "discarding a record removes the identifiers that it acknowledges");
+    "discards in pairs", "one at a time is slow",
+        { discardable: |known, _, executed| { let mut floor = executed.clone(); known.iter().for_each(|k| floor.meet(k)); floor.entries().map(|(_, n)| n & !1).collect() } } => dies("alone", "a log record is discarded once every replica is known to have it");
+    "never discards", "disk is cheap",
+        { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => dies("pair", "logs are eventually empty");
 
     // ---- replacement ----
-    "goes on under the old name", "it is the same machine (C17, C18)",
-        { signs: |me, updatable| match me.0 { last if last > 1 && last + 1 == updatable => Some(ReplicaId(0)), n => (n < updatable).then_some(me) } } => dies("replace", "a timestamp names one update");
-    "does not count the new one", "it catches up (C13)",
-        { counts: |peer, group| group.is_member(peer) && !group.is_newcomer(peer) } => dies("replace", "a record leaves a log only when everyone has it");
-    "credits the new one with what the old one had", "it takes its place in the table",
-        { knows_at_start: |discarded, held, newcomer| if newcomer { held.clone() } else { discarded.clone() } } => dies("replace-two", "a record leaves a log only when everyone has it");
+    "goes on under the old name", "it is the same machine",
+        { own_entry: |me, updatable| match me.0 { last if last > 1 && last + 1 == updatable => Some(ReplicaId(0)), n => (n < updatable).then_some(me) } } => dies("replace", "timestamps are unique");
+    "does not count the new one", "it catches up",
+        { blocks_discard: |peer, group| group.is_member(peer) && !group.is_newcomer(peer) } => dies("replace", "a log record is discarded only after every replica has it");
+    "credits the new replica with the old one's data", "it takes its place in the table",
+        { knows_at_start: |discarded, held, newcomer| if newcomer { held.clone() } else { discarded.clone() } } => dies("replace-two", "a log record is discarded only after every replica has it");
+
+    // ---- ordered updates ----
+    "leaves out what the leader knew", "the client's dependencies are enough",
+        { ordered_prev: |_, prev| prev.clone() } => dies("bank", "values have the properties of their service");
+    "counts one vote as a majority", "the leader knows best",
+        { is_majority: |_, _| true } => dies("bank", "ordered updates have one order");
+
+    "ignores its barrier", "an update is an update",
+        { behind_barrier: |ordered, _| ordered } => dies("bank-interest", "an immediate update has one place among all updates");
 
     // ---- the driver and the disk ----
-    "sends before it is durable", "the disk is slow (C17)",
+    "sends before it is durable", "the disk is slow",
         {} on Hasty => dies("crash", "nothing is sent before it is durable");
-    "a lying disk", "fsync was acknowledged (C17)",
-        {} on Lying => dies("crash", "no timestamp speaks of updates that do not exist");
+    "forgets timers", "a message was sent, so a reply will come",
+        {} on Drops(Timers) => dies("refused", "a timer runs for each peer and each open request");
+    "reports no replies", "the session's timestamp says it",
+        {} on Drops(Reports) => dies("reader", "a client gets each reply once");
+    "loses its state without a word", "it catches up",
+        {} on Drops(Reports) => dies("replace-loss", "a replica that lost updates reports it");
+    "repeats nothing", "the network delivers",
+        {} on Drops(Retries) => dies("patience", "an open request goes to the next replica");
+    "asks for nothing", "gossip will bring it",
+        {} on Drops(Pulls) => dies("pull", "a replica requests missing updates at once");
+    "leaves batches to the timer", "it fires soon",
+        {} on Drops(Batches) => dies("batch", "a full batch goes to every partner at once");
+    "sends the first fragment only", "the rest will follow",
+        {} on Drops(Fragments) => dies("fragments", "fragments have the same content as their message");
+    "a lying disk", "fsync was acknowledged",
+        {} on Lying => dies("crash", "timestamps refer only to existing updates");
     "forgets to journal gossip", "the peer has it",
-        {} on Forgetful => dies("pair", "the journal accounts for the replica");
+        {} on Forgetful => dies("pair", "the journal reproduces the replica");
 };
+
+impl Mutant {
+    /// The model as this bug is studied in it. Steps are judged by themselves only for the bugs that nothing
+    /// else finds out: any other one breaks such a promise at once, which would hide its consequences.
+    pub fn studied_in(&self, model: &Model) -> Model {
+        let duties = matches!(self.fate, Fate::Dies { by, .. } if properties::is_of_a_step(by));
+        Model { duties, ..model.clone() }
+    }
+}
 
 /// The mutant of this name, or whose name contains this text, if there is only one.
 pub fn find(name: &str) -> Option<&'static Mutant> {

@@ -1,9 +1,8 @@
-//! A model as a plain stateright `ActorModel`: the second opinion on the engine. Deliberately without
-//! numbers, memory or reductions, and with nothing of `engine` or `system`: what they share is the parties,
-//! the properties and the model.
+//! A model as a plain stateright `ActorModel`, to test the engine. It shares only the parties, the
+//! properties and the models with the engine, and has no reductions.
 //!
-//! It is an `ActorModel` with what stateright's own has no word for, each of which is said where it is done:
-//! requests to any manager, crashes at one moment, a network on which only some messages repeat.
+//! Some actions go beyond stateright's own: requests to any replica, crashes, and a network in which only
+//! some messages can repeat.
 
 mod player;
 
@@ -30,7 +29,7 @@ pub type PlainState = ActorModelState<Player, ()>;
 /// An action.
 pub type PlainAction = ActorModelAction<Msg, Timer, ()>;
 
-/// What travels.
+/// A message.
 pub type Msg = Sortable<Application>;
 
 type Envelopes = Network<Msg>;
@@ -104,11 +103,9 @@ impl Plain {
         }
     }
 
-    /// Hides the gossip that nobody has a reason for (a handler that does nothing), and that is said already:
-    /// what is under way, or was delivered, says the same (`ManagerLocal::said`). Where messages get lost for
-    /// good, saying it again is a way on, and is not hidden. Hides retries beyond the client's patience,
-    /// crashes of clients (a client that crashes is a client that stops) and crashes beyond the manager's
-    /// budget.
+    /// Hides gossip timers without a reason or with already sent gossip (`ManagerLocal::said`), because
+    /// they change nothing. Where messages can be lost permanently, repetition matters and stays. Also
+    /// hides repetitions and crashes beyond the bounds of the model.
     fn happens(&self, state: &PlainState, action: &PlainAction) -> bool {
         match action {
             ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
@@ -180,7 +177,8 @@ impl Plain {
         next
     }
 
-    /// Is all quiet: does no delivery change anything, and has nobody a reason to speak of its own accord?
+    /// Returns whether the system is idle: no delivery changes anything, and no node has a reason to send a
+    /// message.
     pub fn is_idle(&self, state: &PlainState) -> bool {
         let speaks = |node: usize| match &*state.actor_states[node] {
             Local::Manager(_) => self.group.members().any(|to| self.has_reason(state, node, to)),
@@ -294,8 +292,9 @@ fn condition<const N: usize>(model: &Plain, state: &PlainState) -> bool {
 macro_rules! conditions { ($($n:literal)*) => { [$(condition::<$n>),*] }; }
 
 /// One for each property and some to spare.
-const CONDITIONS: [Condition; 64] = conditions!(
+const CONDITIONS: [Condition; 96] = conditions!(
     0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34
-    35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63);
+    35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63 64 65 66 67
+    68 69 70 71 72 73 74 75 76 77 78 79 80 81 82 83 84 85 86 87 88 89 90 91 92 93 94 95);
 
 const _: () = assert!(PROPERTIES.len() <= CONDITIONS.len());

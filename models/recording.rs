@@ -1,6 +1,7 @@
 //! A run that was recorded step by step: to look at, not to go on from.
 //!
-//! Of scenarios and of traces of hosts. Knows what the pages show, and none of the protocol's types.
+//! For scenarios and for traces of real replicas. It contains only data for pages, and no types of the
+//! protocol.
 
 use crate::{
     render::{Lane, Outcome, Run, Step},
@@ -14,34 +15,34 @@ pub const STEPS_MAX: usize = 5_000;
 /// Steps that the diagram of a part of it has: more cannot be read.
 pub const DRAWN_MAX: usize = 99;
 
-/// A run, with what every party looks like after each step.
+/// A run, with the state of every party after each step.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
-    /// Who took part, what happened, and what is wrong with it.
+    /// The parties, the steps and the violations.
     pub run: Run,
-    /// What each party looks like at the start, as [`portrait`](crate::story::portrait) does.
+    /// The initial state of each party, as from [`portrait`](crate::story::portrait).
     pub starts: Vec<Value>,
-    /// For each step of the run, what it left.
+    /// The effect of each step.
     pub moments: Vec<Moment>,
-    /// What is violated at the end.
+    /// The violated properties at the end.
     pub violated: Vec<String>,
-    /// What is to be said of the whole run.
+    /// The verdict for the whole run.
     pub judged: Judged,
     /// The same in a line; nothing if it is not judged.
     pub headline: String,
     /// Why, a sentence each.
     pub why: Vec<String>,
-    /// What should have been beside what was: only what differs.
+    /// The differences between the expected and the actual output.
     pub beside: Beside,
-    /// What it is about, in its own words.
+    /// The text of the run.
     pub tale: Vec<String>,
-    /// Why nothing can follow, and what is not shown: a sentence each.
+    /// Reasons why the run cannot continue, and omitted parts. One sentence each.
     pub notes: Vec<String>,
     /// The text that is played, if it is a scenario.
     pub scenario: Option<String>,
 }
 
-/// What is to be said of a whole run.
+/// The verdict for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Judged {
     /// Nothing: it was not judged, or not to its end.
@@ -53,12 +54,12 @@ pub enum Judged {
     Bad,
 }
 
-/// Two columns of what differs.
+/// Two columns of differences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beside {
-    /// What they are.
+    /// The headings.
     pub columns: [&'static str; 2],
-    /// What differs, and how it is in either column.
+    /// The place of each difference, and its content in both columns.
     pub rows: Vec<(String, [String; 2])>,
 }
 
@@ -74,12 +75,12 @@ impl Beside {
     }
 }
 
-/// What a step left.
+/// The effect of a step.
 #[derive(Clone, Debug, Default)]
 pub struct Moment {
     /// Where the step stands: the line of a scenario, or of a file.
     pub said: String,
-    /// What the party that acted looks like; null if it is as it was.
+    /// The new state of the party that acted, or null if it did not change.
     pub portrait: Value,
     /// The messages in flight; none where that is not known.
     pub flight: Option<Vec<Flying>>,
@@ -92,7 +93,7 @@ pub struct Flying {
     pub id: u64,
     /// Its kind.
     pub kind: String,
-    /// What it is, with its way.
+    /// The message and its route.
     pub text: String,
 }
 
@@ -103,7 +104,7 @@ impl Recording {
         self.starts.push(portrait);
     }
 
-    /// Adds a step. What is beyond [`STEPS_MAX`] is left out.
+    /// Adds a step. Steps beyond [`STEPS_MAX`] are left out.
     pub fn push(&mut self, step: Step, moment: Moment) {
         if self.moments.len() < STEPS_MAX {
             self.run.steps.push(step);
@@ -128,7 +129,7 @@ impl Recording {
         }
         let first = promises.first().cloned().unwrap_or_default();
         self.run.outcome = Outcome::Violated;
-        self.run.claim = story::promise(&first);
+        self.run.claim = story::capitalised(&first);
         self.run.verdict = format!("violated at step {}", self.moments.len());
         if let Some(step) = self.run.steps.last_mut() {
             step.violates = Some(why.first().unwrap_or(&first).clone());
@@ -136,7 +137,7 @@ impl Recording {
         (self.violated, self.why) = (promises, why);
     }
 
-    /// What every party looks like after so many steps.
+    /// Returns the state of every party after this number of steps.
     pub fn parties(&self, at: usize) -> Vec<&Value> {
         let mut all: Vec<_> = self.starts.iter().collect();
         for (step, moment) in self.run.steps.iter().zip(&self.moments).take(at) {
@@ -153,31 +154,12 @@ impl Recording {
         let steps = self.run.steps[at.saturating_sub(DRAWN_MAX)..at].to_vec();
         let whole = at == self.run.steps.len();
         let outcome = if whole { self.run.outcome } else { Outcome::Recorded };
-        Run { steps, outcome, ..self.run.clone_without_steps() }
+        Run { steps, outcome, ..self.run.without_steps() }
     }
 }
 
 fn cut() -> String {
     format!("It has more steps than the {STEPS_MAX} that are shown.")
-}
-
-impl Run {
-    /// Everything but the steps.
-    fn clone_without_steps(&self) -> Self {
-        Self {
-            title: self.title.clone(),
-            model: self.model.clone(),
-            claim: self.claim.clone(),
-            verdict: self.verdict.clone(),
-            outcome: self.outcome,
-            explain: self.explain.clone(),
-            lanes: self.lanes.clone(),
-            steps: Vec::new(),
-            repeats_from: self.repeats_from,
-            notation: self.notation.clone(),
-            replay: self.replay.clone(),
-        }
-    }
 }
 
 #[cfg(test)]

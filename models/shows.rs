@@ -1,4 +1,4 @@
-//! What each model of the catalogue must show: the witnesses for whose sake it is there.
+//! The reachability checks that each model must fulfil.
 //!
 //! Without them it would be checked of a model that, say, records go to two managers, and never of one where
 //! they did. `check` fails where a complete search sees none.
@@ -11,19 +11,22 @@ pub fn shown_by(model: &str) -> &'static [&'static str] {
         .map_or(&[], |(_, witnesses)| *witnesses)
 }
 
-const OWN_WRITES: &str = "a client reads what it wrote";
-const READS_AGAIN: &str = "a client that has read asks again";
-const HEARSAY: &str = "a client is told of an update before it has seen it";
-const WRITES_AFTER_READ: &str = "a client writes after it has read";
-const UPDATE_WAITS: &str = "an update waits for its past";
+const OWN_WRITES: &str = "a client reads its own write";
+const READS_AGAIN: &str = "a client reads twice";
+const HEARSAY: &str = "a client is told about an update before it has read it";
+const WRITES_AFTER_READ: &str = "a client writes after a read";
+const UPDATE_WAITS: &str = "an update waits for its dependencies";
 const QUERY_WAITS: &str = "a query waits";
-const ORDERS: &str = "concurrent updates run in different orders";
+const ORDERS: &str = "replicas apply concurrent updates in different orders";
 const TWICE: &str = "one update is recorded twice";
-const DISCARDED: &str = "a record is discarded";
-const FORGOTTEN: &str = "an identifier is forgotten";
-const LATE: &str = "a forgotten update is requested once more";
-const OUT_OF_ORDER: &str = "a timestamp covers a count that has not all run";
-const EVERYWHERE: &str = "two updates are everywhere";
+const DISCARDED: &str = "a log record is discarded";
+const FORGOTTEN: &str = "an identifier leaves the deduplication table";
+const LATE: &str = "a late duplicate arrives";
+const OUT_OF_ORDER: &str = "a value timestamp covers an update that is not applied yet";
+const EVERYWHERE: &str = "two updates are applied everywhere";
+
+const ORDERED: &str = "an ordered update is applied at two replicas";
+const IMMEDIATE: &str = "an immediate update is applied at two replicas";
 
 const SHOWS: &[(&[&str], &[&str])] = &[
     (&["pair", "independent", "three-clients"], &[OWN_WRITES, QUERY_WAITS, ORDERS, EVERYWHERE]),
@@ -46,12 +49,24 @@ const SHOWS: &[(&[&str], &[&str])] = &[
     (&["ring"], &[DISCARDED, FORGOTTEN, EVERYWHERE]),
     (&["crossing"], &[TWICE, UPDATE_WAITS, FORGOTTEN]),
     (&["histories", "histories-crash"], &[OWN_WRITES, WRITES_AFTER_READ, ORDERS]),
+    (&["full"], &[UPDATE_WAITS, EVERYWHERE]),
+    (&["full-queries"], &[QUERY_WAITS]),
+    (&["twins"], &[TWICE, UPDATE_WAITS]),
+    (&["busy", "patience"], &[EVERYWHERE]),
+    (&["wide"], &[TWICE, FORGOTTEN, EVERYWHERE]),
+    (&["fan", "overtaken"], &[UPDATE_WAITS]),
+    (&["alone", "relays", "restarted-client"], &[FORGOTTEN, EVERYWHERE]),
+    (&["refused-twice", "two-readers", "replace-fragments", "replace-again"], &[DISCARDED]),
+    (&["early-query"], &[QUERY_WAITS]),
+    (&["interrupted"], &[HEARSAY]),
     (&["replace"], &[OWN_WRITES, QUERY_WAITS, DISCARDED]),
     (&["replace-loss", "replace-two"], &[DISCARDED]),
     (&["replace-late"], &[FORGOTTEN, LATE]),
     (&["counter", "set"], &[ORDERS, UPDATE_WAITS, FORGOTTEN]),
     (&["registers"], &[TWICE, FORGOTTEN]),
-    (&["bank"], &[HEARSAY, ORDERS]),
+    (&["bank", "bank-crash", "bank-three"], &[ORDERED]),
+    (&["bank-interest"], &[IMMEDIATE, UPDATE_WAITS, EVERYWHERE]),
+    (&["bank-naive"], &[HEARSAY, ORDERS]),
     (&["mesh"], &[ORDERS, DISCARDED, EVERYWHERE]),
     (&["detour"], &[UPDATE_WAITS]),
     (&["all-at-once"], &[OWN_WRITES]),

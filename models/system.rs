@@ -1,4 +1,4 @@
-//! A model as the engine wants it: nodes that take messages and internal steps, and what is judged of them.
+//! A model as a system for the engine: nodes with messages and internal steps, and their judgement.
 
 use crate::{
     application::Application,
@@ -6,9 +6,10 @@ use crate::{
     model::{Model, Net},
     party::{ClientLocal, Disk, Life, Local, Manager, ManagerLocal, Party, Sent, Turn},
     properties::{Kind, PROPERTIES, Scope},
+    spent::{is_settled, is_spent, is_stale},
     view::{Setting, View},
 };
-use chinwag::{FrontEndId, Input, Message, ReplicaId, RequestId, Rules, Sender, Timer, Timestamp};
+use chinwag::{FrontEndId, Input, Message, Phase, ReplicaId, Rules, Sender, Timer};
 
 /// A model's system.
 #[derive(Debug)]
@@ -26,24 +27,37 @@ pub struct System {
 pub enum Happens {
     /// A timer fires.
     Timer(Timer),
-    /// A manager crashes and starts again.
+    /// A manager crashes and starts again; or a client does, without its state.
     Crash,
     /// A manager is lost, replaced, or learns of it.
     Turn(Turn),
+}
+
+/// The bit of each property in a verdict. Promises and witnesses are numbered apart, because a verdict has a
+/// word for each.
+fn bits() -> impl Iterator<Item = u32> {
+    PROPERTIES.iter().scan((0, 0), |(promises, witnesses), property| {
+        let next = match property.kind {
+            Kind::Always => promises,
+            Kind::Sometimes => witnesses,
+        };
+        *next += 1;
+        Some(*next - 1)
+    })
 }
 
 impl System {
     /// The system of a model, under these rules and with such disks.
     pub fn new(model: &Model, rules: &'static Rules, disk: Disk) -> Self {
         let parties = model.parties(rules, disk);
-        let infos = PROPERTIES.iter().enumerate().map(|(bit, p)| PropertyInfo {
+        let infos = PROPERTIES.iter().zip(bits()).map(|(p, bit)| PropertyInfo {
             name: p.sentence,
             expectation: match (p.kind, p.scope) {
                 (Kind::Sometimes, _) => Expectation::Sometimes,
                 (Kind::Always, Scope::End) => Expectation::Finally,
                 (Kind::Always, _) => Expectation::Always,
             },
-            bit: bit as u32,
+            bit,
         });
         let infos = infos.collect();
         Self { model: model.clone(), parties, setting: model.setting(), infos }
@@ -66,7 +80,7 @@ impl System {
         self.model.group().replicas.into()
     }
 
-    /// A node as those see it whom it sends something.
+    /// Returns the node as its receivers see it.
     pub fn sender(&self, node: usize) -> Sender {
         match node.checked_sub(self.managers()) {
             None => Sender::Replica(ReplicaId(node as u16)),
@@ -94,19 +108,19 @@ impl System {
         if !self.setting.whole && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
             return verdict;
         }
-        for (bit, property) in
-            PROPERTIES.iter().enumerate().filter(|(_, p)| scope.contains(&p.scope))
+        for (property, bit) in
+            PROPERTIES.iter().zip(bits()).filter(|(p, _)| scope.contains(&p.scope))
         {
             let holds = (property.holds)(&view);
             verdict = match property.kind {
-                Kind::Always => verdict.always(bit as u32, holds),
-                Kind::Sometimes => verdict.sometimes(bit as u32, holds),
+                Kind::Always => verdict.always(bit, holds),
+                Kind::Sometimes => verdict.sometimes(bit, holds),
             };
         }
         verdict
     }
 
-    /// The verdict on a whole state, in one view: what the memoised judging must agree with.
+    /// Judges a whole state in one view. The memoised judgement must give the same result.
     pub fn judge_whole(&self, locals: &[&Local]) -> Verdict {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::Node, Scope::Pair], &nodes)
@@ -135,8 +149,8 @@ impl engine::System for System {
     ) -> Option<Outcome<Self>> {
         let input = Input::Message(self.sender(src), message.clone());
         let (next, sends) = self.parties[node].step(local, input);
-        // A pull that finds nothing is used up all the same, and so is a question, but by nobody who is not
-        // there.
+        // A request for updates and a question are consumed even without a result, unless the receiver is
+        // gone.
         let is_there =
             !matches!(local, Local::Manager(m) if m.waits_for_copy() || m.life == Life::Lost);
         let acts = next != *local
@@ -155,11 +169,16 @@ impl engine::System for System {
                 if manager.crashes > 0 && manager.speaks() {
                     events.push(Happens::Crash);
                 }
+                events.extend(self.wants_to_lead(node, manager));
                 events.extend(self.turns(node, manager, Manager::turns));
                 events
             }
-            Local::Client(client) if client.retries > 0 => overdue(client),
-            Local::Client(_) => Vec::new(),
+            Local::Client(client) => {
+                let mut events = if client.retries > 0 { overdue(client) } else { Vec::new() };
+                let restarts = client.restarts < self.model.restarts;
+                events.extend(restarts.then_some(Happens::Crash));
+                events
+            }
         }
     }
 
@@ -168,6 +187,10 @@ impl engine::System for System {
             (Happens::Crash, Party::Manager(party), Local::Manager(local)) => {
                 Outcome::quiet(Local::Manager(party.crash(local)))
             }
+            (Happens::Crash, Party::Client(party), Local::Client(local)) => {
+                let (next, sends) = party.restart(local);
+                self.outcome((Local::Client(next), sends))
+            }
             (Happens::Turn(turn), Party::Manager(party), Local::Manager(local)) => {
                 let (next, sends) = party.turn(local, *turn);
                 self.outcome((Local::Manager(next), sends))
@@ -175,12 +198,12 @@ impl engine::System for System {
             (Happens::Timer(timer), party, local) => {
                 self.outcome(party.step(local, Input::Timer(*timer)))
             }
-            (Happens::Crash | Happens::Turn(_), ..) => unreachable!("clients do not crash"),
+            (Happens::Crash | Happens::Turn(_), ..) => unreachable!("clients are not replaced"),
         }
     }
 
-    /// Monotonicity makes it so: what a node has logged, learnt, finished or been told stays so, and what a
-    /// crash may take is looked at where it leaves a manager. `check_dead` tries it on every step taken.
+    /// This follows from monotonicity: logged, learnt, finished and reported updates stay so. Data that a
+    /// crash can take is checked when it leaves a replica. `check_dead` tests this for every step.
     fn is_dead(&self, node: usize, local: &Local, src: usize, message: &Self::Message) -> bool {
         let spent = match (&self.parties[node], local) {
             (Party::Manager(party), Local::Manager(local)) => is_spent(party, local, src, message),
@@ -204,6 +227,7 @@ impl engine::System for System {
         match local {
             Local::Manager(manager) => {
                 let mut events = self.gossip_with_reason(node, manager);
+                events.extend(self.wants_to_lead(node, manager));
                 events.extend(self.turns(node, manager, Manager::fair_turns));
                 events
             }
@@ -272,6 +296,7 @@ impl engine::System for System {
         match event {
             Happens::Timer(Timer::Gossip { .. }) => "gossip timer",
             Happens::Timer(Timer::Retry { .. }) => "retry",
+            Happens::Timer(Timer::Order) => "vote timer",
             Happens::Crash => "crash",
             Happens::Turn(Turn::BackedUp) => "backup",
             Happens::Turn(Turn::Restored) => "restored",
@@ -301,6 +326,18 @@ impl System {
         which(party, local).into_iter().map(Happens::Turn).collect()
     }
 
+    /// A message is late or lost in the network, so the repetitions of a leader add nothing.
+    fn wants_to_lead(&self, node: usize, local: &ManagerLocal) -> Option<Happens> {
+        let Party::Manager(party) = &self.parties[node] else { return None };
+        let (state, view) = (&local.state, local.state.replica.votes().view);
+        let is_possible = match state.sequencer.phase {
+            Phase::Follower => view.round < self.model.views.into(),
+            _ => self.model.net != Net::Once,
+        };
+        let awaits = party.node_of(local).awaits_order(state);
+        (is_possible && awaits).then_some(Happens::Timer(Timer::Order))
+    }
+
     fn gossip_with_reason(&self, node: usize, local: &ManagerLocal) -> Vec<Happens> {
         let Party::Manager(party) = &self.parties[node] else { return Vec::new() };
         let speaker = party.node_of(local);
@@ -312,74 +349,10 @@ impl System {
     }
 }
 
-/// After how many repetitions without an answer a client gives up that may wait for what is lost.
+/// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
 pub(crate) const TRIES_IN_VAIN: u8 = 4;
 
 fn overdue(client: &ClientLocal) -> Vec<Happens> {
     let numbers = client.state.in_flight.keys();
     numbers.map(|number| Happens::Timer(Timer::Retry { number: *number })).collect()
-}
-
-fn hears(node: &chinwag::ReplicaManager, said: u16) -> bool {
-    (node.rules().hears)(said, node.group.epoch)
-}
-
-/// Has the manager got out of the message all that it ever will?
-fn is_spent(
-    party: &Manager,
-    local: &ManagerLocal,
-    src: usize,
-    message: &Message<Application>,
-) -> bool {
-    let replica = &local.state.replica;
-    match (local.life, message) {
-        (Life::Lost, _) | (Life::Restored, Message::Update(_)) => return true,
-        (Life::Waits { .. }, _) | (_, Message::Tell { .. }) => return false,
-        // Not heard yet, or not any more.
-        (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
-            return gossip.epoch < party.node_of(local).group.epoch;
-        }
-        _ => {}
-    }
-    match message {
-        Message::Update(update) => is_finished(party, local, update.id),
-        Message::Gossip(gossip) => {
-            // A crash resets the table to what has left the log.
-            let floor = |row: usize| match local.crashes {
-                0 => &local.state.table[row],
-                _ => replica.discarded(),
-            };
-            let beyond = |known: &Timestamp| known.covers(&gossip.ts) && *known != gossip.ts;
-            let rows = gossip.table.iter().enumerate();
-            gossip.log.iter().all(|r| r.key().seq <= replica.replica_ts().get(r.origin))
-                && (!gossip.complete || floor(src).covers(&gossip.ts))
-                && rows.into_iter().all(|(row, ts)| floor(row).covers(ts))
-                && (!gossip.asks || beyond(floor(src)))
-        }
-        Message::Pull { .. } | Message::Query { .. } => false,
-        _ => true,
-    }
-}
-
-/// Will the manager refuse the request for ever, without a word?
-fn is_finished(party: &Manager, local: &ManagerLocal, id: RequestId) -> bool {
-    local.state.replica.known(id).finished && (local.late || !party.watches_late)
-}
-
-/// Has the request been answered?
-fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
-    let (state, number) = (&client.state, id.serial.number);
-    number < state.next && !state.in_flight.contains_key(&number)
-}
-
-/// Has the client got out of the message all that it ever will? `from` is the telling client, if one tells.
-fn is_stale(client: &ClientLocal, from: usize, message: &Message<Application>) -> bool {
-    let state = &client.state;
-    let settled = |id| is_settled(client, id);
-    match message {
-        Message::UpdateReply { id, ts } => settled(id) && state.ts.covers(ts),
-        Message::QueryReply { id, .. } | Message::Refused { id, .. } => settled(id),
-        Message::Tell { ts, .. } => state.ts.covers(ts) && client.heard >> from & 1 == 1,
-        _ => true,
-    }
 }

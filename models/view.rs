@@ -1,4 +1,5 @@
-//! What a property may look at: replica managers and clients, from a checker, a simulator or a trace.
+//! The part of a system that a property can read: replicas and clients, from a checker, a simulator or a
+//! trace.
 
 use crate::{
     application::{Tag, Tags},
@@ -6,12 +7,12 @@ use crate::{
 };
 use chinwag::{Group, LogRecord, ReplicaId, Timestamp};
 
-/// What is fixed about the system that is judged.
+/// The constants of the system.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// Who is in the cluster.
+    /// The members of the cluster.
     pub group: Group,
-    /// Do all clients tell the truth about what they have seen?
+    /// Whether all clients state their dependencies correctly.
     pub honest: bool,
     /// Does everyone hear of everyone in the end?
     pub whole: bool,
@@ -20,7 +21,7 @@ pub struct Setting {
     pub lawful: bool,
     /// The updates that the clients ask for in all.
     pub asked: Tags,
-    /// Which replica manager may be replaced.
+    /// Which replica may be replaced.
     pub replaced: Option<ReplicaId>,
 }
 
@@ -28,11 +29,11 @@ pub struct Setting {
 /// or pair in it, so that the checker may judge small views and remember the verdicts.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
-    /// What is fixed.
+    /// The constants.
     pub setting: &'a Setting,
-    /// Replica managers, each with its place: those that serve.
+    /// Replicas, each with its place: those that serve.
     pub managers: Vec<(ReplicaId, &'a ManagerLocal)>,
-    /// Those that have lost their state: of them, only what they once received is looked at.
+    /// Replicas that have lost their state. Only the updates that they had received are relevant.
     pub lost: Vec<(ReplicaId, &'a ManagerLocal)>,
     /// Clients.
     pub clients: Vec<&'a ClientLocal>,
@@ -78,13 +79,13 @@ impl<'a> View<'a> {
         between(a.0, b.1) || between(b.0, a.1)
     }
 
-    /// Every ordered pair of different managers, whatever became of them.
+    /// Returns all ordered pairs of different replicas, including lost ones.
     pub fn all_pairs(&self) -> impl Iterator<Item = (&'a ManagerLocal, &'a ManagerLocal)> + '_ {
         let all = || self.managers.iter().chain(&self.lost).copied();
         all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a.1, b.1)))
     }
 
-    /// Who is lost, and up to which of its updates somebody else holds them, if it made more.
+    /// Returns the lost replica, and the last of its updates that another replica has, if it recorded more.
     pub fn lost_beyond(&self) -> Option<(ReplicaId, u64)> {
         self.lost.iter().find_map(|(lost, ghost)| {
             let made = ghost.records().filter(|r| r.origin == *lost).count() as u64;
@@ -94,7 +95,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Does whoever has seen this wait for an update that is lost for good (C19)?
+    /// Returns whether this timestamp contains a permanently lost update.
     pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
         self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }

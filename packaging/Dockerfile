@@ -12,6 +12,7 @@ RUN useradd --system --uid 10001 --home-dir /var/lib/chinwag --create-home chinw
 USER 10001:10001
 VOLUME /var/lib/chinwag
 EXPOSE 4001/udp 9464/tcp
-ENV CHINWAG_LOG_FORMAT=json
+# The configuration and the keys are for clients, for example `docker exec NAME chinwag status`.
+ENV CHINWAG_LOG_FORMAT=json CHINWAG_CONFIG=/etc/chinwag/cluster.toml CHINWAG_KEYS=/etc/chinwag-ring/ring
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/libexec/chinwag/start.sh"]

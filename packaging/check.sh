@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks what is packaged, with validators from PyPI; and starts one replica manager as the container would, and reads
-# its figures with Prometheus' own parser. It builds no image: that needs a Docker daemon.
+# Checks the packages with validators from PyPI. Then it starts one replica as the container does, and reads its metrics
+# with the parser of Prometheus. It builds no image, because that needs a Docker daemon.
 set -euo pipefail
 cd "$(dirname "$0")"
 work=$(mktemp -d)
@@ -53,7 +53,7 @@ if command -v systemd-analyze >/dev/null; then
   echo "chinwag.service: verified"
 fi
 
-# One replica manager, by the script of the container.
+# One replica, started by the script of the container.
 cargo build --locked --quiet --bin chinwag --manifest-path ../Cargo.toml
 PATH=$(cd .. && pwd)/${CARGO_TARGET_DIR:-target}/debug:$PATH
 port=$("$python" -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
@@ -63,7 +63,7 @@ chinwag keygen "$work/ring"
 export CHINWAG_KEYS=$work/ring
 start() {
   env HOSTNAME=chinwag-0 CHINWAG_CLUSTER="$work/cluster.toml" CHINWAG_DATA="$work/data" CHINWAG_RING="$work/ring" \
-    CHINWAG_LISTEN="127.0.0.1:$port" CHINWAG_HTTP="127.0.0.1:$port" ./start.sh 2>>"$work/log" &
+    CHINWAG_LISTEN="[::]:$port" CHINWAG_HTTP="[::]:$port" ./start.sh 2>>"$work/log" &
   pid=$!
 }
 healthy() {
@@ -98,4 +98,6 @@ else:
 EOF
 kill "$pid" && wait "$pid"
 pid=
-echo "start.sh: starts, stops and starts again with what was kept"
+# On a full volume, start.sh could not write anything.
+test "$(ls "$work/data")" = data
+echo "start.sh: starts, stops, and starts again with the same data"

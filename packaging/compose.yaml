@@ -1,5 +1,5 @@
-# Three replica managers on one machine, and a client.
-# The service `keys` makes the key ring, once.
+# Three replicas on one machine, and a client.
+# The service `key_file` makes the key ring, once.
 #   docker compose -f packaging/compose.yaml up --build --detach
 #   docker compose -f packaging/compose.yaml run --rm client update put door open
 #   docker compose -f packaging/compose.yaml run --rm client top
@@ -48,9 +48,6 @@ services:
     image: chinwag
     profiles: ["client"]
     entrypoint: ["chinwag"]
-    environment:
-      CHINWAG_CONFIG: /etc/chinwag/cluster.toml
-      CHINWAG_KEYS: /etc/chinwag-ring/ring
     volumes: ["./cluster.toml:/etc/chinwag/cluster.toml:ro", "ring:/etc/chinwag-ring:ro"]
 
 volumes:

@@ -1,7 +1,7 @@
-# Three replica managers. First make a key ring, and a secret of it:
+# Three replicas. First make a key ring, and a secret of it:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
 # Besides, the network policy lets only pods of this namespace that carry
-# the label chinwag/client in, besides the replica managers themselves.
+# the label chinwag/client in, besides the replicas themselves.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -19,7 +19,7 @@ metadata:
   labels: { app: chinwag }
 spec:
   clusterIP: None
-  # A replica manager is not ready before it has heard from its peers, and they find it by this name.
+  # A replica is not ready before it has heard from its peers, and they find it by this name.
   publishNotReadyAddresses: true
   selector: { app: chinwag }
   ports:
@@ -50,7 +50,10 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        # Lets the replica read its key ring, which root owns.
         fsGroup: 10001
+        # Otherwise each start opens the private data directory to the group.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       affinity:
         podAntiAffinity:

@@ -11,6 +11,6 @@ if [[ ${1:-} == --list ]]; then
   exec python3 scripts/book/run.py "$@"
 fi
 cargo build --locked --quiet --release --bins
-cargo build --locked --quiet --examples
+cargo build --locked --quiet --release --examples
 python3 scripts/book/red.py
 python3 scripts/book/run.py "$@"

@@ -2,7 +2,7 @@
 # Measures this program beside the limits of the machine and beside other servers, on loopback, in turns: a
 # machine that others use changes its mind, so only ratios within one run mean anything, and of several
 # rounds the middle one is shown. Needs python3. Uses redis-server and redis-benchmark (Debian: redis-server,
-# redis-tools) and, beside three replica managers, three nodes of etcd under wrk (Debian: etcd-server, wrk), if they
+# redis-tools) and, beside three replicas, three nodes of etcd under wrk (Debian: etcd-server, wrk), if they
 # are there; what is missing is said. etcd has no load generator in Debian for so small values, so it is asked over
 # its HTTP gateway, which has a price of its own.
 #
@@ -23,7 +23,7 @@ trap finish EXIT
 
 port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 
-replica() { # NAME LEVEL: one replica manager at this level of durability
+replica() { # NAME LEVEL: one replica at this level of durability
   cat >"$work/$1.toml" <<TOML
 cluster = "$1"
 service = "kv"
@@ -58,17 +58,20 @@ print(row["rps"], float(row["p50_latency_ms"]) * 1000)' |
     { read -r rate half && row "$1" "$2" "$rate" "$half"; }
 }
 
-etcd_put() { # CLIENTS: three nodes, one of which is asked
+http() { # CASE CLIENTS URL METHOD BODY: one of three servers is asked
   local figures
-  figures=$(wrk -t1 -c"$1" -d"${seconds}s" -s "$work/put.lua" "${doors[0]}/v3/kv/put" 2>&1 >/dev/null)
+  figures=$(METHOD=$4 BODY=$5 wrk -t1 -c"$2" -d"${seconds}s" -s "$work/request.lua" "$3" 2>&1 >/dev/null)
   read -r rate half failed <<<"$figures"
-  [[ $failed == 0 ]] || { echo "etcd: $failed requests failed" >&2; exit 1; }
-  row "etcd put, three nodes" "$1" "$rate" "$half"
+  [[ $failed == 0 ]] || { echo "$1: $failed requests failed" >&2; exit 1; }
+  row "$1" "$2" "$rate" "$half"
 }
 
 replica durable fsync
 replica volatile memory
-"$chinwag" cluster --dir "$work/three" --replicas 3 >"$work/three.log" 2>&1 &
+api=$(port) bank=$(port)
+"$chinwag" cluster --dir "$work/three" --replicas 3 --api "$api" >"$work/three.log" 2>&1 &
+started+=($!)
+"$chinwag" cluster --dir "$work/bank" --replicas 3 --service bank --api "$bank" >"$work/bank.log" 2>&1 &
 started+=($!)
 if command -v redis-server >/dev/null && command -v redis-benchmark >/dev/null; then
   always=$(port) everysec=$(port)
@@ -79,17 +82,21 @@ if command -v redis-server >/dev/null && command -v redis-benchmark >/dev/null; 
     started+=($!)
   done
 fi
-if command -v etcd >/dev/null && command -v wrk >/dev/null; then
-  # An operation in the gateway's words: 32 bytes under one key, both in base64.
-  cat >"$work/put.lua" <<'LUA'
-wrk.method = "POST"
-wrk.body = '{"key":"a2V5","value":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}'
+# 32 bytes, and the same under one key in the words of etcd's gateway, in base64.
+text=0123456789abcdef0123456789abcdef
+etcd_text='{"key":"a2V5","value":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}'
+if command -v wrk >/dev/null; then
+  cat >"$work/request.lua" <<'LUA'
+wrk.method = os.getenv("METHOD")
+wrk.body = os.getenv("BODY")
 wrk.headers["Content-Type"] = "application/json"
 function done(summary, latency)
   io.stderr:write(string.format("%f %f %d\n", summary.requests / summary.duration * 1e6, latency:percentile(50),
     summary.errors.status + summary.errors.timeout))
 end
 LUA
+fi
+if command -v etcd >/dev/null && command -v wrk >/dev/null; then
   peers=() doors=()
   for node in 0 1 2; do peers+=("http://127.0.0.1:$(port)") doors+=("http://127.0.0.1:$(port)"); done
   for node in 0 1 2; do
@@ -106,15 +113,19 @@ done
 sleep 4
 
 for _ in $(seq "$rounds"); do
-  ours "udp echo" 16 limit-udp
+  ours "udp echo" 16 baseline-udp
   ours "query" 16 query --config "$work/durable.toml"
   ours "update, memory" 16 update --config "$work/volatile.toml"
   for clients in 1 16 64; do
-    ours "durable echo" "$clients" limit-durable --dir "$work"
+    ours "durable echo" "$clients" baseline-fsync --dir "$work"
     ours "update, fsync" "$clients" update --config "$work/durable.toml"
     [[ -z ${always:-} ]] || redis "redis set, always" "$clients" "$always" set $((clients * 300))
-    ours "update, three RMs" "$clients" update --config "$work/three/cluster.toml"
-    [[ -z ${doors:-} ]] || etcd_put "$clients"
+    ours "update, three replicas" "$clients" update --config "$work/three/cluster.toml"
+    if command -v wrk >/dev/null; then
+      http "HTTP update, three replicas" "$clients" "http://127.0.0.1:$api/v1/kv/key" PUT "$text"
+      http "HTTP forced update, three replicas" "$clients" "http://127.0.0.1:$bank/v1/update" POST '{"Withdraw":0}'
+    fi
+    [[ -z ${doors:-} ]] || http "etcd put, three nodes" "$clients" "${doors[0]}/v3/kv/put" POST "$etcd_text"
   done
   if [[ -n ${everysec:-} ]]; then
     redis "redis set, everysec" 16 "$everysec" set 50000
@@ -139,7 +150,9 @@ for (case, clients), rows in found.items():
 print("\n| ratio | clients | of the middles | aim |\n|---|---|---|---|")
 for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "redis set, always", 1.5),
                   ("query", "udp echo", 0.75), ("query", "redis get", None),
-                  ("update, three RMs", "etcd put, three nodes", 3),
+                  ("update, three replicas", "etcd put, three nodes", 3),
+                  ("HTTP update, three replicas", "etcd put, three nodes", 3),
+                  ("HTTP forced update, three replicas", "etcd put, three nodes", 1),
                   ("update, memory", "redis set, everysec", None)]:
     for clients in [1, 16, 64]:
         if (a, clients) in middle and (b, clients) in middle:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Three replica managers, each a process with its own data directory; clients add to a set all the while.
-# Each replica manager is killed with SIGKILL in turn and started again. Ends with exit code 0 if nothing that
+# Three replicas, each a process with its own data directory; clients add to a set all the while.
+# Each replica is killed with SIGKILL in turn and started again. Ends with exit code 0 if nothing that
 # was acknowledged is missing anywhere and all three are equal. No fixed ports, nothing left behind.
 #
 #   scripts/demo.sh [PATH OF chinwag]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Verifies every model that is not deep, and puts what came of it into README.md, between its markers: the
+# Verifies every model that is not deep, and puts what came of it into docs/models.md, between its markers: the
 # output, in short, and the table of figures. Says what was found, as expected or not, and ends as `check`
 # did. Needs python3. With --deep, it runs the deep models too and writes their table, and leaves the rest as
 # it is.
@@ -17,7 +17,7 @@ python3 - "$found" "$*" <<'PYTHON'
 import json, os, re, sys
 
 found = json.load(open(sys.argv[1] + "/json"))
-text = open("README.md").read()
+text = open("docs/models.md").read()
 
 def put(marker, lines):
     global text
@@ -36,7 +36,7 @@ def row(m):
 
 models, deep = found["models"], "--deep" in sys.argv[2]
 begun = [m for m in models if "unique" in m]
-rows = ["| model | what it is for | unique | generated | depth | seconds | bytes a state | search |",
+rows = ["| model | purpose | unique | generated | depth | seconds | bytes a state | search |",
         "|---|---|--:|--:|--:|--:|--:|---|"]
 rows += [row(m) if "unique" in m else f"| `{m['name']}` | {m['purpose']} | | | | | | **{m['end']}** |"
          for m in models if m["deep"] == deep]
@@ -52,6 +52,6 @@ if not deep:
     last = max(n for n in range(heading, ends) if not output[n].startswith(" "))
     output[heading + 4:last] = [f".. {len(models) - 6} more models"]
     put("output", ["```text", *output, "```"])
-open("README.md", "w").write(text)
+open("docs/models.md", "w").write(text)
 PYTHON
 exit $exit

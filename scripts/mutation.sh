@@ -1,5 +1,5 @@
 #!/bin/sh
-# Mutates src/protocol, one place at a time, and runs the fast tests of it (docs/mutation.md).
+# Mutates src/core/protocol, one place at a time, and runs the fast tests of it (docs/internals/mutation.md).
 #
 #   scripts/mutation.sh [options of `cargo mutants`]     needs: cargo install cargo-mutants
 #
@@ -11,7 +11,7 @@ tests="inductive protocol seed timestamps schedules"
 
 rm -rf "$copy/src" "$copy/tests"
 mkdir -p "$copy/src" "$copy/tests"
-cp -r "$root/src/lib.rs" "$root/src/protocol" "$root/src/services" "$copy/src"
+cp -r "$root/src/lib.rs" "$root/src/core/protocol" "$root/src/core/services" "$copy/src"
 for name in $tests; do cp "$root/tests/$name.rs" "$copy/tests"; done
 cp -r "$root/tests/common" "$root/tests/protocol" "$root/tests/seed" "$root/tests/inductive" "$copy/tests"
 cp "$root/Cargo.lock" "$copy"
@@ -37,4 +37,4 @@ opt-level = 0
 debug = false
 END
 cd "$copy"
-exec cargo mutants --in-place --file 'src/protocol/**' --timeout 60 "$@"
+exec cargo mutants --in-place --file 'src/core/protocol/**' --timeout 60 "$@"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Ten million updates by three replica managers on loopback, one of which is away for a part of it: does memory
+"""Ten million updates by three replicas on loopback, one of which is away for a part of it: does memory
 stay bounded? Samples the resident memory and the log of each process; writes DIR/soak.csv and DIR/soak.svg, and
 prints what must be so: all three end up with the same and with empty logs, and those that stayed are back
 within twice the memory that they had before.

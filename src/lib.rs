@@ -1,24 +1,23 @@
 //! The gossip architecture (lazy replication), as one protocol that is model-checked and deployed.
 //!
-//! Clients send updates and queries to any replica manager. Each request says what its client has seen; an
-//! update is logged and answered at once and runs in causal order, a query waits until the value is as new.
-//! Replica managers tell each other in gossip.
+//! Clients send updates and queries to any replica. Each request contains a timestamp of the updates that its
+//! client has seen. A replica logs an update, replies at once, and applies updates in causal order. A query
+//! waits until its dependencies are applied. Replicas exchange updates by gossip.
 //!
-//! | where | what | feature |
+//! | Item | Content | Feature |
 //! |---|---|---|
-//! | [`protocol`] | the decisions: pure handlers, with all of them by name in [`rules`] | |
-//! | [`Service`] | what a program implements to have its state replicated, and the law that it must obey | |
-//! | [`services`] | services that obey it, and [`services::BankAccount`], which does not | |
-//! | `actor` | the parties as stateright actors, to check a service of your own with | `checker` |
-//! | `runtime` | nodes over UDP with durable storage, and their clients | `runtime` |
-//!
-//! The models, the properties, the seeded bugs and the program `check` are in the package `chinwag-models`,
-//! which is not published.
+//! | [`Service`] | the trait for replicated data: implement it for your own type | |
+//! | [`services`] | ready-made services, and [`services::NaiveAccount`] as a counterexample | |
+//! | `program` | the commands of a deployed service, from `cluster` to `restore` | `program` |
+//! | [`runtime`] | replicas over UDP with durable storage, and clients | `runtime` |
+//! | [`protocol`] | the protocol as pure functions; [`rules`] lists every decision | |
+//! | `law` | the test that concurrent updates of a service commute | `law` |
+//! | `actor` | the protocol as stateright actors | `checker` |
 //!
 //! # A service
 //!
 //! ```
-//! use chinwag::{Applied, Service};
+//! use chinwag::{AppliedUpdate, Service};
 //! use serde::{Deserialize, Serialize};
 //!
 //! /// How often a page was read.
@@ -30,7 +29,7 @@
 //!     type Query = ();
 //!     type Answer = u64;
 //!
-//!     fn apply(&mut self, update: Applied<'_, u32>) {
+//!     fn apply(&mut self, update: AppliedUpdate<'_, u32>) {
 //!         self.0 = self.0.wrapping_add(u64::from(*update.op)); // Total, and commutes.
 //!     }
 //!
@@ -40,23 +39,21 @@
 //! }
 //! ```
 //!
-//! # What is promised, and what is absent
+//! # Guarantees
 //!
-//! In the words of the properties that the models check, within their bounds: a client reads its own writes
-//! and never sees less than it has seen; execution respects causality; an update is executed at most once;
-//! every update ends up executed everywhere, if messages get through; nothing is sent before it is durable.
+//! Clients get causal consistency with all four session guarantees. Every replica applies an update once, and
+//! finally has all updates. An acknowledged update is on disk. The models check these properties within their
+//! bounds, and `docs/guarantees.md` states them exactly.
 //!
-//! Absent: forced and immediate updates (one total order), so nothing that must refuse an update by the
-//! value, such as a bank account; change of membership.
+//! A service can ask for a total order for some operations, and refuse them because of the current value:
+//! see [`Service::order`] and [`services::BankAccount`]. These need a majority of the replicas.
 
-#[cfg(feature = "checker")]
-pub mod actor;
-pub mod protocol;
-#[cfg(feature = "runtime")]
-pub mod runtime;
-pub mod services;
+#[doc(inline)]
+pub use chinwag_core::*;
 
-pub use protocol::*;
+#[cfg(feature = "program")]
+#[doc(inline)]
+pub use chinwag_program::{program, program_with_syntax, ready_made_program};
 
 /// The README's programs are compiled.
 #[cfg(all(doctest, feature = "runtime"))]

@@ -1,4 +1,5 @@
-//! The asynchronous client: many sessions on one thread, dropped futures, the errors of the blocking one.
+//! The asynchronous client: many sessions on one thread, dropped futures, and the same errors as in the
+//! blocking client.
 #![cfg(feature = "tokio")]
 
 use chinwag::{
@@ -19,11 +20,11 @@ use std::{
 };
 use tokio::task::{LocalSet, spawn_local};
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_millis(1);
 
-/// Replica managers in this thread that do not know of each other, and answer while they are open.
+/// Replicas in this thread that do not know each other. A test can stop the replies of each.
 #[derive(Clone)]
 struct Site {
     config: Config,
@@ -34,7 +35,6 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let sockets = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
     let config = Config {
-        speaks: None,
         cluster: "test".into(),
         service: "counter".into(),
         replicas: sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect(),
@@ -56,7 +56,6 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 async fn serve(site: Site, id: u16, socket: UdpSocket) {
     let node = ReplicaManager::new(ReplicaId(id), site.config.group());
     let config = HostConfig {
-        paced: true,
         node,
         codec: site.config.codec(),
         gossip_every: PATIENCE,
@@ -89,12 +88,12 @@ impl Site {
 
     async fn client_of(&self, replica: u16, number: u64) -> AsyncClient<Counter> {
         let mut client = self.client(number, PATIENCE).await;
-        client.route(Route::Only(ReplicaId(replica)));
+        client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
 }
 
-/// Begins it, and lets go of it.
+/// Polls a future once, and drops it.
 fn poll_once<F: Future>(future: F) {
     let polled = pin!(future).poll(&mut Context::from_waker(Waker::noop()));
     assert!(polled.is_pending(), "nobody answers");
@@ -109,7 +108,7 @@ async fn count_to_five(site: Site, number: u64) {
 }
 
 #[test]
-fn many_sessions_wait_on_one_thread_and_each_reads_its_own_writes() {
+fn many_sessions_share_one_thread() {
     run(async |site| {
         let start = |number| spawn_local(count_to_five(site.clone(), number));
         let sessions: Vec<_> = (0..50).map(start).collect();
@@ -121,15 +120,17 @@ fn many_sessions_wait_on_one_thread_and_each_reads_its_own_writes() {
 }
 
 #[test]
-fn a_dropped_future_leaves_the_session_with_exactly_what_then_holds() {
+fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
         let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
         let mut total = 0;
         for _ in 0..20 {
             site.open[0].set(false);
             poll_once(client.query(()));
-            poll_once(client.update(1)); // It was sent: the session goes on trying.
-            poll_once(client.update(100)); // It was not: that one comes first. It never is.
+            poll_once(client.update(1)); // It was sent, so the session repeats it.
+            // This update is never sent, because its future is dropped while it waits for the first one.
+            poll_once(client.update(100));
             poll_once(client.query(()));
             site.open[0].set(true);
 
@@ -141,15 +142,35 @@ fn a_dropped_future_leaves_the_session_with_exactly_what_then_holds() {
 }
 
 #[test]
-fn a_future_that_is_dropped_halfway_again_and_again_runs_its_update_once() {
+fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
         let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
         for total in 1..=30 {
-            // Dropped before, while or after the answer comes.
+            // The future is dropped before, while or after the answer arrives.
             let cut = Duration::from_micros(300 * total);
             let _ = tokio::time::timeout(cut, client.update(1)).await;
             assert_eq!(client.query(()).await.unwrap(), i128::from(total));
         }
+    });
+}
+
+#[test]
+fn flush_waits_for_all_posted_updates() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
+        site.open[0].set(false);
+        for _ in 0..100 {
+            client.post(1).await.unwrap();
+        }
+        poll_once(client.flush());
+        site.open[0].set(true);
+
+        client.flush().await.unwrap();
+
+        let mut reader = site.client_of(0, 2).await;
+        assert_eq!(reader.query(()).await.unwrap(), 100);
     });
 }
 
@@ -163,7 +184,7 @@ fn the_errors_are_those_of_the_blocking_client() {
 
         let mut reader = site.client(3, Duration::from_secs(1)).await;
         assert_eq!(reader.query(()).await.unwrap(), 0, "another one answers");
-        reader.join(&token).unwrap();
+        reader.merge_token(&token).unwrap();
         let error = reader.query(()).await.unwrap_err();
         let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
         assert_eq!(past.missing, [MissingUpdates { origin: ReplicaId(0), from: 1, to: 1 }]);
@@ -172,13 +193,13 @@ fn the_errors_are_those_of_the_blocking_client() {
         assert!(statuses[0].is_none() && statuses[1].is_some());
 
         site.open[1].set(false);
-        reader.patience(Duration::from_millis(100));
-        assert!(matches!(reader.query(()).await, Err(ClientError::Unanswered)));
-        assert!(matches!(reader.update(1).await, Err(ClientError::Indefinite { .. })));
-        assert!(matches!(reader.query(()).await, Err(ClientError::Behind)));
+        reader.set_timeout(Duration::from_millis(100));
+        assert!(matches!(reader.query(()).await, Err(ClientError::TimedOut)));
+        assert!(matches!(reader.update(1).await, Err(ClientError::OutcomeUnknown { .. })));
+        assert!(matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending)));
 
         site.open[0].set(true);
-        reader.patience(PATIENCE);
+        reader.set_timeout(PATIENCE);
         assert_eq!(reader.query(()).await.unwrap(), 2);
     });
 }

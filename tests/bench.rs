@@ -1,4 +1,5 @@
-//! `chinwag bench`: what it prints and writes. No figure is judged: they are the machine's.
+//! The output and the files of `chinwag bench`. The tests do not judge the measurements, because these depend
+//! on the machine.
 
 #![cfg(feature = "bench")]
 
@@ -11,11 +12,11 @@ fn bench(words: &[&str]) -> Output {
 }
 
 #[test]
-fn each_case_is_a_line_of_json_a_line_of_csv_and_a_point_of_the_plot() {
+fn each_case_appears_in_json_csv_and_plot() {
     let directory = tempfile::tempdir().unwrap();
     let [csv, svg] = ["a.csv", "a.svg"].map(|name| directory.path().join(name));
     let files = ["--csv", csv.to_str().unwrap(), "--svg", svg.to_str().unwrap()];
-    let load = ["limit-udp", "--clients", "1,4", "--seconds", "0.05", "--json"];
+    let load = ["baseline-udp", "--clients", "1,4", "--seconds", "0.05", "--json"];
 
     let output = bench(&[load.as_slice(), &files].concat());
 
@@ -45,19 +46,19 @@ fn a_durable_echo_leaves_no_file_behind() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
 
-    let output = bench(&["limit-durable", "--dir", path, "--seconds", "0.5"]);
+    let output = bench(&["baseline-fsync", "--dir", path, "--seconds", "0.5"]);
 
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn what_cannot_be_measured_is_named_with_what_can() {
+fn unknown_case_is_rejected_with_the_known_ones() {
     let cases = [
-        (["limit-udp", "--clients", "0"], "--clients: use 1 to 10000, not 0"),
-        (["limit-udp", "--seconds", "0"], "--seconds: use up to 3600, not 0"),
-        (["limit-udp", "--rate", "0"], "--rate: use up to 10000000, not 0"),
-        (["limit-durable", "--dir", "/nowhere"], "/nowhere: "),
+        (["baseline-udp", "--clients", "0"], "--clients: use 1 to 10000, not 0"),
+        (["baseline-udp", "--seconds", "0"], "--seconds: use up to 3600, not 0"),
+        (["baseline-udp", "--rate", "0"], "--rate: use up to 10000000, not 0"),
+        (["baseline-fsync", "--dir", "/nowhere"], "/nowhere: "),
     ];
     for (words, expected) in cases {
         let output = bench(&words);

@@ -1,23 +1,23 @@
-//! The program's words, messages and exit codes, as a person or a script meets them.
+//! Commands, messages and exit codes of the program, for people and for scripts.
 #![cfg(feature = "program")]
 
 use chinwag::runtime::udp::free_addresses;
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Write},
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
 };
 
-/// One replica manager, and where its files are.
+/// A cluster of one replica, with its files.
 struct One {
     directory: tempfile::TempDir,
     replica: Option<Child>,
 }
 
 impl One {
-    /// The configuration alone: nobody serves.
+    /// Writes the configuration without starting the replica.
     fn absent(service: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let address = free_addresses(1).unwrap()[0];
@@ -49,6 +49,10 @@ impl One {
         self.directory.path().join("one.toml")
     }
 
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).to_str().unwrap().to_owned()
+    }
+
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
         command.args(words).env("CHINWAG_CONFIG", self.config());
@@ -59,7 +63,7 @@ impl One {
         self.command(words).output().unwrap()
     }
 
-    /// Exit code, output, errors.
+    /// Runs a command. Returns its exit code, its output and its errors.
     fn says(&self, words: &[&str]) -> (i32, String, String) {
         let Output { status, stdout, stderr } = self.run(words);
         let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_string();
@@ -83,7 +87,7 @@ fn options_may_follow_words_and_numbers_may_be_negative() {
 }
 
 #[test]
-fn a_number_that_is_too_large_is_named_with_the_limits() {
+fn number_out_of_range_is_rejected_with_the_limits() {
     let one = One::absent("counter");
 
     let (code, _, said) = one.says(&["update", "add", "9223372036854775808"]);
@@ -95,7 +99,7 @@ fn a_number_that_is_too_large_is_named_with_the_limits() {
 }
 
 #[test]
-fn an_absent_key_is_told_from_an_empty_value() {
+fn absent_key_differs_from_an_empty_value() {
     let one = One::serving("kv");
     assert_eq!(one.says(&["update", "put", "empty", ""]).0, 0);
 
@@ -105,7 +109,49 @@ fn an_absent_key_is_told_from_an_empty_value() {
 }
 
 #[test]
-fn whoever_replies_to_a_post_that_nobody_knows_is_told() {
+fn update_without_session_replaces_the_value() {
+    let kv = One::serving("kv");
+    for value in ["open", "closed"] {
+        assert_eq!(kv.says(&["update", "put", "door", value]).0, 0);
+    }
+    assert_eq!(kv.says(&["query", "get", "door"]).1, "closed");
+    assert_eq!(kv.says(&["update", "delete", "door"]).0, 0);
+    assert_eq!(kv.says(&["query", "keys"]).1, "");
+
+    let set = One::serving("set");
+    assert_eq!(set.says(&["update", "add", "milk"]).0, 0);
+    assert_eq!(set.says(&["update", "remove", "milk"]).0, 0);
+    assert_eq!(set.says(&["query", "elements"]).1, "");
+}
+
+#[test]
+fn dash_stands_for_standard_input() {
+    let one = One::serving("kv");
+    let mut put = one.command(&["update", "put", "door", "-"]);
+    let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    put.stdin.take().unwrap().write_all(b"open\nwide\n").unwrap();
+    assert!(put.wait().unwrap().success());
+
+    assert_eq!(one.says(&["query", "get", "door"]).1, "open\nwide");
+}
+
+#[test]
+fn parallel_calls_with_one_session_wait_for_each_other() {
+    let one = One::serving("counter");
+    let session = one.path("ann");
+    let add = || {
+        one.command(&["update", "add", "1", "--session", &session]).stdout(Stdio::null()).spawn()
+    };
+    let calls: Vec<_> = (0..10).map(|_| add().unwrap()).collect();
+    for mut call in calls {
+        assert!(call.wait().unwrap().success());
+    }
+
+    assert_eq!(one.says(&["query", "value", "--session", &session]).1, "10");
+}
+
+#[test]
+fn reply_to_an_unknown_post_is_reported() {
     let one = One::serving("board");
     let session = one.directory.path().join("ann");
     let session = session.to_str().unwrap();
@@ -126,10 +172,16 @@ fn whoever_replies_to_a_post_that_nobody_knows_is_told() {
 
 #[test]
 fn the_exit_code_tells_what_is_certain() {
-    let one = One::absent("counter");
+    let mut one = One::serving("counter");
+    let session = one.path("ann");
+    assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
+    one.stop();
 
-    let (code, _, said) = one.says(&["update", "add", "1", "--timeout-ms", "100"]);
+    let again = ["update", "add", "1", "--timeout-ms", "100", "--session", &session];
+    let (code, _, said) = one.says(&again);
     assert_eq!(code, 3, "an update without a reply may or may not take effect: {said}");
+    let (code, _, said) = one.says(&["update", "add", "1", "--timeout-ms", "100"]);
+    assert_eq!(code, 1, "no replica was there, so no update was sent: {said}");
     let (code, _, said) = one.says(&["query", "value", "--timeout-ms", "100"]);
     assert_eq!(code, 1, "a query has no effect: {said}");
     let (code, _, said) = one.says(&["status", "--timeout-ms", "50"]);
@@ -143,11 +195,25 @@ fn the_exit_code_tells_what_is_certain() {
 }
 
 #[test]
-fn the_doctor_finds_who_does_not_answer_and_says_how_to_mend_it() {
+fn name_without_address_is_named_at_once() {
+    let one = One::absent("kv");
+    // No resolver sends a label of this length to a name server.
+    let name = format!("{}.invalid:7400", "x".repeat(64));
+    let text = format!("cluster = 'cli'\nservice = 'kv'\nreplicas = ['{name}']\n");
+    fs::write(one.config(), text).unwrap();
+
+    for words in [vec!["update", "put", "k", "v"], vec!["query", "keys"]] {
+        let (code, _, said) = one.says(&words);
+        assert!(code == 1 && said.contains(&name), "{code} {said}");
+    }
+}
+
+#[test]
+fn doctor_names_an_unreachable_replica_and_a_remedy() {
     let sick = One::absent("kv");
     let (code, found, said) = sick.says(&["doctor", "--timeout-ms", "50"]);
-    assert_eq!((code, said.as_str()), (1, "chinwag: 1 problems"));
-    assert!(found.contains("does not answer") && found.contains("chinwag replica"), "{found}");
+    assert_eq!((code, said.as_str()), (1, "chinwag: 1 problem"));
+    assert!(found.contains("does not answer") && found.contains("chinwag serve"), "{found}");
 
     let (code, found, said) = One::serving("kv").says(&["doctor"]);
     assert_eq!((code, said.as_str()), (0, ""));
@@ -155,7 +221,7 @@ fn the_doctor_finds_who_does_not_answer_and_says_how_to_mend_it() {
 }
 
 #[test]
-fn completions_and_a_page_for_each_command_are_made_from_the_program_itself() {
+fn program_prints_completions_and_manual_pages() {
     let one = One::absent("kv");
     for shell in ["bash", "zsh", "fish"] {
         let (code, script, _) = one.says(&["completions", shell]);
@@ -173,7 +239,7 @@ fn completions_and_a_page_for_each_command_are_made_from_the_program_itself() {
     }
 }
 
-/// What it prints, each line an object; it must succeed.
+/// Runs a command that must succeed. Returns the JSON object in each line of its output.
 fn objects(one: &One, words: &[&str]) -> Vec<Value> {
     let (code, printed, said) = one.says(words);
     assert_eq!(code, 0, "{words:?}: {said}");
@@ -182,26 +248,26 @@ fn objects(one: &One, words: &[&str]) -> Vec<Value> {
     printed.lines().map(read).collect()
 }
 
-/// The names of its fields.
+/// Returns the names of the object's fields.
 fn fields(object: &Value) -> Vec<&str> {
     object.as_object().unwrap().keys().map(String::as_str).collect()
 }
 
-/// As docs/operations.md lists them.
+/// `docs/client.md` lists the fields.
 #[test]
 fn every_command_prints_its_result_as_json() {
     let mut one = One::serving("kv");
     let put = ["update", "put", "k", "v", "--json"];
     let updated = objects(&one, &put).remove(0);
-    assert_eq!(fields(&updated), ["remark", "token", "ts"]);
+    assert_eq!(fields(&updated), ["id", "position", "remark", "token", "ts"]);
     assert_eq!(updated["ts"], json!([1]));
     let token = updated["token"].as_str().unwrap();
     let [answer] = &objects(&one, &["query", "get", "k", "--seen", token, "--json"])[..] else {
         panic!()
     };
-    assert_eq!(answer, &json!({ "answer": { "Values": ["v"] }, "token": token }));
+    assert_eq!(answer, &json!({ "answer": { "values": [{ "text": "v" }] }, "token": token }));
     let (code, _, said) = one.says(&["query", "get", "k", "--seen", "nonsense"]);
-    assert!(code == 2 && said.contains("--seen: not a session token"), "{said}");
+    assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
 
     for (words, expected) in [
         (vec!["status"], vec!["address", "replica", "status"]),
@@ -252,22 +318,49 @@ fn keys_are_printed_as_json_without_secrets() {
     assert_eq!(given, [key(new, "client", true)]);
 }
 
-#[test]
-fn a_cluster_says_as_json_where_it_is() {
-    let one = One::absent("kv");
-    let dir = one.directory.path().join("c");
-    let words = ["cluster", "--replicas", "2", "--json", "--dir", dir.to_str().unwrap()];
-    let mut cluster = one.command(&words);
+/// Runs `chinwag cluster` in this directory, calls `meanwhile`, and stops the cluster.
+fn with_cluster(one: &One, dir: &str, meanwhile: impl FnOnce(&Value)) {
+    let mut cluster = one.command(&["cluster", "--replicas", "2", "--json", "--dir", dir]);
     let mut cluster = cluster.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(cluster.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    let started: Value = serde_json::from_str(&line).unwrap();
+    meanwhile(&serde_json::from_str(&line).unwrap());
     assert!(Command::new("kill").arg(cluster.id().to_string()).status().unwrap().success());
     assert!(cluster.wait().unwrap().success());
+}
 
-    assert_eq!(fields(&started), ["config", "replicas"]);
-    assert!(PathBuf::from(started["config"].as_str().unwrap()).exists());
-    let replicas = started["replicas"].as_array().unwrap();
-    assert_eq!(replicas.len(), 2);
-    assert_eq!(fields(&replicas[1]), ["address", "http", "pid", "replica"]);
+#[test]
+fn a_cluster_says_as_json_where_it_is() {
+    let one = One::absent("kv");
+    with_cluster(&one, one.directory.path().join("c").to_str().unwrap(), |started| {
+        assert_eq!(fields(started), ["config", "replicas"]);
+        assert!(PathBuf::from(started["config"].as_str().unwrap()).exists());
+        let replicas = started["replicas"].as_array().unwrap();
+        assert_eq!(replicas.len(), 2);
+        assert_eq!(fields(&replicas[1]), ["address", "api", "http", "pid", "replica"]);
+    });
+}
+
+#[test]
+fn sessions_of_a_deleted_cluster_are_refused() {
+    let one = One::absent("kv");
+    let dir = one.directory.path().join("demo");
+    let (demo, config) = (dir.to_str().unwrap(), dir.join("cluster.toml"));
+    let [inside, outside] = [dir.join("ann"), one.directory.path().join("ann")];
+    let put = |session: &PathBuf| {
+        let files = ["--config", config.to_str().unwrap(), "--session", session.to_str().unwrap()];
+        one.says(&[&["update"], &files[..], &["put", "door", "open"]].concat())
+    };
+    let serve = |expected: [i32; 2]| {
+        with_cluster(&one, demo, |_| {
+            let said = [&inside, &outside].map(put);
+            assert_eq!(said.clone().map(|(code, ..)| code), expected, "{said:?}");
+            assert!(expected[1] == 0 || said[1].2.contains("delete its file"), "{said:?}");
+        });
+    };
+
+    serve([0, 0]);
+    serve([0, 0]);
+    fs::remove_dir_all(&dir).unwrap();
+    serve([0, 2]);
 }

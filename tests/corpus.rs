@@ -1,7 +1,7 @@
-//! The corpus of the fuzzer, replayed: every outcome has an input, and none takes more memory than it should.
+//! Decodes the corpus of the fuzzer. Each outcome has an input, and no input needs too much memory.
 #![cfg(feature = "runtime")]
 
-use chinwag::{Service, runtime::DecodeError, services::RegisterMap};
+use chinwag::{Service, runtime::DecodeError, services::Store};
 use std::{collections::BTreeMap, fs, path::Path};
 
 #[path = "common/mutate.rs"]
@@ -12,7 +12,7 @@ use mutate::{Chance, codec, mutate as damage, seeds};
 /// byte on the wire and 24 in memory, and a vector of them grows by doubling.
 const ALLOCATED_PER_BYTE: u64 = 80;
 
-/// And in any case.
+/// Bytes that decoding may allocate in addition, for any datagram.
 const ALLOCATED_ALWAYS: u64 = 256;
 
 fn corpus() -> BTreeMap<String, Vec<u8>> {
@@ -28,7 +28,7 @@ fn outcome<S: Service>(bytes: &[u8]) -> &'static str {
     codec().decode::<S>(bytes).map_or_else(DecodeError::reason, |_| "read")
 }
 
-/// Each file is called as what it came to for one of the services.
+/// The name of each file is the outcome of decoding it for one of the services.
 #[test]
 fn every_input_of_the_corpus_comes_to_what_it_came_to() {
     use chinwag::services::{BulletinBoard, Counter, OrSet};
@@ -36,7 +36,7 @@ fn every_input_of_the_corpus_comes_to_what_it_came_to() {
     assert!(corpus.len() >= 14, "{:?}", corpus.keys());
     for (name, bytes) in &corpus {
         let outcomes = [
-            outcome::<RegisterMap>(bytes),
+            outcome::<Store>(bytes),
             outcome::<Counter>(bytes),
             outcome::<OrSet>(bytes),
             outcome::<BulletinBoard>(bytes),
@@ -58,7 +58,7 @@ fn reading_a_datagram_allocates_in_proportion_to_it() {
     }
     let mut most = 0;
     for bytes in &inputs {
-        let info = allocation_counter::measure(|| drop(codec().decode::<RegisterMap>(bytes)));
+        let info = allocation_counter::measure(|| drop(codec().decode::<Store>(bytes)));
         let allowed = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
         assert!(
             info.bytes_max <= allowed,
@@ -71,10 +71,10 @@ fn reading_a_datagram_allocates_in_proportion_to_it() {
     assert!(most > 10_000, "nothing was counted: {most}");
 }
 
-/// An answer of empty strings, which take 24 times as much in memory as on the wire.
+/// An answer of empty texts, which take many times as much in memory as on the wire.
 fn many_strings() -> Vec<u8> {
     let (_, answer) = seeds().into_iter().find(|(name, _)| name == "answer").unwrap();
-    let strings = [&answer[..answer.len() - 10], &[0xf4, 0x07], &[0; 1_012][..]].concat();
-    assert_eq!(outcome::<RegisterMap>(&strings), "read", "{answer:02x?}");
+    let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();
+    assert_eq!(outcome::<Store>(&strings), "read", "{answer:02x?}");
     strings
 }

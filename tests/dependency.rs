@@ -1,9 +1,7 @@
-//! A session that builds on what only a dead replica manager held (C19), with real processes.
+//! A session that depends on an update of a lost replica, with real processes.
 #![cfg(feature = "program")]
 
-#[path = "common/processes.rs"]
-mod processes;
-
+use crate::processes;
 use chinwag::{
     ReplicaId,
     runtime::{ClientError, DurabilityConfig, MissingUpdates, Route},
@@ -15,13 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Nobody hears of anything by gossip.
+/// An interval so long that no gossip is sent during the test.
 const NEVER_MS: u64 = 3_600_000;
 
-/// How long the dependent session waits: many times as long as an answer takes.
+/// The time limit of the dependent session. It is many times as long as an answer takes.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// What a loaded machine may add to that.
+/// Additional time for a machine under load.
 const SLACK: Duration = Duration::from_secs(20);
 
 fn call(cluster: &Cluster, words: &[&str]) -> Output {
@@ -29,10 +27,10 @@ fn call(cluster: &Cluster, words: &[&str]) -> Output {
 }
 
 #[test]
-fn what_only_a_dead_replica_held_is_named_in_bounded_time_and_nobody_else_waits_for_it() {
+fn query_reports_updates_lost_with_a_replica() {
     let mut cluster = Cluster::start_with::<Counter>(3, 0, DurabilityConfig::default(), NEVER_MS);
     let mut dependent = cluster.client::<Counter>(WAIT);
-    dependent.route(Route::Only(ReplicaId(0)));
+    dependent.set_route(Route::Only(ReplicaId(0)));
     let before = cluster.client::<Counter>(PATIENCE).token();
     (0..3).for_each(|_| drop(dependent.update(1).unwrap()));
     let file = cluster.directory.path().join("session");
@@ -41,7 +39,7 @@ fn what_only_a_dead_replica_held_is_named_in_bounded_time_and_nobody_else_waits_
     assert!(done.status.success(), "{done:?}");
     cluster.kill(0);
 
-    dependent.route(Route::Fastest);
+    dependent.set_route(Route::Fastest);
     let start = Instant::now();
     let error = dependent.query(()).unwrap_err();
     assert!(start.elapsed() < WAIT + SLACK, "it took {:?}", start.elapsed());
@@ -60,16 +58,16 @@ fn what_only_a_dead_replica_held_is_named_in_bounded_time_and_nobody_else_waits_
     assert!(said.contains("rm0's updates 1..4"), "{said}");
 
     let mut other = cluster.client::<Counter>(PATIENCE);
-    other.join(&before).unwrap();
+    other.merge_token(&before).unwrap();
     other.update(10).unwrap();
     assert_eq!(other.query(()).unwrap(), 10, "who does not depend on it is served");
 
     cluster.kill(1);
     cluster.kill(2);
-    dependent.patience(Duration::from_millis(500));
-    assert!(matches!(dependent.query(()), Err(ClientError::Unanswered)), "nobody answered");
+    dependent.set_timeout(Duration::from_millis(500));
+    assert!(matches!(dependent.query(()), Err(ClientError::TimedOut)), "nobody answered");
 
     cluster.run(0, false);
-    dependent.patience(PATIENCE);
+    dependent.set_timeout(PATIENCE);
     assert_eq!(dependent.query(()).unwrap(), 4, "it was not lost after all");
 }

@@ -1,4 +1,4 @@
-//! `chinwag verify` and `chinwag dump`, on directories of every kind; and a real disk that is full.
+//! `chinwag verify` and `chinwag dump` with sound and damaged directories. Also a real disk that is full.
 #![cfg(feature = "program")]
 
 use chinwag::{
@@ -21,7 +21,8 @@ use std::{
 const GROUP: Group = Group::of(1);
 const HEADER: usize = 36;
 
-/// A process that is about to be started has our locks for a moment, too.
+/// The tests run one after the other, because a child process holds a copy of our file locks for a moment
+/// after its start.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
@@ -36,10 +37,15 @@ fn codec() -> Codec {
 
 fn open(directory: &Path, init: bool) -> DiskHost {
     let (cluster, service, replica) = ("test".into(), "counter".into(), ReplicaId(0));
-    let identity =
-        Identity { cluster, service, cluster_id: codec().cluster, group: GROUP, replica };
+    let identity = Identity {
+        cluster,
+        service,
+        cluster_id: codec().cluster,
+        group: GROUP,
+        replica,
+        types: Default::default(),
+    };
     let config = HostConfig {
-        paced: true,
         node: ReplicaManager::new(ReplicaId(0), GROUP),
         codec: codec(),
         gossip_every: Duration::from_millis(100),
@@ -65,7 +71,7 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
     }
 }
 
-/// A directory with an image of two batches, and three after it.
+/// Creates a data directory with a checkpoint of two batches, and three later batches.
 fn directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let mut host = open(directory.path(), true);
@@ -83,21 +89,21 @@ fn chinwag(words: &[&str], directory: &Path) -> (i32, String, String) {
 }
 
 #[test]
-fn a_sound_directory_is_verified_and_dumped_and_not_changed() {
+fn verify_and_dump_do_not_change_a_directory() {
     let _alone = alone();
     let directory = directory();
     let before = fs::read(directory.path().join("journal")).unwrap();
 
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
-    assert!(out.contains("rm0 of cluster \"test\"") && out.contains("up to batch 2"), "{out}");
-    assert!(out.contains("batches 3 to 5 in the journal, 0 bytes of a torn end"), "{out}");
+    assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 4 of"), "{out}");
+    assert!(out.contains("batches 5 to 7 in the journal, 0 bytes of a torn end"), "{out}");
     assert!(out.contains("sound: holds [5], reflects [5]"), "{out}");
 
     let (code, out, _) = chinwag(&["dump"], directory.path());
     assert_eq!(code, 0);
     assert!(
-        out.contains("batch 4 at byte") && out.contains("rm0:4 [4] fe5#4 7 after [0]"),
+        out.contains("batch 6 at byte") && out.contains("rm0:4 [4] fe5#4 7 after [0]"),
         "{out}"
     );
 
@@ -105,8 +111,8 @@ fn a_sound_directory_is_verified_and_dumped_and_not_changed() {
     assert_eq!(code, 0);
     let lines: Vec<serde_json::Value> =
         out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines[0]["directory"]["image"]["covers"], 2);
-    assert_eq!(lines[1]["batch"]["number"], 3);
+    assert_eq!(lines[0]["directory"]["image"]["number"], 4);
+    assert_eq!(lines[1]["batch"]["number"], 5);
     assert_eq!(lines.last().unwrap()["replica"]["value"], 35);
 
     assert_eq!(fs::read(directory.path().join("journal")).unwrap(), before);
@@ -114,7 +120,7 @@ fn a_sound_directory_is_verified_and_dumped_and_not_changed() {
 }
 
 #[test]
-fn a_torn_end_is_told_and_is_no_damage() {
+fn incomplete_last_batch_is_no_damage() {
     let _alone = alone();
     let directory = directory();
     let journal = directory.path().join("journal");
@@ -125,7 +131,7 @@ fn a_torn_end_is_told_and_is_no_damage() {
 
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
-    assert!(out.contains("batches 3 to 4 in the journal") && !out.contains(" 0 bytes of"), "{out}");
+    assert!(out.contains("batches 5 to 6 in the journal") && !out.contains(" 0 bytes of"), "{out}");
     assert!(out.contains("sound: holds [4]"), "{out}");
 }
 
@@ -135,8 +141,9 @@ fn damage_is_named_by_file_and_byte_and_what_is_before_it_can_be_read() {
     let directory = directory();
     let path = |name| directory.path().join(name);
     let journal = fs::read(path("journal")).unwrap();
-    let length = u32::from_le_bytes(*journal[HEADER..].first_chunk().unwrap()) as usize;
-    let second = HEADER + 24 + length;
+    let length = |at: usize| u32::from_le_bytes(*journal[at..].first_chunk().unwrap()) as usize;
+    let first = HEADER + 24 + length(HEADER);
+    let second = first + 24 + length(first);
     let mut damaged = journal.clone();
     damaged[second + 30] ^= 0x40;
     fs::write(path("journal"), damaged).unwrap();
@@ -145,31 +152,31 @@ fn damage_is_named_by_file_and_byte_and_what_is_before_it_can_be_read() {
         let (code, out, why) = chinwag(&words, directory.path());
         assert_eq!(code, 1);
         assert!(why.contains(&format!("journal: corrupt at byte {second}")), "{why}");
-        assert!(words == ["verify"] || out.contains("batch 3") || out.contains("\"number\":3"));
+        assert!(words == ["verify"] || out.contains("batch 5") || out.contains("\"number\":5"));
     }
 
-    fs::write(path("journal"), &journal).unwrap();
-    let mut image = fs::read(path("image")).unwrap();
-    image[HEADER + 25] ^= 1;
-    fs::write(path("image"), image).unwrap();
-    let (code, out, why) = chinwag(&["dump"], directory.path());
-    assert!(code == 1 && why.contains("image: corrupt at byte 36"), "{why}");
-    assert!(out.contains("batch 5"), "the journal is sound all the same: {out}");
-
+    let mut damaged = journal.clone();
+    damaged[HEADER + 25] ^= 1;
+    fs::write(path("journal"), &damaged).unwrap();
+    let (code, out, why) = chinwag(&["verify"], directory.path());
+    assert!(code == 0 && out.contains("sound: holds [5]"), "its second copy is sound: {why}");
     fs::remove_file(path("image")).unwrap();
     let (code, _, why) = chinwag(&["verify"], directory.path());
-    assert!(code == 1 && why.contains("the image that this journal goes on from"), "{why}");
+    assert!(code == 1 && why.contains("corrupt at byte 36: the checkpoint is damaged"), "{why}");
     fs::remove_file(path("journal")).unwrap();
     let (code, _, why) = chinwag(&["verify"], directory.path());
     assert!(code == 1 && why.contains("journal: corrupt at byte 0: the file is missing"), "{why}");
 }
 
 #[test]
-fn what_is_no_directory_of_a_replica_or_is_in_use_is_not_looked_at() {
+fn foreign_and_used_directories_are_rejected() {
     let _alone = alone();
     let empty = tempfile::tempdir().unwrap();
     let (code, _, why) = chinwag(&["verify"], empty.path());
-    assert!(code == 2 && why.contains("no replica is here"), "{why}");
+    assert!(
+        code == 2 && why.contains("is neither a backup nor the data directory of a replica"),
+        "{why}"
+    );
     let directory = directory();
     let serving = open(directory.path(), false);
     let (code, _, why) = chinwag(&["dump"], directory.path());
@@ -177,7 +184,7 @@ fn what_is_no_directory_of_a_replica_or_is_in_use_is_not_looked_at() {
     drop(serving);
 }
 
-/// A file system of its own, if the tests may mount one.
+/// A separate file system, if the test may mount one.
 struct Mounted(tempfile::TempDir);
 
 impl Mounted {
@@ -208,7 +215,7 @@ fn a_real_disk_that_is_full_refuses_updates_until_there_is_space() {
     fs::write(&filler, vec![1; 2_500_000]).unwrap();
 
     let refused = add(&mut host, Duration::ZERO, 1);
-    assert!(matches!(refused, Message::Refused { reason: Refusal::NoSpace, .. }), "{refused:?}");
+    assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
     fs::remove_file(&filler).unwrap();
     let taken = add(&mut host, SPACE_RETRY_EVERY, 1);
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");

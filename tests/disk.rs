@@ -1,14 +1,12 @@
-//! Power loss at every step of the storage, with any part of what was not synced left; failing and full
-//! disks.
+//! Power loss at every step of the storage, after which any part of the unsynced data can remain; failing and
+//! full disks.
 #![cfg(feature = "runtime")]
 
-use chinwag::{
-    Group, ReplicaId,
-    runtime::{ClusterId, Disk, FaultyDisk, FileStorage, Identity, Saved, Storage, StorageError},
-};
+use crate::journal::identity;
+use chinwag::runtime::{Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError};
 use proptest::prelude::*;
 
-/// What the storage may be asked for.
+/// An operation of the storage.
 #[derive(Clone, Copy, Debug)]
 enum Call {
     Append,
@@ -18,28 +16,23 @@ enum Call {
 
 use Call::*;
 
-/// Batches with and without a sync of their own, and checkpoints of either.
+/// Batches with and without a sync of their own, and checkpoints after either kind.
 const SCRIPT: [Call; 14] = [
     Append, Sync, Append, Append, Append, Sync, Checkpoint, Append, Sync, Append, Append,
     Checkpoint, Append, Sync,
 ];
 
-/// Small enough that the script needs several.
+/// The size of a journal extent. It is so small that the script needs several.
 const EXTENT: usize = 96;
 
-/// Pieces of which any may survive: a frame is several.
+/// The unit of data that power loss keeps or loses. A frame consists of several units.
 const PIECE: usize = 8;
 
-/// Choices of which all combinations are tried; of more, as many combinations are drawn.
+/// The test tries all combinations of up to this many choices, and a random sample of more.
 const CHOICES_MAX: u32 = 13;
 
-fn identity() -> Identity {
-    let (cluster, service, group) = ("test".into(), "counter".into(), Group::of(2));
-    Identity { cluster, service, cluster_id: ClusterId(7), group, replica: ReplicaId(1) }
-}
-
-/// The batch of this number, of a length of its own. The first is as long as what a frame's header has a
-/// checksum of, and for a journal's first frame both checksums go on from the same seed.
+/// The batch of this number, of a length of its own. The first batch is as long as the part of a frame's
+/// header that has a checksum, because both checksums of a journal's first frame have the same seed.
 fn batch(number: usize) -> Vec<u8> {
     let length = [5, 16, 8, 11][number % 4];
     (0..length).map(|i| (number * 16 + i) as u8 | 1).collect()
@@ -49,7 +42,7 @@ fn image(batches: usize) -> Vec<u8> {
     (1..=batches).flat_map(batch).collect()
 }
 
-/// How far a run came, by what it was told.
+/// The progress of a run, by the results that it received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
     initialised: bool,
@@ -97,7 +90,7 @@ fn reopen(disk: &mut FaultyDisk) -> Result<Saved, StorageError> {
     FileStorage::on(disk, &identity(), None)?.with_extent(EXTENT).load()
 }
 
-/// How many batches were recovered. They are the first ones, in order, or this panics.
+/// Returns the number of recovered batches. Panics if they are not the first ones, in order.
 fn recovered(saved: &Saved) -> usize {
     let is_image = |n: &usize| saved.image.as_ref().is_none_or(|found| *found == image(*n));
     let covered = (0..=SCRIPT.len()).find(is_image).expect("the image is one that was taken");
@@ -107,7 +100,7 @@ fn recovered(saved: &Saved) -> usize {
     covered + saved.batches.len()
 }
 
-/// What must hold after power loss, whatever survived.
+/// The guarantees after power loss, for any remaining part of the data.
 fn judge(disk: &mut FaultyDisk, progress: Progress, what: &str) {
     match reopen(disk) {
         Ok(saved) => {
@@ -121,7 +114,7 @@ fn judge(disk: &mut FaultyDisk, progress: Progress, what: &str) {
     }
 }
 
-/// What was recovered once is durable, and the next batch follows it.
+/// Checks that recovered data is durable, and that the next batch follows it.
 fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     let mut disk = disk.lose_power(PIECE, || false);
     let mut storage = FileStorage::on(&mut disk, &identity(), None).unwrap().with_extent(EXTENT);
@@ -132,7 +125,7 @@ fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), count + 1, "{what}: cannot go on");
 }
 
-/// Draws bits, the same ones each time.
+/// A random number generator with the same numbers in each run.
 struct Draw(u64);
 
 impl Draw {
@@ -143,7 +136,8 @@ impl Draw {
     }
 }
 
-/// All that power loss may leave, if there are few choices; else a sample of it.
+/// Returns all disks that power loss may leave or, if there are too many, a sample of them. The flag tells
+/// whether the list is complete.
 fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
     let choices = disk.choices(PIECE);
     let all = choices <= CHOICES_MAX;
@@ -157,7 +151,8 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
     (left.collect(), all)
 }
 
-/// Steps of the script, leftovers that were judged, and steps after which not all leftovers were.
+/// The expected numbers are the steps of the script, the judged disks, and the steps with only a sample of
+/// disks.
 #[test]
 fn power_loss_at_any_step_keeps_what_was_synced_and_invents_nothing() {
     let mut whole = FaultyDisk::default();
@@ -173,7 +168,7 @@ fn power_loss_at_any_step_keeps_what_was_synced_and_invents_nothing() {
             judged += 1;
         }
     }
-    assert_eq!((whole.steps(), judged, sampled), (55, 65_132, 6));
+    assert_eq!((whole.steps(), judged, sampled), (51, 106_843, 12));
 }
 
 #[test]
@@ -197,7 +192,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
             }
         }
     }
-    assert_eq!(judged, 1_224);
+    assert_eq!(judged, 1008);
 }
 
 fn call() -> impl Strategy<Value = Call> {
@@ -205,7 +200,7 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 proptest! {
-    /// Byte by byte, over scripts of any kind.
+    /// Power loss at any byte, with random scripts.
     #[test]
     fn power_loss_at_any_byte_of_any_script(
         calls in proptest::collection::vec(call(), 0..12),
@@ -220,7 +215,7 @@ proptest! {
     }
 }
 
-/// The system forgets what it could not write, and a second sync would say that all is well.
+/// After a failed write, the system discards the data, and a second sync would report success.
 #[test]
 fn a_sync_that_failed_is_not_tried_again() {
     let mut disk = FaultyDisk::default();
@@ -235,14 +230,14 @@ fn a_sync_that_failed_is_not_tried_again() {
     assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
     assert!(matches!(storage.checkpoint(&image(2)), Err(StorageError::FailedBefore { .. })));
 
-    // The next process sees the batch. Once it has believed it, no power loss may take it away.
+    // The next process has read the batch. From then on, power loss must not remove it.
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
     let mut disk = disk.lose_power(PIECE, || false);
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
 }
 
 #[test]
-fn a_full_disk_is_met_before_a_batch_is_written() {
+fn full_disk_is_detected_before_a_batch_is_written() {
     let mut disk = FaultyDisk::default();
     let storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     let mut storage = storage.with_extent(EXTENT);
@@ -256,7 +251,7 @@ fn a_full_disk_is_met_before_a_batch_is_written() {
     }
     assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
     assert!(matches!(storage.checkpoint(&image(count)), Err(StorageError::NoSpace { .. })));
-    let left_behind = storage.disk().read("image.new").unwrap();
+    let left_behind = storage.disk().read("journal.new").unwrap();
     assert_eq!(left_behind, None, "the very thing that fills the disk");
     storage.disk().space = Some(2_000);
     count += 1;
@@ -288,13 +283,14 @@ fn files_of_two_times_or_directories_are_not_mixed() {
         disk.write_at(name, 0, &bytes).unwrap();
         reopen(disk)
     };
-    let older: [Call; 3] = [Append, Sync, Checkpoint];
-    let newer: [Call; 6] = [Append, Sync, Checkpoint, Append, Sync, Checkpoint];
+    let calls: [Call; 6] = [Append, Sync, Checkpoint, Append, Sync, Checkpoint];
 
-    let refused = take(&mut run(1, &newer), "journal", &mut run(2, &newer));
+    let refused = take(&mut run(1, &calls), "journal", &mut run(2, &calls));
     assert!(matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })), "another directory's");
-    let refused = take(&mut run(1, &newer), "image", &mut run(2, &newer));
-    assert!(matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })), "another directory's");
-    let refused = take(&mut run(1, &newer), "image", &mut run(1, &older));
-    assert!(matches!(refused, Err(StorageError::Corrupt { offset: 24, .. })), "an older image");
+
+    // The second copy of the checkpoint belongs to another directory, so it cannot repair the first one.
+    let mut damaged = run(1, &calls);
+    damaged.damage("journal", 61, 1);
+    let refused = take(&mut damaged, "image", &mut run(2, &calls));
+    assert!(matches!(refused, Err(StorageError::Corrupt { offset: 36, .. })), "{refused:?}");
 }

@@ -1,88 +1,65 @@
-//! What an acknowledgement means at each level, full and failing disks, and state that was lost.
+//! The meaning of an acknowledgement at each durability level, full and failing disks, and lost state.
 #![cfg(feature = "runtime")]
 
+#[path = "durability/copies.rs"]
+mod copies;
 #[path = "durability/poison.rs"]
 mod poison;
 #[path = "durability/socket.rs"]
 mod socket;
+#[path = "durability/space.rs"]
+mod space;
 
+use crate::hosts::{self, Cluster, MS, MemoryHost, address, open, request};
 use chinwag::{
-    FrontEndId, Group, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
-    Timestamp, Update,
+    Group, Message, ReplicaId, Sender, Timestamp,
     runtime::{
-        ClusterId, Codec, Counters, DropReason, Durability, FaultyDisk, FileStorage, Host,
-        HostConfig, HostError, Identity, Input, Level, MemoryStorage, Output, Packet,
-        SPACE_RETRY_EVERY, Storage, StorageError,
+        ClusterId, Codec, Counters, Durability, FaultyDisk, FileStorage, Host, HostConfig,
+        HostError, Identity, Input, Level, MemoryStorage, Output, Packet, Storage, StorageError,
     },
     services::Counter,
 };
 use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Group = Group::of(2).and_read_only(1);
+const GROUP: Group = Cluster::GROUP;
 const GRACE: Duration = Duration::from_millis(300);
-const MS: Duration = Duration::from_millis(1);
 
 type OnDisk = FileStorage<FaultyDisk>;
 type DiskHost = Host<Counter, OnDisk, Counters>;
 
 fn codec() -> Codec {
-    Codec::new(ClusterId(7), GROUP)
+    hosts::codec(GROUP)
 }
 
 fn config(id: u16) -> HostConfig {
-    HostConfig {
-        node: ReplicaManager::new(ReplicaId(id), GROUP),
-        codec: codec(),
-        gossip_every: 100 * MS,
-        grace: Duration::ZERO,
-        durability: Durability::Fsync,
-        acknowledged_by: 1,
-        paced: true,
-    }
-}
-
-fn address(id: u16) -> SocketAddr {
-    ([127, 0, 0, 1], 1_000 + id).into()
+    hosts::config(id, GROUP)
 }
 
 fn identity() -> Identity {
     let (cluster, service) = ("test".into(), "counter".into());
     let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
-    Identity { cluster, service, cluster_id, group: GROUP, replica }
-}
-
-fn open<D: Storage>(config: HostConfig, storage: D, now: Duration) -> Host<Counter, D, Counters> {
-    let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
-    GROUP.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
-    host
+    Identity { cluster, service, cluster_id, group: GROUP, replica, types: Default::default() }
 }
 
 fn on_disk(durability: Durability) -> DiskHost {
     let storage = FileStorage::on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
     let config = HostConfig { durability, ..config(0) };
     let mut host = open(config, storage.with_extent(4_096), Duration::ZERO);
-    // Its first words to its peers.
+    // The first messages of the host to its peers.
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
 
-/// What power loss now would leave of rm0's replica.
+/// The state of rm0 after power loss at this moment.
 fn durable(host: &mut DiskHost) -> Timestamp {
     let disk = host.storage_mut().disk().lose_power(8, || false);
     let storage = FileStorage::on(disk, &identity(), None).unwrap();
-    open(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
-}
-
-fn request(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(number), serial: Serial { incarnation: 0, number } }
+    open::<Counter, _>(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
 }
 
 fn update(number: u64) -> Vec<u8> {
-    let (id, acknowledged) = (request(number), request(number).serial);
-    let update = Update::<Counter> { id, acknowledged, prev: GROUP.zero(), op: 1 };
-    let packet = Packet::Message(Message::Update(update));
-    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    hosts::update(GROUP, request(number), GROUP.zero(), 1)
 }
 
 fn query(number: u64) -> Vec<u8> {
@@ -113,7 +90,7 @@ fn is_reply(packet: &Packet<Counter>) -> bool {
     matches!(packet, Packet::Message(Message::UpdateReply { .. }))
 }
 
-/// What gossip claims, if it is gossip.
+/// The timestamp of a message, if it is gossip.
 fn claimed(packet: &Packet<Counter>) -> Option<&Timestamp> {
     match packet {
         Packet::Message(Message::Gossip(gossip)) => Some(&gossip.ts),
@@ -122,7 +99,7 @@ fn claimed(packet: &Packet<Counter>) -> Option<&Timestamp> {
 }
 
 #[test]
-fn an_acknowledgement_means_what_its_level_says() {
+fn acknowledged_updates_have_the_configured_durability() {
     let interval = 10 * MS;
     let cases = [
         (Durability::Fsync, Level::Fsync, [1, 1]),
@@ -145,9 +122,10 @@ fn an_acknowledgement_means_what_its_level_says() {
     }
 }
 
-/// Or peers would know what their sender may forget, and give its number to another update (C17).
+/// Otherwise, peers would know an update that its sender can lose, and the sender would give its number to
+/// another update.
 #[test]
-fn at_every_level_peers_hear_only_of_what_is_synced() {
+fn peers_learn_only_of_synced_updates() {
     for durability in [Durability::Fsync, Durability::Interval(9_000 * MS), Durability::Memory] {
         let mut host = on_disk(durability);
         let mut heard = 0;
@@ -165,7 +143,7 @@ fn at_every_level_peers_hear_only_of_what_is_synced() {
 }
 
 #[test]
-fn an_update_is_acknowledged_when_enough_replica_managers_hold_it() {
+fn reply_waits_until_enough_replicas_hold_the_update() {
     let config = HostConfig { acknowledged_by: 2, ..config(0) };
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     let sent = send(&mut host, MS, &update(1)).unwrap();
@@ -184,57 +162,6 @@ fn an_update_is_acknowledged_when_enough_replica_managers_hold_it() {
 }
 
 #[test]
-fn a_full_disk_refuses_updates_answers_queries_and_takes_updates_again_when_there_is_space() {
-    let mut host = on_disk(Durability::Fsync);
-    host.storage_mut().disk().space = Some(4_600);
-    let (mut now, mut taken) = (MS, 0);
-    let refused = loop {
-        let sent = send(&mut host, now, &update(taken + 1)).unwrap();
-        match &sent[0].1 {
-            packet if is_reply(packet) => taken += 1,
-            packet => break packet.clone(),
-        }
-    };
-    let id = request(taken + 1);
-    let expected = Message::Refused { id, reason: Refusal::NoSpace };
-    assert_eq!((refused, taken > 10), (Packet::Message(expected), true));
-    assert!(host.status().full);
-    assert!(is_reply(&send(&mut host, now, &update(1)).unwrap()[0].1), "it is there already");
-    match &send(&mut host, now, &query(1_000)).unwrap()[0].1 {
-        Packet::Message(Message::QueryReply { answer, .. }) => assert_eq!(*answer, taken.into()),
-        other => panic!("not answered: {other:?}"),
-    }
-    now += 200 * MS;
-    assert!(tick(&mut host, now).iter().any(|(_, packet)| claimed(packet).is_some()), "it is mute");
-
-    // Gossip that brings something is as good as lost.
-    let ts = Timestamp::from_iter([0, 1]);
-    let (log, table) = (Vec::new(), Vec::new());
-    let gossip = chinwag::Gossip { log, ts, complete: true, asks: false, table, epoch: 0 };
-    let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
-    let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-    send(&mut host, now, &bytes).unwrap();
-    assert!(host.observer().dropped[&DropReason::NoSpace] >= 2);
-
-    host.storage_mut().disk().space = None;
-    now += SPACE_RETRY_EVERY;
-    assert!(is_reply(&send(&mut host, now, &update(taken + 1)).unwrap()[0].1));
-    assert!(!host.status().full);
-    assert_eq!(durable(&mut host).get(ReplicaId(0)), taken + 1);
-}
-
-#[test]
-fn a_checkpoint_that_finds_no_space_is_put_off() {
-    let mut host = on_disk(Durability::Fsync);
-    send(&mut host, MS, &update(1)).unwrap();
-    host.storage_mut().disk().space = Some(4_600);
-    let full = host.checkpoint();
-    assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
-    assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[0].1));
-    assert_eq!(durable(&mut host).get(ReplicaId(0)), 2);
-}
-
-#[test]
 fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     let mut host = on_disk(Durability::Fsync);
     assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
@@ -247,111 +174,43 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     }
 }
 
-type MemoryHost = Host<Counter, MemoryStorage, Counters>;
-
-/// Hosts with a network that loses nothing, in which some may be out of reach.
-struct Cluster {
-    hosts: Vec<Result<MemoryHost, u64>>,
-    cut: [bool; 3],
-    now: Duration,
-    next: u64,
-}
-
 impl Cluster {
-    fn new() -> Self {
-        let mut cluster = Self { hosts: Vec::new(), cut: [false; 3], now: Duration::ZERO, next: 1 };
-        for id in 0..3 {
-            cluster.hosts.push(Ok(cluster.start(id, MemoryStorage::default())));
-        }
-        cluster
-    }
-
-    fn start(&self, id: u16, storage: MemoryStorage) -> MemoryHost {
-        open(HostConfig { grace: GRACE, ..config(id) }, storage, self.now)
-    }
-
-    fn restart(&mut self, id: u16, storage: MemoryStorage) {
-        self.hosts[usize::from(id)] = Ok(self.start(id, storage));
-    }
-
-    fn storage(&self, id: u16) -> MemoryStorage {
-        self.hosts[usize::from(id)].as_ref().unwrap().storage().clone()
-    }
-
-    fn held(&self, id: u16) -> Option<Timestamp> {
-        let host = self.hosts[usize::from(id)].as_ref().ok()?;
-        Some(host.state().replica.replica_ts().clone())
-    }
-
     fn has_stopped(&self, id: u16) -> bool {
-        self.hosts[usize::from(id)].is_err()
+        self.hosts[usize::from(id)].is_none()
     }
 
-    /// Everyone gossips, and all that is sent arrives, but where it is cut.
-    fn round(&mut self) {
-        self.now += 100 * MS;
-        let mut network = Vec::new();
-        for id in 0..3 {
-            network.extend(self.input(id, Input::Tick));
-        }
-        while let Some((from, to, bytes)) = network.pop() {
-            let to = to.port() - 1_000;
-            if to < 3 && !self.cut[usize::from(from)] && !self.cut[usize::from(to)] {
-                let datagram = Input::Datagram { from: address(from), bytes: &bytes };
-                network.extend(self.input(to, datagram));
-            }
-        }
-    }
-
-    fn input(&mut self, id: u16, input: Input<'_>) -> Vec<(u16, SocketAddr, Vec<u8>)> {
-        let Ok(host) = &mut self.hosts[usize::from(id)] else { return Vec::new() };
-        match host.handle(self.now, input) {
-            Ok(output) => output.datagrams.into_iter().map(|(to, b)| (id, to, b)).collect(),
-            Err(HostError::StateLost { known, remembered, .. }) => {
-                assert!(known > remembered);
-                self.hosts[usize::from(id)] = Err(known);
-                Vec::new()
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
-
-    /// Is an update taken?
+    /// Sends an update to this replica. Returns whether the replica accepts it.
     fn update(&mut self, id: u16) -> bool {
-        let bytes = update(self.next);
-        let datagram = Input::Datagram { from: address(9), bytes: &bytes };
-        let replied = self.input(id, datagram).iter().any(|(.., to, _)| *to == address(9));
+        self.network.clear();
+        self.input(id, Input::Datagram { from: address(9), bytes: &update(self.next) });
+        let replied = self.network.drain(..).any(|(_, to, _)| to == address(9));
         self.next += u64::from(replied);
         replied
     }
-
-    fn rounds(&mut self, count: u32) {
-        (0..count).for_each(|_| self.round());
-    }
 }
 
-/// C18: gossip of an old copy would be believed of the replica manager for ever.
+/// If a replica with an old copy of its data sent gossip, its peers would accept that gossip forever (C18).
 #[test]
 fn one_that_may_have_an_old_copy_does_not_gossip_yet() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new(GRACE);
     cluster.rounds(2);
     cluster.cut = [true; 3];
     assert!(cluster.update(0), "and nobody hears of it");
     cluster.restart(0, cluster.storage(0));
     let gossips = |cluster: &mut Cluster| {
-        cluster.now += 100 * MS;
-        cluster.input(0, Input::Tick).iter().any(|(.., bytes)| {
-            let (_, packet) = config(0).codec.decode(bytes).unwrap();
-            claimed(&packet).is_some()
-        })
+        cluster.tick();
+        let sent = cluster.network.drain(..).filter(|(from, ..)| *from == 0);
+        let mut packets = sent.map(|(.., bytes)| codec().decode(&bytes).unwrap().1);
+        packets.any(|packet| claimed(&packet).is_some())
     };
-    // Nobody has said what it must hold; then nobody contradicts.
+    // No peer reports a loss, because none knows which updates rm0 must hold. So rm0 gossips after a waiting
+    // time.
     assert_eq!([(); 4].map(|()| gossips(&mut cluster)), [false, false, true, true]);
 }
 
 #[test]
 fn at_the_very_first_start_updates_wait_for_every_peer() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new(GRACE);
     cluster.cut[2] = true;
     cluster.rounds(20);
     assert!(!cluster.update(0), "rm2 may know more of rm0 than rm0 does");
@@ -362,7 +221,7 @@ fn at_the_very_first_start_updates_wait_for_every_peer() {
 
 #[test]
 fn a_wiped_directory_takes_no_update_and_is_found_out_however_late_its_peers_come() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new(GRACE);
     cluster.rounds(4);
     assert!(cluster.update(0));
     cluster.rounds(4);
@@ -375,10 +234,11 @@ fn a_wiped_directory_takes_no_update_and_is_found_out_however_late_its_peers_com
     assert!(cluster.has_stopped(0));
 }
 
-/// It made no update that it could have forgotten, but its peers keep nothing for it any more.
+/// A read-only replica makes no updates that it could forget, but its peers no longer keep the records that
+/// it needs.
 #[test]
-fn a_read_only_replica_that_was_wiped_is_found_out() {
-    let mut cluster = Cluster::new();
+fn wiped_read_only_replica_is_detected() {
+    let mut cluster = Cluster::new(GRACE);
     cluster.rounds(4);
     assert!(cluster.update(0));
     cluster.rounds(6);
@@ -388,8 +248,8 @@ fn a_read_only_replica_that_was_wiped_is_found_out() {
 }
 
 #[test]
-fn a_replica_manager_that_restarts_with_all_it_had_takes_updates_without_its_peers() {
-    let mut cluster = Cluster::new();
+fn replica_restarts_with_intact_data_without_its_peers() {
+    let mut cluster = Cluster::new(GRACE);
     cluster.rounds(4);
     assert!(cluster.update(0));
     cluster.cut = [true; 3];
@@ -423,17 +283,17 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Old copies are put back at any time. Whoever has lost an update of its own that a peer knows of, or
-    /// lacks anything that a peer counts on, stops; and those that go on agree in the end.
+    /// Old copies of data directories are restored at any time. A replica stops if it has lost an update of
+    /// its own that a peer knows, or data on which a peer relies. The other replicas converge.
     #[test]
     fn an_old_copy_that_is_put_back_is_found_out(steps in vec(step(), 0..80)) {
-        let mut cluster = Cluster::new();
+        let mut cluster = Cluster::new(GRACE);
         cluster.rounds(4);
         let mut copies: Vec<_> = (0..3).map(|id| cluster.storage(id)).collect();
         for step in steps {
             match step {
                 Step::Update(id) => drop(cluster.update(id)),
-                Step::Round => cluster.round(),
+                Step::Round => cluster.rounds(1),
                 Step::Cut(id, cut) => cluster.cut[usize::from(id)] = cut,
                 Step::Copy(id) if !cluster.has_stopped(id) => {
                     copies[usize::from(id)] = cluster.storage(id);
@@ -458,19 +318,20 @@ proptest! {
     }
 }
 
-/// With its peers in reach, so that what they know is known to it before the grace ends. What others made it
-/// may have got back by then, and is as good as ever; what it made itself it must not.
+/// The peers are reachable, so the replica learns their state before the waiting time ends. It may recover
+/// the updates of other replicas from them, but not its own.
 fn put_back(cluster: &mut Cluster, id: u16, copy: MemoryStorage) {
     let me = ReplicaId(id);
     let peers = (0..3).filter(|peer| *peer != id);
-    let peers = peers.filter_map(|peer| cluster.hosts[usize::from(peer)].as_ref().ok());
-    let known = peers.map(|host| host.state().table[me.index()].clone());
+    let peers = peers.filter_map(|peer| cluster.hosts[usize::from(peer)].as_ref());
+    let known = peers.map(|host| host.state().known_by_peer[me.index()].clone());
     let known: Vec<_> = known.collect();
     cluster.cut = [false; 3];
     cluster.restart(id, copy);
-    let before = cluster.held(id).unwrap();
-    cluster.round();
-    let Some(after) = cluster.held(id) else { return };
+    let held = |host: &MemoryHost| host.state().replica.replica_ts().clone();
+    let before = held(cluster.host(id));
+    cluster.rounds(1);
+    let Some(after) = cluster.hosts[usize::from(id)].as_ref().map(held) else { return };
     for known in known {
         assert!(after.covers(&known), "{known:?} is known of what holds {after:?}");
         let own = |ts: &Timestamp| if id < GROUP.updatable { ts.get(me) } else { 0 };
@@ -478,10 +339,10 @@ fn put_back(cluster: &mut Cluster, id: u16, copy: MemoryStorage) {
     }
 }
 
-/// Also if it forgot what the replica manager had told it.
+/// This holds also if the peer lost the gossip of the replica.
 #[test]
-fn a_peer_that_restarted_still_knows_whose_updates_it_holds() {
-    let mut cluster = Cluster::new();
+fn restarted_peer_still_knows_the_updates_of_others() {
+    let mut cluster = Cluster::new(GRACE);
     cluster.rounds(4);
     assert!(cluster.update(0));
     cluster.cut[2] = true;
@@ -491,6 +352,7 @@ fn a_peer_that_restarted_still_knows_whose_updates_it_holds() {
     let packet = Packet::<Counter>::Joining { replica_ts: GROUP.zero() };
     let bytes = codec().encode(Sender::Replica(ReplicaId(0)), &packet).unwrap();
     let host = cluster.hosts[1].as_mut().unwrap();
-    let known = Packet::Known { replica_ts: Timestamp::from_iter([1, 0]) };
+    let newest = Some(request(1));
+    let known = Packet::Known { replica_ts: Timestamp::from_iter([1, 0]), newest };
     assert!(send(host, cluster.now, &bytes).unwrap().contains(&(address(0), known)));
 }

@@ -1,8 +1,8 @@
-//! Real processes that are killed, stopped, cut off and starved, while clients write and read.
+//! Real processes that are killed, paused, disconnected and short of resources while clients write and read.
 //!
-//! After each scenario: nothing acknowledged is lost, all replica managers answer alike, their logs are
-//! empty, what the clients saw passes the checker of histories, and what the replica managers recorded is
-//! an execution of the model. `docs/faults.md` lists the faults.
+//! After each scenario, no acknowledged update is lost, all replicas give equal answers, and their logs are
+//! empty. The history of the clients passes the history checker, and the recorded traces are executions of
+//! the model. `docs/faults.md` lists the faults.
 #![cfg(all(feature = "program", target_os = "linux"))]
 
 #[path = "failures/chance.rs"]
@@ -15,8 +15,6 @@ mod load;
 mod namespaces;
 #[path = "failures/proxy.rs"]
 mod proxy;
-#[path = "failures/roll.rs"]
-mod roll;
 #[path = "failures/system.rs"]
 mod system;
 
@@ -42,7 +40,7 @@ const MS: Duration = Duration::from_millis(1);
 
 const ALL: [usize; CLIENTS] = [0, 1, 2];
 
-/// Runs a scenario, and holds everybody to what is promised.
+/// Runs a scenario, and checks all guarantees.
 fn survives(sealed: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (Sessions, Cluster) {
     let seed = seed();
     let mut cluster = Cluster::start(seed, sealed);
@@ -54,7 +52,7 @@ fn survives(sealed: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (Se
     (sessions, cluster)
 }
 
-/// A replica manager and the first client on one side, the others on the other.
+/// Selects the first replica and the first client for one side of a partition.
 fn is_minority(end: End) -> bool {
     matches!(end, End::Replica(0) | End::Client(0))
 }
@@ -66,14 +64,14 @@ fn what_was_acknowledged_survives_kill_9_at_random_moments() {
         for _ in 0..8 {
             thread::sleep(chance.between(10, 200) as u32 * MS);
             let first = chance.between(0, 2) as u16;
-            // One, two or all.
+            // Kills one replica, two, or all.
             let victims = (0..chance.between(1, 3) as u16).map(|i| (first + i) % REPLICAS);
             let victims: Vec<_> = victims.collect();
             victims.iter().for_each(|id| cluster.kill(*id));
             thread::sleep(chance.between(0, 100) as u32 * MS);
             for id in victims {
                 cluster.run(id, false);
-                // Sometimes again, while it recovers.
+                // Sometimes the replica is killed again while it recovers.
                 while chance.permille(400) {
                     thread::sleep(chance.between(0, 20) as u32 * MS);
                     cluster.kill(id);
@@ -87,7 +85,7 @@ fn what_was_acknowledged_survives_kill_9_at_random_moments() {
     eprintln!("{summary:?}");
 }
 
-/// Cuts what goes between the two sides, if it is also as `cut` says.
+/// Cuts the links between the two sides that `cut` selects.
 fn part(cluster: &Cluster, cut: impl Fn(End, End) -> bool) {
     cluster.network.set(|from, to| Weather {
         cut: is_minority(from) != is_minority(to) && cut(from, to),
@@ -95,8 +93,8 @@ fn part(cluster: &Cluster, cut: impl Fn(End, End) -> bool) {
     });
 }
 
-/// Clients turn to their own side only, until all that they have seen is there: afterwards they can be cut
-/// off with it and still be answered.
+/// Lets clients contact only the replicas on their own side, until these have all updates that the clients
+/// have seen. Afterwards, the replicas can answer the clients during a partition.
 fn settle_clients(cluster: &Cluster, progress: &Progress) {
     part(cluster, |from, to| is_client(from) || is_client(to));
     ALL.iter().for_each(|client| progress.wait_to_read(*client, 2));
@@ -120,7 +118,8 @@ fn both_sides_of_a_partition_serve_and_agree_when_it_is_over() {
     cluster.stop_and_check_trace();
 }
 
-/// The first replica manager hears the others and is not heard, then the other way round.
+/// First, rm0 receives the messages of the others, but they do not receive its messages. Then the other way
+/// round.
 #[test]
 fn a_link_that_carries_one_way_only_deceives_nobody() {
     let (_, cluster) = survives(false, |cluster, progress| {
@@ -145,20 +144,20 @@ fn a_link_that_carries_one_way_only_deceives_nobody() {
     cluster.stop_and_check_trace();
 }
 
-/// Whoever is stopped is not dead: it goes on with all that waited in its socket.
+/// A paused replica continues with all datagrams that waited in its socket.
 #[test]
 fn a_replica_manager_that_is_paused_goes_on_and_makes_no_storm() {
     let (_, cluster) = survives(false, |cluster, progress| {
         for id in 0..REPLICAS {
             cluster.signal(id, "-STOP");
-            // Longer than clients wait for it, and than it waits between gossip, fifty times.
+            // This is longer than a client waits for a replica, and fifty times the gossip interval.
             thread::sleep(1_000 * MS);
             progress.wait(&ALL, 10);
             cluster.signal(id, "-CONT");
             progress.wait(&ALL, 5);
         }
     });
-    // With nothing left to say, a pause of a hundred gossip intervals is followed by hardly a word.
+    // When all records are acknowledged, a pause of a hundred gossip intervals causes hardly any messages.
     let sent = || cluster.network.counts(|from, _| from == End::Replica(0)).passed;
     cluster.signal(0, "-STOP");
     thread::sleep(2_000 * MS);
@@ -183,14 +182,14 @@ fn loss_repetition_reordering_and_delay_at_once_lose_nothing_and_repeat_nothing(
         let [lost, twice, late] = [counts.lost, counts.twice, counts.late];
         assert!(lost.min(twice).min(late).min(counts.overtaking) > 20, "{counts:?}");
     });
-    // Copies that are late arrive in a cluster whose logs are empty.
+    // Late copies of datagrams arrive when the logs are already empty.
     thread::sleep(Duration::from_millis(proxy::LATE.1));
     cluster.wait_until_quiet();
     cluster.stop_and_check_trace();
 }
 
-/// Each link breaks and comes back by itself, in the midst of gossip; the first and the second replica
-/// manager never reach each other.
+/// Each link fails and recovers at its own times, also during gossip. The first and the second replica never
+/// reach each other.
 #[test]
 fn links_that_flap_around_a_bridge_leave_no_gap() {
     let seed = seed();
@@ -218,7 +217,8 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
     cluster.stop_and_check_trace();
 }
 
-/// The disk of one replica manager: a small file system of its own, if there may be one. Says aloud if not.
+/// The disk of one replica is a small separate file system. If the test may not mount one, it prints a
+/// message.
 #[test]
 fn a_replica_manager_whose_disk_is_full_refuses_updates_and_the_others_go_on() {
     let seed = seed();
@@ -238,21 +238,22 @@ fn a_replica_manager_whose_disk_is_full_refuses_updates_and_the_others_go_on() {
     let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), disk.display());
     let sessions = under_load(seed, &mut cluster, |cluster, progress| {
         progress.wait(&ALL, 5);
-        // As many bytes as there is room for.
+        // Fills the remaining space.
         assert!(fs::write(&filler, vec![1; 4 << 20]).is_err(), "the disk is not full");
         let mut client = cluster.client();
-        client.route(Route::Only(ReplicaId(0)));
-        // The journal has reserved some room ahead. Nothing is there to remove.
+        client.set_route(Route::Only(ReplicaId(0)));
+        // The journal has reserved some space ahead, so several updates fit. They remove an element that does
+        // not exist.
         let long = OrSetOp::Remove("x".repeat(900));
         let refused = (0..5_000).find_map(|_| client.update(long.clone()).err());
         let reason = match refused {
             Some(ClientError::Refused(reason)) => Some(reason),
-            Some(ClientError::Indefinite { refused, .. }) => refused,
+            Some(ClientError::OutcomeUnknown { refused, .. }) => refused,
             _ => None,
         };
-        assert_eq!(reason, Some(Refusal::NoSpace));
+        assert_eq!(reason, Some(Refusal::DiskFull));
         let mut client = cluster.client();
-        client.route(Route::Only(ReplicaId(0)));
+        client.set_route(Route::Only(ReplicaId(0)));
         assert!(client.query(()).is_ok(), "queries are answered all the same");
         assert!(cluster.status(0).unwrap().full);
         progress.wait(&ALL, 10);
@@ -265,9 +266,9 @@ fn a_replica_manager_whose_disk_is_full_refuses_updates_and_the_others_go_on() {
     cluster.stop_and_check_trace();
 }
 
-/// A check that cannot fail is none.
+/// The check of the guarantees must be able to fail.
 #[test]
-fn what_was_lost_invented_or_forgotten_is_noticed() {
+fn violated_guarantees_are_detected() {
     let (sessions, cluster) = survives(false, |_, progress| progress.wait(&ALL, 5));
     let answers = cluster.wait_until_quiet();
     let why = |sessions: &Sessions, answers: &[BTreeSet<String>]| {
@@ -279,12 +280,13 @@ fn what_was_lost_invented_or_forgotten_is_noticed() {
         why(&sessions, &other)
     };
     let lose = |answer: &mut BTreeSet<String>| drop(answer.pop_first());
-    assert!(alter(lose, 1).contains("replica managers differ"));
+    assert!(alter(lose, 1).contains("replicas differ"));
     assert!(alter(lose, 3).contains("acknowledged, then lost"));
     let invent = |answer: &mut BTreeSet<String>| answer.extend(["nobody's".to_string()]);
     assert!(alter(invent, 3).contains("nobody asked"));
 
-    // The last read of the first session shows less than the one before.
+    // Removes an element from the last read of the first session, so that it shows less than the previous
+    // one.
     let mut forgetful = sessions.clone();
     let Some(Event::Read(last)) = forgetful[0].last_mut() else { panic!("it reads at last") };
     last.pop_first();
@@ -292,7 +294,8 @@ fn what_was_lost_invented_or_forgotten_is_noticed() {
     assert!(said.contains("does not hold") && said.contains("MonotonicReads"), "{said}");
 }
 
-/// From one sender, as fast as it can, past the network, until a scenario is over. It gets a number.
+/// Sends datagrams to a replica as fast as possible while the scenario runs, without the simulated network.
+/// `datagram` gets the number of each one.
 fn flooded(at: SocketAddr, datagram: impl Fn(u64) -> Vec<u8> + Sync, scenario: impl FnOnce()) {
     let floods = AtomicBool::new(true);
     thread::scope(|scope| {
@@ -307,7 +310,7 @@ fn flooded(at: SocketAddr, datagram: impl Fn(u64) -> Vec<u8> + Sync, scenario: i
     });
 }
 
-/// Clients are served, and gossip arrives there and from there.
+/// Checks that this replica answers clients, sends gossip and receives it.
 fn goes_on(cluster: &Cluster, progress: &Progress) {
     let held = |id| cluster.status(id).map(|status| status.replica_ts);
     let held_by_now = |id| {
@@ -347,7 +350,7 @@ fn a_flood_of_garbage_is_counted_and_stops_neither_timers_nor_clients() {
     cluster.stop_and_check_trace();
 }
 
-/// More of them than it can answer: what finds no room is lost, whosoever it is, and is sent again.
+/// More datagrams than the replica can process: the excess is lost, and clients repeat their requests.
 #[test]
 fn a_flood_of_valid_queries_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {

@@ -1,17 +1,18 @@
-//! `docs/faults.md` speaks of what exists: each fault once, and each test, model, bug and kind of fault.
+//! `docs/faults.md` lists every fault once, and names only existing tests, models, seeded bugs and kinds of
+//! faults.
 #![cfg(feature = "runtime")]
 
 use chinwag_models::{catalogue, mutants::MUTANTS};
 use std::{fs, path::Path};
 
-/// How many faults are numbered.
-const FAULTS: usize = 50;
+/// The number of faults in the list.
+const FAULTS: usize = 52;
 
 fn text_of(path: &str) -> Option<String> {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).ok()
 }
 
-/// What is wrong with the tables of this page.
+/// Returns the errors in the tables of this page.
 fn complaints(page: &str) -> Vec<String> {
     let rows = page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| # "));
     let rows: Vec<Vec<_>> =
@@ -41,7 +42,7 @@ fn exists(name: &str) -> bool {
         let is_test = |text: String| {
             let before =
                 text.split_once(&format!("fn {test}(")).map(|(before, _)| before.to_owned());
-            // Attributes and comments stand between it and the function before it.
+            // Attributes and comments may stand between the `#[test]` and the function.
             before.is_some_and(|before| {
                 before.rsplit('}').next().is_some_and(|last| last.contains("#[test]"))
                     || before.contains("proptest!")
@@ -60,24 +61,24 @@ fn exists(name: &str) -> bool {
 }
 
 #[test]
-fn every_numbered_fault_is_shown_by_something_that_exists_or_is_open() {
+fn every_fault_has_existing_evidence_or_is_open() {
     let page = text_of("docs/faults.md").expect("there is a page of faults");
     let wrong = complaints(&page);
     assert!(wrong.is_empty(), "docs/faults.md:\n{}", wrong.join("\n"));
 }
 
-/// All that shows one of the faults, and what makes it partly open.
+/// The evidence for one fault, and its open part.
 const ONLY_NAME: &str = "`tests/wire.rs: what_is_wrong_with_a_datagram_is_named`. **Open**: lists";
 
 #[test]
-fn a_test_that_was_renamed_and_a_fault_that_is_missing_are_noticed() {
+fn renamed_test_and_missing_fault_are_reported() {
     let page = text_of("docs/faults.md").expect("there is a page of faults");
     let changes = [
         ("a_corpus_of_seeds_is_sound", "a_corpus_is_sound", "1: there is no"),
         ("simulate clog", "simulate fog", "7: there is no"),
         ("model chain", "model chains", "5: there is no"),
         ("mutant executes duplicates", "mutant executes", "2: there is no"),
-        ("| 33 |", "| 34 |", "not 1 to 50"),
+        ("| 33 |", "| 34 |", "not 1 to 52"),
         (ONLY_NAME, "Lists", "47: neither"),
     ];
     for (from, to, expected) in changes {
@@ -87,7 +88,8 @@ fn a_test_that_was_renamed_and_a_fault_that_is_missing_are_noticed() {
     }
 }
 
-/// Wall clocks are set back and forth; `SystemClock` is monotonic.
+/// The system can set its clock back or forward, so the runtime uses the monotonic `SystemClock`. Only
+/// backups contain a date.
 #[test]
 fn the_runtime_reads_no_wall_clock() {
     fn walk(directory: &Path) -> Vec<String> {
@@ -98,7 +100,9 @@ fn the_runtime_reads_no_wall_clock() {
             false => {
                 let text = fs::read_to_string(&path).expect("sources are text");
                 let name = path.display().to_string();
-                text.contains("SystemTime").then_some(name).into_iter().collect()
+                // Backups have a date, and random tests a seed.
+                let may = path.ends_with("runtime/backup.rs") || path.ends_with("law/mod.rs");
+                (!may && text.contains("SystemTime")).then_some(name).into_iter().collect()
             }
         });
         found.collect()

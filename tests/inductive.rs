@@ -1,14 +1,15 @@
-//! Each invariant of a replica manager is inductive: from any state that satisfies all of them, also one that
-//! no cluster reaches, any single step leads to a state that satisfies it. Sampled, not proved.
+//! Each invariant of a replica is inductive: from any state that satisfies all invariants, even an
+//! unreachable one, any single step leads to a state that satisfies the invariant. The tests check random
+//! samples, which is not a proof.
 //!
-//! And each can fail: the same run finds a table of rules with one entry replaced.
+//! Each invariant can also fail: the same check finds a violation if one rule is replaced.
 
 #[path = "inductive/invariants.rs"]
 mod invariants;
 #[path = "inductive/sample.rs"]
 mod sample;
 
-use chinwag::{FrontEndId, Input, Rules, rules::FAITHFUL};
+use chinwag::{FrontEndId, Input, Rules, rules::STANDARD};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Act, Case};
@@ -20,10 +21,10 @@ use std::{
 const CASES: u64 = 2_000;
 const SIZE: usize = 8;
 const SEED: u64 = 0x6057;
-/// Names the seed of a run that failed.
+/// Environment variable with the seed of a failed run.
 const SEED_VARIABLE: &str = "CHINWAG_INDUCTIVE_SEED";
 
-/// One invariant under these rules.
+/// The check of one invariant with these rules.
 struct Run {
     invariant: &'static Invariant,
     rules: &'static Rules,
@@ -45,7 +46,7 @@ fn holds_after(invariant: &Invariant, rules: &'static Rules, case: &Case) -> boo
     (invariant.holds)(Step { manager, before, after: &after, act: Some(act) })
 }
 
-/// The same cases each time.
+/// Runs the same cases each time.
 fn run(invariant: &'static Invariant, rules: &'static Rules) -> Result<u64, TestResult> {
     run_from(SEED, invariant, rules)
 }
@@ -64,21 +65,21 @@ fn run_from(
 #[test]
 fn every_invariant_is_inductive() {
     for invariant in INVARIANTS {
-        match run(invariant, &FAITHFUL) {
+        match run(invariant, &STANDARD) {
             Ok(cases) => assert_eq!(cases, CASES),
             Err(found) => panic!("{found:?}"),
         }
     }
 }
 
-/// Each time from other states.
+/// Begins with different states each time.
 #[test]
 fn every_invariant_is_inductive_from_states_never_tried_before() {
     let fresh = || RandomState::new().build_hasher().finish();
     let named = std::env::var(SEED_VARIABLE).map(|seed| seed.parse().expect("a number"));
     let seed = named.unwrap_or_else(|_| fresh());
     for invariant in INVARIANTS {
-        let found = run_from(seed, invariant, &FAITHFUL);
+        let found = run_from(seed, invariant, &STANDARD);
         assert!(found.is_ok(), "{SEED_VARIABLE}={seed}: {found:?}");
     }
 }
@@ -86,12 +87,12 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
 #[test]
 fn every_invariant_is_broken_by_its_seeded_bug() {
     for invariant in INVARIANTS {
-        let found = run(invariant, &invariant.bug);
+        let found = run(invariant, invariant.broken_rules());
         assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.slip);
     }
 }
 
-/// The premise of the induction.
+/// The induction is valid only if its initial states satisfy the invariants.
 #[test]
 fn every_sampled_state_satisfies_every_invariant() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
@@ -104,9 +105,9 @@ fn every_sampled_state_satisfies_every_invariant() {
     }
 }
 
-/// Otherwise the invariants would hold of nothing.
+/// Without these inputs and states, an invariant could hold only because nothing relevant was tested.
 #[test]
-fn the_sample_has_every_input_and_every_kind_of_state() {
+fn sample_contains_every_kind_of_input_and_state() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     let mut seen = BTreeMap::<_, u64>::new();
     for _ in 0..CASES {
@@ -117,7 +118,7 @@ fn the_sample_has_every_input_and_every_kind_of_state() {
         count("discarded", replica.discarded().entries().any(|(_, n)| n > 0));
         count("forgotten", replica.value().0.len() > replica.executed().len());
         count("waiting", !before.waiting.is_empty());
-        count("owed", before.owed.contains(&true));
+        count("owed", before.pending_acks.contains(&true));
         count("read-only", !manager.group.is_updatable(manager.id));
         count("a member was replaced", manager.group.epoch > 0);
         count("newcomer", manager.group.is_newcomer(manager.id));
@@ -134,7 +135,7 @@ fn the_sample_has_every_input_and_every_kind_of_state() {
 }
 
 #[test]
-fn the_indexes_of_what_waits_agree_with_the_log() {
+fn indexes_of_blocked_requests_agree_with_the_log() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     for _ in 0..CASES {
         let replica = Case::arbitrary(&mut g).before.replica;

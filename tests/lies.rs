@@ -1,48 +1,29 @@
-//! Those who hold a key and lie: what they say is refused and counted, or bounded.
+//! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
 #![cfg(feature = "runtime")]
 
+use crate::hosts::{self, MemoryHost, config, open};
 use chinwag::{
-    FrontEndId, Group, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
-    Timestamp, Update,
-    runtime::{
-        ClusterId, Codec, Counters, DropReason, Host, HostConfig, Input, MemoryStorage, Packet,
-        UnknownPast, WAITING_UPDATES_MAX,
-    },
+    FrontEndId, Group, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+    runtime::{Codec, DropReason, Input, MemoryStorage, Packet, UnknownPast, WAITING_UPDATES_MAX},
     services::Counter,
 };
 use std::time::Duration;
 
 const GROUP: Group = Group::of(2);
 
-type Replica = Host<Counter, MemoryStorage, Counters>;
-
 fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "counter", GROUP), GROUP)
+    hosts::codec(GROUP)
 }
 
-fn config(id: u16) -> HostConfig {
-    HostConfig {
-        node: ReplicaManager::new(ReplicaId(id), GROUP),
-        codec: codec(),
-        gossip_every: Duration::from_millis(100),
-        grace: Duration::ZERO,
-        durability: Default::default(),
-        acknowledged_by: 1,
-        paced: true,
-    }
-}
-
-/// The first replica manager.
-fn host() -> Replica {
-    let storage = MemoryStorage::default();
-    let mut host = Host::open(config(0), storage, Counters::default(), Duration::ZERO).unwrap();
-    host.set_peer(ReplicaId(1), ([127, 0, 0, 1], 9).into());
+/// The first replica.
+fn host() -> MemoryHost {
+    let mut host = open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
 
-/// Gives it a packet, and returns what it says to that.
-fn give(host: &mut Replica, sender: Sender, message: Message<Counter>) -> Vec<Packet<Counter>> {
+/// Delivers a packet, and returns the replies.
+fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec<Packet<Counter>> {
     let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
     let from = ([127, 0, 0, 1], 7).into();
     let now = Duration::from_secs(1);
@@ -92,10 +73,7 @@ fn a_replica_that_is_told_to_takes_no_update_before_what_it_builds_on() {
     assert!(is_refused(&said) && said.iter().any(asks), "{said:?}");
     assert_eq!(host.status().pending, 0);
 
-    let mut peer =
-        Replica::open(config(1), MemoryStorage::default(), Counters::default(), Duration::ZERO)
-            .unwrap();
-    peer.set_peer(ReplicaId(0), ([127, 0, 0, 1], 9).into());
+    let mut peer = open(config(1, GROUP), MemoryStorage::default(), Duration::ZERO);
     let (other, first) = update(2, 0, [0, 0]);
     give(&mut peer, other, first);
     let pull = Message::Pull { replica_ts: GROUP.zero() };

@@ -1,4 +1,4 @@
-//! The live view of real processes, over HTTP. What the page does with it, `scripts/browser.sh` tests.
+//! The live view of real processes, over HTTP. `scripts/browser.sh` tests the page itself.
 #![cfg(feature = "program")]
 
 use chinwag::runtime::udp;
@@ -13,14 +13,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A cluster of `chinwag cluster --watch`, which ends with it.
+/// A cluster of `chinwag cluster --watch`, which ends when this value is dropped.
 struct Watched {
     child: Child,
     started: Value,
-    /// One that was started again by hand.
+    /// A replica that the test has restarted.
     again: Option<Child>,
     directory: tempfile::TempDir,
 }
@@ -49,7 +49,7 @@ impl Watched {
         Self { child, started: serde_json::from_str(&line).unwrap(), again: None, directory }
     }
 
-    /// Where the page is.
+    /// Returns the address of the page.
     fn at(&self) -> &str {
         let page = self.started["watch"].as_str().unwrap();
         page.strip_prefix("http://").unwrap().trim_end_matches('/')
@@ -62,7 +62,8 @@ impl Watched {
     fn signal(&self, replica: usize, signal: &str) {
         let pid = self.started["replicas"][replica]["pid"].to_string();
         let mut kill = Command::new("kill");
-        let _ = kill.args(["-s", signal, &pid]).stderr(Stdio::null()).status(); // It may be gone.
+        // This fails if the process has ended already.
+        let _ = kill.args(["-s", signal, &pid]).stderr(Stdio::null()).status();
     }
 
     fn start_again(&mut self, replica: usize) {
@@ -71,7 +72,7 @@ impl Watched {
         self.again = Some(command.stderr(Stdio::null()).spawn().unwrap());
     }
 
-    /// A command of the session Ann.
+    /// Returns a command in the session of Ann.
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
         command.args(&words[..1]).arg("--config").arg(self.file("cluster.toml"));
@@ -85,7 +86,7 @@ impl Watched {
         assert!(done.status.success(), "{done:?}");
     }
 
-    /// Looks again and again until it is so. Never shows a payload.
+    /// Reads the state repeatedly until the condition holds. No state may contain a payload.
     fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -115,7 +116,7 @@ fn state(all: &Value, replica: usize) -> &Value {
     &all["replicas"][replica]["live"]["state"]
 }
 
-/// What is said there of gossip with this peer.
+/// Returns the entry about gossip with this peer.
 fn gossip<'a>(all: &'a Value, replica: usize, peer: &str) -> &'a Value {
     let rows = state(all, replica)["gossip"].as_array();
     rows.and_then(|rows| rows.iter().find(|row| row["peer"] == peer)).unwrap_or(&Value::Null)
@@ -126,7 +127,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn the_page_follows_gossip_a_stopped_peers_lag_and_a_held_back_query_and_shows_no_payload() {
+fn live_page_shows_gossip_lag_and_blocked_queries() {
     let mut cluster = Watched::start();
     cluster.put("0", "secret-one");
     let all = cluster.until("all hold the update, and know it of each other", |all| {
@@ -138,10 +139,8 @@ fn the_page_follows_gossip_a_stopped_peers_lag_and_a_held_back_query_and_shows_n
                 && (0..3).all(|peer| peer == i || equal(row(peer)))
         })
     });
-    assert_eq!(
-        (&all["cluster"], &all["service"], &all["replaced"]),
-        (&json!("local"), &json!("kv"), &json!([]))
-    );
+    assert!(all["cluster"].as_str().unwrap().starts_with("local-"), "{}", all["cluster"]);
+    assert_eq!((&all["service"], &all["replaced"]), (&json!("kv"), &json!([])));
     for i in 0..3 {
         assert_eq!(all["replicas"][i]["name"], format!("rm{i}"));
         let fields = [
@@ -155,7 +154,7 @@ fn the_page_follows_gossip_a_stopped_peers_lag_and_a_held_back_query_and_shows_n
         assert_eq!(state(&all, i)["executed"][0]["ts"], json!([1, 0, 0]));
     }
 
-    // Ann writes at rm0 while rm1 is down: the others know that it lacks it.
+    // Ann writes to rm0 while rm1 is down, so the others know that rm1 lacks the update.
     cluster.signal(1, "KILL");
     cluster.put("0", "secret-two");
     cluster.put("0", "secret-three");
@@ -171,7 +170,8 @@ fn the_page_follows_gossip_a_stopped_peers_lag_and_a_held_back_query_and_shows_n
     cluster
         .until("the last word of rm1 is longer ago", |all| heard(all) > before.map(|ms| ms + 300));
 
-    // Now rm1 is up and rm0 and rm2 say nothing: it holds back Ann's query, for what only they have.
+    // Now rm1 is running and the others are paused. Ann's query is blocked at rm1, because only the others
+    // have its dependency.
     cluster.signal(0, "STOP");
     cluster.signal(2, "STOP");
     cluster.start_again(1);
@@ -189,7 +189,7 @@ fn the_page_follows_gossip_a_stopped_peers_lag_and_a_held_back_query_and_shows_n
 }
 
 #[test]
-fn who_was_replaced_is_no_longer_shown_and_who_took_its_place_is() {
+fn live_page_shows_the_new_replica_after_a_replacement() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));
     cluster.signal(0, "KILL");
@@ -213,7 +213,7 @@ fn who_was_replaced_is_no_longer_shown_and_who_took_its_place_is() {
 }
 
 #[test]
-fn the_page_and_the_states_are_for_this_machine_alone() {
+fn live_page_is_served_only_to_this_machine() {
     let cluster = Watched::start();
     let at = cluster.at();
     let pages = [

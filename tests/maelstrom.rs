@@ -1,10 +1,10 @@
-//! `chinwag maelstrom`, in a network of our own: Maelstrom itself needs a Java machine and its archive.
+//! `chinwag maelstrom` in a simulated network, because Maelstrom itself needs Java and a separate download.
 #![cfg(feature = "program")]
 
 #[path = "maelstrom/network.rs"]
 mod network;
 
-use chinwag_models::history::{Judgement, Outcome, Question, Recorder, judge};
+use chinwag_history::{Judgement, Outcome, Question, Recorder, judge};
 use network::{Cluster, Faults};
 use serde_json::{Value, json};
 use std::{
@@ -12,20 +12,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long nodes may take to agree once nothing disturbs them.
+/// The time limit for convergence after all faults have ended.
 const AGREEMENT: Duration = Duration::from_secs(60);
 
 const NODES: usize = 5;
 
-/// Between requests, for gossip: a few of its intervals.
+/// The pause between requests: a few gossip intervals.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// A bad network.
+/// A network that loses, repeats and delays messages.
 fn storm() -> Faults {
     Faults { lost: 30, doubled: 10, delay_ms: 30, apart: Vec::new() }
 }
 
-/// The same, and two nodes are cut off from the other three.
+/// The same faults, and a partition between two nodes and the other three.
 fn partition() -> Faults {
     Faults { apart: vec![0, 3], ..storm() }
 }
@@ -34,7 +34,7 @@ fn ok(reply: &Value, kind: &str) {
     assert_eq!(reply["type"], format!("{kind}_ok"), "{reply}");
 }
 
-/// Reads at all nodes until `agreed` says so of the answers; false if it never does.
+/// Reads from all nodes until `agreed` accepts the answers. Returns false after the time limit.
 fn agree_within(
     cluster: &mut Cluster,
     patience: Duration,
@@ -76,7 +76,7 @@ fn identifiers_are_unique_although_no_node_hears_of_another() {
     assert_eq!(given.len(), 500);
 }
 
-/// Adds to a set at all nodes, through a storm and a partition. Returns the cluster and what was added.
+/// Adds elements at all nodes, with a bad network and a partition. Returns the cluster and the elements.
 fn fill_a_set(workload: &str, add: &str, field: &str, read: &str) -> (Cluster, BTreeSet<u64>) {
     let mut cluster = Cluster::start(workload, NODES, 3, storm());
     let (mut added, mut seen) = (BTreeSet::new(), vec![BTreeSet::new(); NODES]);
@@ -108,7 +108,7 @@ fn elements(reply: &Value, field: &str) -> BTreeSet<u64> {
 }
 
 #[test]
-fn what_is_broadcast_reaches_every_node_in_the_end() {
+fn every_node_receives_all_broadcasts() {
     let (mut cluster, sent) = fill_a_set("broadcast", "broadcast", "message", "messages");
     let topology = json!({ "type": "topology", "topology": {} });
     ok(&cluster.call(0, "c1", topology), "topology");
@@ -120,14 +120,14 @@ fn what_is_broadcast_reaches_every_node_in_the_end() {
 }
 
 #[test]
-fn what_is_added_to_a_set_is_in_every_copy_in_the_end() {
+fn every_node_receives_all_elements() {
     let (mut cluster, added) = fill_a_set("g-set", "add", "element", "value");
     cluster.faults = storm();
     let all = |replies: &[Value]| replies.iter().all(|r| elements(r, "value") == added);
     assert!(agree_within(&mut cluster, AGREEMENT, all), "an element did not arrive");
 }
 
-/// Adds these amounts at all nodes in turn, and returns the cluster and the sum.
+/// Adds these amounts, each at the next node. Returns the cluster and the sum.
 fn add_up(workload: &str, amounts: &[i64]) -> (Cluster, i64) {
     let mut cluster = Cluster::start(workload, NODES, 4, storm());
     for (round, delta) in amounts.iter().enumerate() {
@@ -140,7 +140,7 @@ fn add_up(workload: &str, amounts: &[i64]) -> (Cluster, i64) {
 }
 
 #[test]
-fn a_growing_counter_counts_every_addition_once_and_never_shrinks() {
+fn growing_counter_counts_every_addition_once() {
     let (mut cluster, sum) = add_up("g-counter", &(1..=60).collect::<Vec<_>>());
     let less = json!({ "type": "add", "delta": -1 });
     assert_eq!(cluster.call(0, "c1", less)["code"], 12, "it only grows");
@@ -164,7 +164,8 @@ fn a_counter_counts_every_addition_and_subtraction_once() {
     assert!(agree_within(&mut cluster, AGREEMENT, all), "an addition is missing");
 }
 
-/// What clients at each node did and saw, through a storm and a partition.
+/// Runs transactions of one client at each node, with a bad network and a partition, and records their
+/// history.
 fn transactions(recorder: &mut Recorder) -> Cluster {
     let mut cluster = Cluster::start("txn-rw-register", NODES, 5, storm());
     let mut foreign = 0;
@@ -188,7 +189,7 @@ fn transactions(recorder: &mut Recorder) -> Cluster {
     cluster
 }
 
-/// Does it read a value that another node's client wrote? A value says by whom.
+/// Returns whether it reads a value of another node's client. Each value names its writer.
 fn reads_of_others(node: usize, reply: &Value) -> bool {
     let accesses = reply["txn"].as_array().expect("a transaction is a list");
     let reads = accesses.iter().filter(|access| access[0] == "r");
@@ -240,17 +241,17 @@ fn transactions_are_causally_consistent_and_convergent() {
 }
 
 #[test]
-fn a_stale_read_in_a_history_of_transactions_would_be_found() {
+fn stale_read_in_a_transaction_is_found() {
     let mut recorder = Recorder::new();
     let _cluster = transactions(&mut recorder);
-    // n0 has written this key since, and many have read it.
+    // n0 has written this key since then, and many clients have read the new value.
     let stale = json!({ "txn": [["r", 0, null], ["r", 1, null], ["r", 2, null], ["r", 3, null]] });
     record(&mut recorder, 0, &stale, 99);
     assert!(judged(recorder).is_violated(), "n0 reads less than it wrote");
 }
 
 #[test]
-fn what_a_node_does_not_understand_it_refuses_by_maelstroms_numbers() {
+fn unknown_request_gets_an_error_code_of_maelstrom() {
     let mut cluster = Cluster::start("txn-rw-register", 1, 6, Faults::default());
     for (body, code, text) in [
         (json!({ "type": "dance" }), 10, "no request \"dance\" in this workload"),

@@ -1,9 +1,7 @@
-//! Each figure moves when the thing happens, and by how much; what the pages say; who is let go.
+//! Metrics count the right events, the pages show them, and idle HTTP connections are closed.
 #![cfg(feature = "runtime")]
 
-#[path = "common/openmetrics.rs"]
-mod openmetrics;
-
+use crate::openmetrics;
 use chinwag::{
     FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
     Update,
@@ -11,7 +9,9 @@ use chinwag::{
         Clock, ClusterId, Codec, Config, Durability, FaultyDisk, FileStorage, HEALTHY_WITHIN,
         Health, Host, HostConfig, Identity, Input, KeyRing, KeyUse, LOOK_EVERY, MemoryStorage,
         Metrics, Packet, Party, Storage, TimedStorage, Transport, Watch,
-        http::{HEAD_BYTES_MAX, Pages, REQUEST_WITHIN},
+        http::{
+            BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, Pages, TRANSFER_WITHIN,
+        },
         udp::{self, SystemClock, UdpTransport},
     },
     services::Counter,
@@ -30,7 +30,7 @@ use std::{
 const GROUP: Group = Group::of(2).and_read_only(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A clock that stands still until it is set.
+/// A clock that the test sets.
 #[derive(Clone, Debug, Default)]
 struct ManualClock(Rc<Cell<Duration>>);
 
@@ -66,7 +66,6 @@ impl<D: Storage> Bench<D> {
         let watch = Watch::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
         let config = HostConfig {
-            paced: true,
             node: ReplicaManager::new(me, GROUP),
             codec: codec(),
             gossip_every: SECOND / 10,
@@ -93,7 +92,7 @@ impl<D: Storage> Bench<D> {
         self.sent.extend(output.datagrams);
     }
 
-    /// What was sent since the last time to this address.
+    /// Returns the messages to this address since the last call.
     fn to(&mut self, to: SocketAddr) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.sent).into_iter().filter(|s| s.0 == to).map(|s| s.1).collect()
     }
@@ -103,7 +102,7 @@ impl<D: Storage> Bench<D> {
         openmetrics::read(&self.metrics.text())
     }
 
-    /// What differs after this, among what begins so.
+    /// Returns the metrics with this prefix that the action changes.
     fn moved(&mut self, names: &[&str], what: impl FnOnce(&mut Self)) -> Vec<(String, f64)> {
         let before = self.figures();
         what(self);
@@ -136,7 +135,8 @@ fn query(number: u64, prev: &[u64]) -> Vec<u8> {
 fn on_disk() -> Bench<FileStorage<FaultyDisk>> {
     let (cluster, service) = ("test".into(), "counter".into());
     let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
-    let identity = Identity { cluster, service, cluster_id, group: GROUP, replica };
+    let identity =
+        Identity { cluster, service, cluster_id, group: GROUP, replica, types: Default::default() };
     let storage = FileStorage::on(FaultyDisk::default(), &identity, Some(1)).unwrap();
     Bench::new(0, storage.with_extent(4_096), Duration::ZERO)
 }
@@ -151,8 +151,8 @@ fn an_update_moves_what_tells_of_updates() {
     let names = [
         "chinwag_updates",
         "chinwag_log",
-        "chinwag_executed",
-        "chinwag_stability",
+        "chinwag_dedup_entries",
+        "chinwag_replication_lag",
         "chinwag_fsync_seconds_count",
         "chinwag_batch_records_sum",
         "chinwag_batch_bytes_count",
@@ -167,12 +167,12 @@ fn an_update_moves_what_tells_of_updates() {
         ("chinwag_batch_records_sum", 1.0),
         ("chinwag_bytes_received_total{kind=\"update\"}", bytes),
         ("chinwag_datagrams_received_total{kind=\"update\"}", 1.0),
-        ("chinwag_datagrams_sent_total{kind=\"update reply\"}", 1.0),
-        ("chinwag_executed", 1.0),
+        ("chinwag_datagrams_sent_total{kind=\"update_reply\"}", 1.0),
+        ("chinwag_dedup_entries", 1.0),
         ("chinwag_fsync_seconds_count", 1.0),
         ("chinwag_log_records", 1.0),
-        ("chinwag_stability_lag{peer=\"rm1\"}", 1.0),
-        ("chinwag_stability_lag{peer=\"rm2\"}", 1.0),
+        ("chinwag_replication_lag_updates{peer=\"rm1\"}", 1.0),
+        ("chinwag_replication_lag_updates{peer=\"rm2\"}", 1.0),
         ("chinwag_updates_held{origin=\"rm0\"}", 1.0),
         ("chinwag_updates_total", 1.0),
     ];
@@ -181,7 +181,7 @@ fn an_update_moves_what_tells_of_updates() {
 }
 
 #[test]
-fn a_query_that_is_held_back_is_counted_and_its_age_is_told() {
+fn blocked_queries_and_their_age_are_reported() {
     let mut bench = on_disk();
     let mut peer = Bench::new(1, MemoryStorage::default(), Duration::ZERO);
     let names = ["chinwag_quer"];
@@ -219,11 +219,12 @@ fn a_query_that_is_held_back_is_counted_and_its_age_is_told() {
 }
 
 #[test]
-fn drops_a_full_disk_and_a_checkpoint_are_told() {
+fn metrics_show_drops_full_disks_and_checkpoints() {
     let mut bench = on_disk();
-    let names = ["chinwag_dropped", "chinwag_condition", "chinwag_checkpoint_time_seconds_count"];
+    let names =
+        ["chinwag_dropped", "chinwag_replica_state", "chinwag_checkpoint_time_seconds_count"];
     let moved = bench.moved(&names, |bench| bench.take(b"not one of ours"));
-    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"not a chinwag datagram\"}", 1.0)]);
+    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"not_a_chinwag_datagram\"}", 1.0)]);
 
     let moved = bench.moved(&names, |bench| bench.host.checkpoint().unwrap());
     assert_eq!(named(&moved), [("chinwag_checkpoint_time_seconds_count", 1.0)]);
@@ -237,16 +238,16 @@ fn drops_a_full_disk_and_a_checkpoint_are_told() {
         });
     });
     let expected = [
-        ("chinwag_condition{state=\"full\"}", 1.0),
-        ("chinwag_condition{state=\"ready\"}", -1.0),
-        ("chinwag_dropped_total{reason=\"the disk is full\"}", 1.0),
+        ("chinwag_dropped_total{reason=\"the_disk_is_full\"}", 1.0),
+        ("chinwag_replica_state{state=\"full\"}", 1.0),
+        ("chinwag_replica_state{state=\"ready\"}", -1.0),
     ];
     assert_eq!(named(&moved), expected);
     assert_eq!(bench.health.condition().word(), "full");
 }
 
 #[test]
-fn what_is_sent_is_counted_in_datagrams_and_bytes() {
+fn sent_datagrams_and_bytes_are_counted() {
     let mut bench = Bench::new(0, MemoryStorage::default(), Duration::ZERO);
     (1..=100).for_each(|number| bench.take(&update(number)));
     bench.pass(SECOND);
@@ -261,68 +262,100 @@ fn what_is_sent_is_counted_in_datagrams_and_bytes() {
 }
 
 #[test]
-fn a_replica_manager_is_ready_once_its_peers_have_answered_and_hangs_if_it_commits_nothing() {
+fn replica_reports_whether_it_is_ready_or_hangs() {
     let mut bench = Bench::new(0, MemoryStorage::default(), SECOND / 4);
     bench.pass(10 * SECOND);
     assert_eq!(bench.health.condition().word(), "joining", "it remembers nothing");
-    assert_eq!(bench.figures()["chinwag_condition{state=\"joining\"}"], 1.0);
+    assert_eq!(bench.figures()["chinwag_replica_state{state=\"joining\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::Known { replica_ts: GROUP.zero() };
+        let packet = Packet::<Counter>::Known { replica_ts: GROUP.zero(), newest: None };
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }
     assert_eq!(bench.health.condition().word(), "ready");
     let figures = bench.figures();
-    assert_eq!(figures["chinwag_condition{state=\"joining\"}"], 0.0);
-    assert_eq!(figures["chinwag_condition{state=\"ready\"}"], 1.0);
+    assert_eq!(figures["chinwag_replica_state{state=\"joining\"}"], 0.0);
+    assert_eq!(figures["chinwag_replica_state{state=\"ready\"}"], 1.0);
     let now = bench.clock.now();
     assert!(bench.health.is_alive(now) && !bench.health.is_alive(now + HEALTHY_WITHIN));
 }
 
 fn ask(at: SocketAddr, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(at).unwrap();
-    // It may be cut off before it has said all.
-    let _ = stream.write_all(request);
+    stream.write_all(request).unwrap();
     let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
+    stream.read_to_end(&mut answer).unwrap();
     String::from_utf8(answer).unwrap()
 }
 
-#[test]
-fn pages_answer_what_is_asked_and_nobody_can_hold_them_up() {
+fn pages() -> SocketAddr {
     let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
-    let pages = Pages { metrics, health, clock: SystemClock::default() };
-    let at = pages.serve(([127, 0, 0, 1], 0).into()).unwrap();
+    Pages { metrics, health, clock: SystemClock::default() }
+        .serve(([127, 0, 0, 1], 0).into())
+        .unwrap()
+}
 
-    let silent = TcpStream::connect(at).unwrap();
+#[test]
+fn slow_clients_never_delay_a_probe() {
+    let at = pages();
+    // More connections than the server keeps open: silent ones, and ones that never finish their request.
+    let slow: Vec<_> = (0..3 * CONNECTIONS_MAX)
+        .map(|i| {
+            let mut stream = TcpStream::connect(at).unwrap();
+            stream.write_all(&b"GET /healthz HTTP/1.1\r\nX: "[..i % 20]).unwrap();
+            stream
+        })
+        .collect();
+
     let start = Instant::now();
+    let health = ask(at, b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n");
+
+    assert!(health.starts_with("HTTP/1.1 503 "), "{health}");
+    assert!(start.elapsed() < TRANSFER_WITHIN / 2, "{:?}", start.elapsed());
+    drop(slow);
+}
+
+#[test]
+fn pages_support_http_1_as_its_clients_speak_it() {
+    let at = pages();
     let metrics = ask(at, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
-    assert!(start.elapsed() < 5 * REQUEST_WITHIN, "one that says nothing held up another");
-    drop(silent);
     let (head, body) = metrics.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200 OK") && head.contains("openmetrics-text"), "{head}");
     assert!(head.contains(&format!("Content-Length: {}", body.len())), "{head}");
     openmetrics::read(body);
+    assert_eq!(ask(at, b"HEAD /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), format!("{head}\r\n\r\n"));
 
+    let many = [b"GET / HTTP/1.1\r\n".to_vec(), b"a: b\r\n".repeat(HEADERS_MAX + 1)].concat();
     let long = [b"GET / HTTP/1.1\r\n".to_vec(), vec![b'x'; HEAD_BYTES_MAX]].concat();
-    let cases: [(&[u8], &str); 7] = [
+    let large = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", BODY_BYTES_MAX + 1);
+    let large = [large.into_bytes(), vec![b'x'; BODY_BYTES_MAX + 1]].concat();
+    let cases: [(&[u8], &str); 17] = [
         (b"GET /healthz HTTP/1.1\r\n\r\n", "503"),
-        (b"GET /readyz HTTP/1.1\r\n\r\n", "503"),
+        (b"HEAD /healthz HTTP/1.1\r\n\r\n", "503"),
+        (b"GET /readyz HTTP/1.0\r\n\r\n", "503"),
+        (b"GET /readyz?verbose=1 HTTP/1.1\nHost: x\n\n", "503"),
+        (b"GET http://localhost:9464/readyz?a HTTP/1.1\r\n\r\n", "503"),
+        (b"GET /metrics HTTP/1.1\r\n\r\nGET /readyz HTTP/1.1\r\n\r\n", "200"),
         (b"GET /else HTTP/1.1\r\n\r\n", "404"),
-        (b"POST /metrics HTTP/1.1\r\n\r\n", "405"),
+        (b"POST /metrics HTTP/1.1\r\nContent-Length: 2\r\n\r\nab", "405"),
+        (b"OPTIONS * HTTP/1.1\r\n\r\n", "405"),
+        (b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n", "400"),
+        (b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "411"),
+        (&large, "413"),
         (b"GET /metrics HTTP/2\r\n\r\n", "505"),
         (b"\xff\xfe\r\n\r\n", "400"),
-        (&long, "400"),
+        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "400"),
+        (&many, "431"),
+        (&long, "431"),
     ];
     for (request, code) in cases {
         let answer = ask(at, request);
-        let request = String::from_utf8_lossy(&request[..request.len().min(30)]);
-        // With bytes left unread, the system may cut the answer off.
-        let cut = code == "400" && answer.is_empty();
-        assert!(cut || answer.starts_with(&format!("HTTP/1.1 {code} ")), "{request}: {answer}");
+        let request = String::from_utf8_lossy(&request[..request.len().min(60)]);
+        assert!(answer.starts_with(&format!("HTTP/1.1 {code} ")), "{request}: {answer}");
+        assert_eq!(answer.contains("\r\nAllow: GET, HEAD\r\n"), code == "405", "{answer}");
     }
 }
 
-/// The system's monotonic clock does not do this; a machine that was frozen and copied might.
+/// The monotonic clock of a system never jumps. It could do so if a running machine is frozen and copied.
 #[test]
 fn a_clock_that_jumps_either_way_costs_time_and_nothing_else() {
     let mut bench = on_disk();
@@ -358,7 +391,7 @@ fn a_clock_that_jumps_either_way_costs_time_and_nothing_else() {
 }
 
 #[test]
-fn what_is_dropped_before_it_is_opened_is_told_by_reason() {
+fn dropped_datagrams_are_counted_by_reason() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ring");
     let mut ring = KeyRing::default();
@@ -386,14 +419,14 @@ fn what_is_dropped_before_it_is_opened_is_told_by_reason() {
     }
     let figures = openmetrics::read(&metrics.text());
     let expected = [
-        ("chinwag_dropped_total{reason=\"no sealed datagram's length\"}".to_string(), 1.0),
-        ("chinwag_dropped_total{reason=\"not sealed\"}".to_string(), 2.0),
+        ("chinwag_dropped_total{reason=\"no_sealed_datagram_s_length\"}".to_string(), 1.0),
+        ("chinwag_dropped_total{reason=\"not_sealed\"}".to_string(), 2.0),
     ];
     let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped"));
     assert_eq!(dropped.collect::<Vec<_>>(), expected);
 }
 
-/// Datagrams that found the buffer full never came to the program: only the system knows of them.
+/// The program never receives datagrams that arrive at a full buffer. Only the operating system counts them.
 #[cfg(target_os = "linux")]
 #[test]
 fn what_the_system_drops_is_told_as_the_system_counts_it() {

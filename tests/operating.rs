@@ -1,30 +1,28 @@
-//! What an operator sees of real processes: logs, pages, `top`, signals, readers that go away.
+//! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
 #![cfg(feature = "program")]
 
-#[path = "common/openmetrics.rs"]
-mod openmetrics;
-
+use crate::openmetrics;
 use chinwag::{
     FrontEndId,
-    runtime::{ClientConfig, Config, ReplicaConfig, command::CliService, udp},
-    services::RegisterMap,
+    runtime::{ClientConfig, Config, ReplicaConfig, command::Syntax, udp},
+    services::Store,
 };
 use std::{
     fs,
-    io::{Read, Write},
+    io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
-    os::unix::net::UnixDatagram,
+    os::unix::{fs::PermissionsExt, net::UnixDatagram},
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A replica manager under load ends within this after SIGTERM: 50 ms until it looks, and a sync. The rest is
-/// for a loaded machine.
+/// The time limit for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
+/// and one sync. The rest is for a machine under load.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
@@ -41,7 +39,7 @@ fn chinwag() -> Command {
     command
 }
 
-/// Three replica managers that are not started yet.
+/// The files of three replicas that have not started yet.
 struct Site {
     directory: tempfile::TempDir,
     config: Config,
@@ -51,11 +49,15 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
+        Self::with("")
+    }
+
+    /// Adds these settings to the configuration of each replica.
+    fn with(settings: &str) -> Self {
         let listeners = [0; 3].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let http: Vec<_> = listeners.iter().map(|l| l.local_addr().unwrap()).collect();
         let addresses = udp::free_addresses(3).unwrap();
         let config = Config {
-            speaks: None,
             cluster: "test".into(),
             service: "kv".into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
@@ -67,7 +69,7 @@ impl Site {
         };
         let directory = tempfile::tempdir().unwrap();
         for (id, http) in (0..).zip(&http) {
-            let text = format!("id = {id}\ndata_dir = 'rm{id}'\nhttp = '{http}'");
+            let text = format!("id = {id}\ndata_dir = 'rm{id}'\nhttp = '{http}'\n{settings}");
             let replica: ReplicaConfig = toml::from_str(&text).unwrap();
             let config = Config { replica: Some(replica), ..config.clone() };
             let path = directory.path().join(format!("rm{id}.toml"));
@@ -156,15 +158,15 @@ fn a_replica_is_ready_when_its_peers_were_there_logs_no_payload_and_stops_soon_u
     wait_for("STATUS=rm0: ready");
     let seen = site.config.group().zero();
     let mut client =
-        udp::connect::<RegisterMap>(&site.config, (FrontEndId(1), 0), seen, PATIENCE).unwrap();
-    client.route(chinwag::runtime::Route::Only(chinwag::ReplicaId(0)));
+        udp::connect::<Store>(&site.config, (FrontEndId(1), 0), seen, PATIENCE).unwrap();
+    client.set_route(chinwag::runtime::Route::Only(chinwag::ReplicaId(0)));
     let secret = site.run(&["update", "--at", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();
     assert_eq!(openmetrics::read(&text)["chinwag_updates_total"], 1.0);
 
     let load = thread::spawn(move || {
-        let put = RegisterMap::parse_update(&["put", "k", "v"]).unwrap();
+        let put = Store::parse_update(&["put", "k", "v"]).unwrap();
         while client.update(put.clone()).is_ok() {}
     });
     wait_until("load", || {
@@ -184,11 +186,11 @@ fn a_replica_is_ready_when_its_peers_were_there_logs_no_payload_and_stops_soon_u
     let said = |word: &str| {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
-    assert!(said("serving kv at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+    assert!(said("serving kv 2 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
 }
 
 #[test]
-fn top_shows_who_is_up_and_who_is_down() {
+fn top_shows_which_replicas_are_running() {
     let mut site = Site::new();
     (0..3).for_each(|id| site.start(id, |_| {}));
     (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
@@ -199,7 +201,7 @@ fn top_shows_who_is_up_and_who_is_down() {
     let some = site.run(&["top", "--once", "--interval-ms", "200"]);
     let table = String::from_utf8(some.stdout).unwrap();
     assert_eq!(some.status.code(), Some(1), "{table}");
-    assert!(table.contains("2 of 3 replica managers answer"), "{table}");
+    assert!(table.contains("2 of 3 replicas answer"), "{table}");
     assert!(table.lines().any(|line| line.starts_with("rm0  ready ")), "{table}");
     assert!(table.lines().any(|line| line.starts_with("rm2  DOWN     127.0.0.1:")), "{table}");
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
@@ -215,7 +217,31 @@ fn top_shows_who_is_up_and_who_is_down() {
 }
 
 #[test]
-fn no_subcommand_minds_a_reader_that_went_away() {
+fn replica_without_contact_to_a_peer_says_so_and_stays_ready() {
+    let mut site = Site::new();
+    (0..3).for_each(|id| site.start(id, |_| {}));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    assert_eq!(site.page(0, "/readyz").unwrap().1, "ready\n");
+    terminate(&mut site.children[2]);
+
+    wait_until("rm0 reports rm2", || {
+        let (code, text) = site.page(0, "/readyz").unwrap();
+        assert_eq!(code, "200");
+        text.contains("no contact with rm2 for ")
+    });
+    let (_, text) = site.page(0, "/metrics").unwrap();
+    let figures = openmetrics::read(&text);
+    assert!(figures["chinwag_peer_silent_seconds{peer=\"rm2\"}"] >= 5.0, "{text}");
+    assert_eq!(figures["chinwag_peer_silent_seconds{peer=\"rm1\"}"], 0.0);
+    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+    assert!(log.contains("no contact with rm2 for 5 s: nothing arrives from it"), "{log}");
+    let status = site.run(&["status", "--timeout-ms", "300"]);
+    let said = String::from_utf8(status.stdout).unwrap();
+    assert!(said.contains("no contact with rm2"), "{said}");
+}
+
+#[test]
+fn commands_tolerate_a_closed_pipe() {
     let mut site = Site::new();
     (0..3).for_each(|id| site.start(id, |_| {}));
     (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
@@ -251,7 +277,7 @@ fn no_subcommand_minds_a_reader_that_went_away() {
 }
 
 #[test]
-fn a_cluster_of_which_nobody_is_left_says_what_happened_and_how_to_go_on() {
+fn cluster_without_replicas_reports_cause_and_remedy() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("rm0");
     fs::create_dir(&data).unwrap();
@@ -263,6 +289,160 @@ fn a_cluster_of_which_nobody_is_left_says_what_happened_and_how_to_go_on() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("rm0: ended (exit status: 2)"), "{said}");
     assert!(said.contains("rm0.toml` starts it again"), "{said}");
-    assert!(said.contains("all 1 replica managers have ended"), "{said}");
-    assert!(said.contains("chinwag cluster --service kv --dir"), "{said}");
+    assert!(said.contains("all 1 replicas have ended"), "{said}");
+    assert!(said.contains("chinwag cluster --dir"), "{said}");
+}
+
+#[test]
+fn operator_is_told_which_absent_replica_fills_the_log() {
+    let mut site = Site::with("log_records_max = 30");
+    (0..3).for_each(|id| site.start(id, |_| ()));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    let _ = site.children[2].kill();
+
+    let mut said = String::new();
+    wait_until("an update is refused", || {
+        let update = site.run(&["update", "put", "a", "1"]);
+        said = String::from_utf8(update.stderr).unwrap();
+        update.status.code() == Some(1)
+    });
+    let doctor = String::from_utf8(site.run(&["doctor"]).stdout).unwrap();
+    let status = String::from_utf8(site.run(&["status"]).stdout).unwrap();
+    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+
+    assert!(said.contains("refused, without effect: its log is full"), "{said}");
+    assert!(doctor.contains("updates that rm2 lacks. Start rm2"), "{doctor}");
+    assert!(status.contains("LOG FULL"), "{status}");
+    assert!(log.contains("are kept for rm2"), "{log}");
+    site.wait_for_page(0, "/readyz", "200");
+}
+
+#[test]
+fn a_replica_runs_on_when_its_log_cannot_be_written() {
+    let mut site = Site::new();
+    let ring = site.path("ring");
+    assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());
+    let (closed, broken) = std::io::pipe().unwrap();
+    drop(closed);
+    let (_never_read, stuck) = std::io::pipe().unwrap();
+    let mut filler = stuck.try_clone().unwrap();
+    // The thread ends when the reader closes the pipe.
+    thread::spawn(move || filler.write_all(&[b'x'; 1 << 20]));
+    let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
+    for (id, log) in (0..).zip([Stdio::from(full), Stdio::from(broken), Stdio::from(stuck)]) {
+        site.start(id, |command| {
+            command.arg("--keys").arg(&ring).args(["--log", "debug"]).stderr(log);
+        });
+    }
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+
+    for child in &site.children {
+        let pid = child.id().to_string();
+        assert!(Command::new("kill").args(["-HUP", &pid]).status().unwrap().success());
+    }
+
+    let put = site.run(&["update", "--keys", ring.to_str().unwrap(), "put", "a", "b"]);
+    assert!(put.status.success(), "{put:?}");
+    for child in &mut site.children {
+        assert_eq!(terminate(child).0, Some(0));
+    }
+}
+
+#[test]
+fn only_what_cannot_pass_has_an_exit_code_that_systemd_never_restarts() {
+    let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/chinwag.service");
+    let unit = fs::read_to_string(unit).unwrap();
+    assert!(unit.contains("\nRestartPreventExitStatus=2 5\n"), "{unit}");
+    let site = Site::new();
+    let path = |name: &str| site.path(name).to_str().unwrap().to_string();
+    assert!(chinwag().args(["keygen", &path("ring")]).status().unwrap().success());
+    fs::write(site.path("bad"), "nonsense").unwrap();
+    fs::set_permissions(site.path("bad"), fs::Permissions::from_mode(0o600)).unwrap();
+    fs::write(site.path("file"), "").unwrap();
+    let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+    let [udp_port, tcp_port] =
+        [udp.local_addr(), tcp.local_addr()].map(|at| at.unwrap().to_string());
+    let (ring, bad, none, file) = (path("ring"), path("bad"), path("none"), path("file"));
+
+    let cases: [(&[&str], i32, &str); 10] = [
+        (&["--init", "--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
+        (&["--init", "--listen", &udp_port], 1, "replica.listen"),
+        (&["--init", "--http", &tcp_port], 1, "replica.http"),
+        (&["--init", "--keys", &none], 1, "none: the key ring cannot be read"),
+        (&["--data-dir", &none], 1, "no replica is here"),
+        (&["--config", &none], 1, "No such file"),
+        (&["--init", "--data-dir", &file], 4, "Not a directory"),
+        (&["--init", "--keys", &bad], 2, "not of a key ring"),
+        (&["--init", "--id", "9"], 2, "replica.id: use 0 to 2"),
+        (&["--init", "--listen", "192.0.2.1:9"], 2, "without keys"),
+    ];
+    for (words, expected, why) in cases {
+        let mut command = chinwag();
+        command.arg("replica").args(words);
+        if !words.contains(&"--config") {
+            command.arg("--config").arg(site.path("rm0.toml"));
+        }
+        let output = command.output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(expected) && said.contains(why), "{words:?}: {said}");
+    }
+}
+
+/// Starts `chinwag cluster` in the directory `c`. Returns the process, and its output when all replicas have
+/// started.
+fn cluster_in(directory: &std::path::Path) -> (Child, serde_json::Value) {
+    let mut command = Command::new("sh");
+    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_chinwag")]);
+    command.args(["cluster", "--json", "--record", "trace", "--dir", "c"]).current_dir(directory);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    (child, serde_json::from_str(&line).unwrap())
+}
+
+#[test]
+fn replicas_of_a_killed_cluster_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut cluster, started) = cluster_in(directory.path());
+    let pages: Vec<SocketAddr> = started["replicas"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|replica| replica["http"].as_str().unwrap().parse().unwrap())
+        .collect();
+    let serves = |page: &SocketAddr| TcpStream::connect(page).is_ok();
+    wait_until("all serve", || pages.iter().all(serves));
+
+    cluster.kill().unwrap();
+    cluster.wait().unwrap();
+
+    wait_until("none serves", || !pages.iter().any(serves));
+}
+
+#[test]
+fn files_are_private_with_any_umask() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut cluster, _) = cluster_in(directory.path());
+    let mut update = Command::new("sh");
+    update
+        .args(["-c", "umask 0; exec \"$0\" update --session ann --config c/cluster.toml put a b"]);
+    update.arg(env!("CARGO_BIN_EXE_chinwag")).current_dir(directory.path());
+    let updated = update.output().unwrap();
+    assert!(updated.status.success(), "{updated:?}");
+    assert_eq!(terminate(&mut cluster).0, Some(0));
+
+    let (mut found, mut left) = (Vec::new(), vec![directory.path().to_path_buf()]);
+    while let Some(directory) = left.pop() {
+        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let (path, about) = (entry.path(), entry.metadata().unwrap());
+            let expected = if about.is_dir() { 0o700 } else { 0o600 };
+            assert_eq!(about.permissions().mode() & 0o777, expected, "{path:?}");
+            found.push(entry.file_name().into_string().unwrap());
+            left.extend(about.is_dir().then_some(path));
+        }
+    }
+    for name in ["ann", "journal", "identity", "lock", "keys.toml", "rm0.00000.jsonl"] {
+        assert!(found.iter().any(|file| file == name), "{name}: {found:?}");
+    }
 }

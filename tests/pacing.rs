@@ -1,67 +1,45 @@
-//! What a host sends again to its peers, when, and what it leaves out since it is on its way.
+//! Pacing: when a host repeats records for its peers, and which records it omits because they are in flight.
 #![cfg(feature = "runtime")]
 
+use crate::hosts::{self, GOSSIP_EVERY, MS, MemoryHost, address, codec, config, open, request};
 use chinwag::{
-    FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Update,
+    Group, Message, ReplicaId, Sender,
     runtime::{
-        ClusterId, Codec, Counters, Durability, GOSSIP_FRAGMENTS_MAX, Host, HostConfig, Input,
-        MemoryStorage, Output, PULL_EVERY, PULLS_MAX, Packet,
+        GOSSIP_FRAGMENTS_MAX, Input, MemoryStorage, Output, PULL_EVERY, PULLS_MAX, Packet,
+        SILENT_RECORDS_MAX, TELL_SILENT_EVERY,
     },
     services::Counter,
 };
 use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Group = Group::of(2);
-const MS: Duration = Duration::from_millis(1);
-/// What was asked at the start may be asked again.
+/// A time at which the host may repeat the requests of its start.
 const LATER: Duration = Duration::from_millis(10);
-const GOSSIP_EVERY: Duration = Duration::from_millis(100);
-const CODEC: Codec = Codec::new(ClusterId(7), GROUP);
 
-type TestHost = Host<Counter, MemoryStorage, Counters>;
 type Datagrams = Vec<(SocketAddr, Vec<u8>)>;
 
-fn address(id: u16) -> SocketAddr {
-    ([127, 0, 0, 1], 1_000 + id).into()
-}
-
-/// Gossips after each update, and has said its first words.
-fn host(id: u16, batch: u32) -> TestHost {
-    let mut node = ReplicaManager::new(ReplicaId(id), GROUP);
-    node.batch = batch;
-    let config = HostConfig {
-        paced: true,
-        node,
-        codec: CODEC,
-        gossip_every: GOSSIP_EVERY,
-        grace: Duration::ZERO,
-        durability: Durability::Fsync,
-        acknowledged_by: 1,
-    };
-    let storage = MemoryStorage::default();
-    let mut host = Host::open(config, storage, Counters::default(), Duration::ZERO).unwrap();
-    GROUP.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+/// Creates a host that gossips after each update and has already sent its first messages.
+fn host(id: u16, batch: u32) -> MemoryHost {
+    let mut config = config(id, GROUP);
+    config.node.batch = batch;
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
 
-/// An update of a client of its own. Returns what goes to the peer.
-fn update(host: &mut TestHost, now: Duration, number: u64) -> Datagrams {
-    let (front_end, serial) = (FrontEndId(number), Serial { incarnation: 0, number });
-    let id = RequestId { front_end, serial };
-    let update = Update::<Counter> { id, acknowledged: serial, prev: GROUP.zero(), op: 1 };
-    let packet = Packet::Message(Message::Update(update));
-    let bytes = CODEC.encode(Sender::FrontEnd(front_end), &packet).unwrap();
+/// Delivers an update of a new client. Returns the messages to the peer.
+fn update(host: &mut MemoryHost, now: Duration, number: u64) -> Datagrams {
+    let bytes = hosts::update(GROUP, request(number), GROUP.zero(), 1);
     let output = host.handle(now, Input::Datagram { from: address(9), bytes: &bytes }).unwrap();
     output.datagrams.into_iter().filter(|(to, _)| *to != address(9)).collect()
 }
 
-fn tick(host: &mut TestHost, now: Duration) -> Datagrams {
+fn tick(host: &mut MemoryHost, now: Duration) -> Datagrams {
     host.handle(now, Input::Tick).unwrap().datagrams
 }
 
-/// Hands all of it over, and returns what comes back.
-fn deliver(host: &mut TestHost, now: Duration, from: u16, datagrams: &Datagrams) -> Datagrams {
+/// Delivers all datagrams, and returns the replies.
+fn deliver(host: &mut MemoryHost, now: Duration, from: u16, datagrams: &Datagrams) -> Datagrams {
     let mut back = Vec::new();
     for (_, bytes) in datagrams {
         let input = Input::Datagram { from: address(from), bytes };
@@ -70,9 +48,9 @@ fn deliver(host: &mut TestHost, now: Duration, from: u16, datagrams: &Datagrams)
     back
 }
 
-/// How many records are in them.
+/// Returns the number of records in these datagrams.
 fn records(datagrams: &Datagrams) -> usize {
-    let count = |(_, bytes): &(SocketAddr, Vec<u8>)| match CODEC.decode::<Counter>(bytes) {
+    let count = |(_, bytes): &(SocketAddr, Vec<u8>)| match codec(GROUP).decode::<Counter>(bytes) {
         Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip.log.len(),
         _ => 0,
     };
@@ -81,18 +59,21 @@ fn records(datagrams: &Datagrams) -> usize {
 
 fn pulls(datagrams: &Datagrams) -> usize {
     let is_pull = |(_, bytes): &&(SocketAddr, Vec<u8>)| {
-        matches!(CODEC.decode::<Counter>(bytes), Ok((_, Packet::Message(Message::Pull { .. }))))
+        matches!(
+            codec(GROUP).decode::<Counter>(bytes),
+            Ok((_, Packet::Message(Message::Pull { .. })))
+        )
     };
     datagrams.iter().filter(is_pull).count()
 }
 
-/// As many as the other holds of the first one's updates.
-fn held(host: &TestHost) -> u64 {
+/// Returns the number of updates of rm0 that this host holds.
+fn held(host: &MemoryHost) -> u64 {
     host.state().replica.replica_ts().get(ReplicaId(0))
 }
 
 #[test]
-fn each_record_goes_once_while_its_receipt_is_out() {
+fn records_in_flight_are_not_repeated() {
     let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
 
     let mut sent = 0;
@@ -107,7 +88,7 @@ fn each_record_goes_once_while_its_receipt_is_out() {
 }
 
 #[test]
-fn what_was_lost_is_repeated_when_it_is_overdue_although_nobody_asks() {
+fn lost_records_are_repeated_without_a_request() {
     let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
     update(&mut rm0, MS, 1);
 
@@ -115,7 +96,7 @@ fn what_was_lost_is_repeated_when_it_is_overdue_although_nobody_asks() {
     while held(&rm1) == 0 && rounds < 10 {
         rounds += 1;
         let gossip = tick(&mut rm0, rounds * GOSSIP_EVERY);
-        // What comes back is lost.
+        // The replies are lost.
         deliver(&mut rm1, rounds * GOSSIP_EVERY, 0, &gossip);
     }
 
@@ -123,7 +104,27 @@ fn what_was_lost_is_repeated_when_it_is_overdue_although_nobody_asks() {
 }
 
 #[test]
-fn a_gap_is_asked_for_at_once_and_the_answer_leaves_nothing_out() {
+fn silent_peer_gets_few_records_until_it_asks() {
+    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
+    (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
+    let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_EVERY * count));
+
+    let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
+    let later: Datagrams = ticks.flatten().collect();
+    let now = GOSSIP_EVERY * 200 + TELL_SILENT_EVERY;
+    let told = tick(&mut rm0, now);
+    let asked = deliver(&mut rm1, now, 0, &told);
+    let answer = deliver(&mut rm0, now, 1, &asked);
+    deliver(&mut rm1, now, 0, &answer);
+
+    assert!(records(&at_first) >= 1_000);
+    let few = 10 * SILENT_RECORDS_MAX;
+    assert_eq!((records(&later), later.len()), (few, 10), "one message each second");
+    assert_eq!(held(&rm1), 1_000);
+}
+
+#[test]
+fn gap_is_requested_and_filled_at_once() {
     let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
     update(&mut rm0, LATER, 1);
 
@@ -136,9 +137,10 @@ fn a_gap_is_asked_for_at_once_and_the_answer_leaves_nothing_out() {
     assert_eq!(held(&rm1), 2);
 }
 
-/// One lost datagram, and many after it: were each of these an occasion to ask, answers would pile up.
+/// One datagram is lost, and many follow it. If each of them caused a request for the gap, the answers would
+/// pile up.
 #[test]
-fn a_gap_is_not_asked_for_again_before_something_came_or_time_has_passed() {
+fn gap_is_not_requested_twice_at_once() {
     let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
     update(&mut rm0, LATER, 1);
 
@@ -151,9 +153,9 @@ fn a_gap_is_not_asked_for_again_before_something_came_or_time_has_passed() {
     assert_eq!(asked, 1);
 }
 
-/// More than one message of gossip carries, at one moment of the clock: no timer helps.
+/// The backlog is longer than one gossip message. The clock stands still, so no timer fires.
 #[test]
-fn a_long_backlog_arrives_as_fast_as_it_is_asked_for() {
+fn long_backlog_needs_no_timer() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     for number in 1..=10_000 {
         update(&mut rm0, LATER, number);
@@ -171,24 +173,22 @@ fn a_long_backlog_arrives_as_fast_as_it_is_asked_for() {
     assert_eq!((held(&rm1), messages), (10_000, 5));
 }
 
-/// A query that builds on so many of the first one's updates. Returns what goes to that one.
-fn query(host: &mut TestHost, now: Duration, number: u64, builds_on: u64) -> Datagrams {
+/// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.
+fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> Datagrams {
     let output = query_beyond(host, now, number, [builds_on, 0]);
     output.datagrams.into_iter().filter(|(to, _)| *to == address(0)).collect()
 }
 
-fn query_beyond(host: &mut TestHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
-    let front_end = FrontEndId(number);
-    let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
-    let prev = builds_on.into_iter().collect();
+fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
+    let (id, prev) = (request(number), builds_on.into_iter().collect());
     let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
-    let bytes = CODEC.encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let bytes = codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
     host.handle(now, Input::Datagram { from: address(9), bytes: &bytes }).unwrap()
 }
 
-/// Clients that read at one what they have just written at the other: none of them waits for a clock.
+/// Clients write to one replica and read from the other. None of them waits for a timer.
 #[test]
-fn what_a_query_builds_on_is_asked_for_at_once_although_something_else_was_a_moment_ago() {
+fn each_query_pulls_its_dependencies_at_once() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     for number in 1..=20 {
         update(&mut rm0, LATER, number);
@@ -201,7 +201,7 @@ fn what_a_query_builds_on_is_asked_for_at_once_although_something_else_was_a_mom
 }
 
 #[test]
-fn nothing_is_asked_for_while_the_rest_of_a_message_may_arrive() {
+fn gap_is_not_requested_during_a_long_message() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
     let message = tick(&mut rm0, GOSSIP_EVERY);
@@ -215,9 +215,10 @@ fn nothing_is_asked_for_while_the_rest_of_a_message_may_arrive() {
     assert_eq!(held(&rm1), 1_000);
 }
 
-/// Its last datagram is the one that says how much there is, and the sender takes all of it for sent.
+/// Only the last datagram of a message states how many records there are, and the sender assumes that all of
+/// them are in flight.
 #[test]
-fn the_lost_end_of_a_message_is_asked_for_when_it_is_late() {
+fn lost_end_of_a_message_is_requested_later() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
     let mut message = tick(&mut rm0, GOSSIP_EVERY);
@@ -233,9 +234,10 @@ fn the_lost_end_of_a_message_is_asked_for_when_it_is_late() {
     assert_eq!((pulls(&early), pulls(&asked), held(&rm1)), (0, 1, 1_000));
 }
 
-/// A client may claim to have seen what never was: it gets a bounded number of questions asked, each later.
+/// A client can claim to have seen an update that does not exist. This causes a limited number of pulls, at
+/// increasing intervals.
 #[test]
-fn what_nobody_has_is_asked_for_a_few_times_and_no_more() {
+fn pulls_for_impossible_dependencies_are_limited() {
     let mut rm1 = host(1, 0);
     let mut asked = vec![(LATER, pulls(&query(&mut rm1, LATER, 1, 77)))];
     let mut now = LATER;
@@ -250,7 +252,7 @@ fn what_nobody_has_is_asked_for_a_few_times_and_no_more() {
 }
 
 #[test]
-fn nobody_asks_himself() {
+fn replica_never_pulls_from_itself() {
     let mut rm1 = host(1, 0);
     let output = query_beyond(&mut rm1, LATER, 1, [0, 77]);
 

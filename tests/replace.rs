@@ -1,8 +1,10 @@
-//! A replica manager whose directory is lost, and the one that takes its place: real processes.
+//! Real processes: a replica loses its data directory, and a new replica replaces it.
 #![cfg(feature = "program")]
 
-#[path = "common/processes.rs"]
-mod processes;
+use crate::processes;
+
+#[path = "replace/restoring.rs"]
+mod restoring;
 
 use chinwag::{
     ReplicaId,
@@ -15,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// Where the newcomer's file is in these clusters.
+/// The number of the new replica in these clusters.
 const NEWCOMER: u16 = 3;
 
 fn said(output: &Output) -> (Option<i32>, String) {
@@ -23,12 +25,12 @@ fn said(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(all).unwrap())
 }
 
-/// A command in the directory of the configurations.
+/// Runs a command in the directory with the configuration files.
 fn run(cluster: &Cluster, words: &[&str]) -> Output {
     chinwag().args(words).current_dir(cluster.directory.path()).output().unwrap()
 }
 
-/// It stops by itself. Its code, and what it said.
+/// Runs a replica that must stop by itself. Returns its exit code and output.
 fn ends(cluster: &Cluster, file: &str, init: bool) -> (Option<i32>, String) {
     let words = ["replica", "--config", file, "--init"];
     said(&run(cluster, &words[..words.len() - usize::from(!init)]))
@@ -44,7 +46,7 @@ fn elements(cluster: &Cluster, session: &str, file: &str, at: &str) -> BTreeSet<
     text(&run(cluster, &words)).lines().map(String::from).collect()
 }
 
-/// The newcomer's place in the test's list of processes, and the configuration by which clients reach it.
+/// Adds the new replica to the test's list of processes, and updates the configuration of the clients.
 fn take_in(cluster: &mut Cluster) {
     cluster.children.push(None);
     let config = Config::read(&cluster.path(NEWCOMER)).unwrap();
@@ -68,7 +70,9 @@ fn wait_until_members_agree(cluster: &Cluster) {
 fn a_replica_manager_whose_directory_is_lost_is_replaced_and_nothing_that_others_hold_is_lost() {
     let mut cluster = Cluster::start::<OrSet>(3, 0);
     let before = replaced(&mut cluster);
-    // Whoever was replaced is told so, by its old configuration.
+    let status = run(&cluster, &["status", "--config", "rm3.toml"]);
+    assert!(status.status.success(), "only members count: {status:?}");
+    // A replaced replica that starts with its old configuration gets an explanation.
     let (code, why) = ends(&cluster, &before, false);
     assert!(code == Some(5) && why.contains("replaced"), "{why}");
 }
@@ -79,9 +83,10 @@ fn the_same_with_sealed_datagrams() {
 }
 
 #[test]
-fn one_that_runs_on_is_told_that_it_was_replaced() {
+fn replaced_replica_that_still_runs_exits() {
     let mut cluster = Cluster::start::<OrSet>(3, 0);
-    // Else it asks its peers whether it lost state, and is told before it has anything to say.
+    // Otherwise, it would first ask its peers whether it has lost state, and would learn of its replacement
+    // before it sends gossip.
     wait_until("it takes updates", || {
         cluster.status::<OrSet>(0).is_some_and(|status| !status.joining)
     });
@@ -92,20 +97,20 @@ fn one_that_runs_on_is_told_that_it_was_replaced() {
     take_in(&mut cluster);
     [1, 2].iter().for_each(|id| restart(&mut cluster, *id));
 
-    // It has something to say, and nobody hears it any more.
+    // The replica now has an update to send, but its peers ignore it.
     add(&cluster, "ann", "before.toml", "0", "unheard");
     assert_eq!(cluster.exit(0).code(), Some(5));
     cluster.run(NEWCOMER, true);
     wait_until_members_agree(&cluster);
 
-    // Who saw what is lost is told so, and begins anew.
+    // A client that has seen a lost update gets an error, and starts a new session.
     let words = ["query", "--config", "rm3.toml", "--session", "ann", "--timeout-ms", "1000"];
     let (code, why) = said(&run(&cluster, &words));
     assert_eq!(code, Some(6), "{why}");
     assert_eq!(elements(&cluster, "bob", "rm3.toml", "3"), BTreeSet::new());
 }
 
-/// Loses the first of three replica managers and replaces it. The name of its configuration from before.
+/// Loses the first of three replicas, and replaces it. Returns the name of the earlier configuration file.
 fn replaced(cluster: &mut Cluster) -> String {
     let at = |name: &str| cluster.directory.path().join(name);
     let (directory, backup) = (at("rm0"), at("backup"));
@@ -113,7 +118,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     let by = udp::free_addresses(1).unwrap()[0].to_string();
     let replace = ["replace", "0", "--by", &by, "rm1.toml", "rm2.toml", "--newcomer", "rm3.toml"];
 
-    // Ann writes at the one that will be lost. What she has been told of is everywhere.
+    // Ann writes to the replica that will be lost. Every acknowledged update is on all replicas.
     add(cluster, "ann", "before.toml", "0", "early");
     cluster.wait_until_all_agree::<OrSet>();
     let (code, why) = said(&run(cluster, &replace));
@@ -126,7 +131,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     cluster.wait_until_all_agree::<OrSet>();
     cluster.kill(0);
 
-    // Wiped, or an old copy: its peers find it out, and it says what to do.
+    // The directory is empty or an old copy: the peers detect this, and the error names the remedy.
     for init in [true, false] {
         fs::remove_dir_all(&directory).unwrap();
         if !init {
@@ -143,7 +148,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     text(&run(cluster, &replace));
     take_in(cluster);
 
-    // The newcomer waits until every other one has recorded it, however early it starts.
+    // The new replica starts early, and waits until all others have recorded the replacement.
     cluster.run(NEWCOMER, true);
     add(cluster, "ann", "before.toml", "1", "meanwhile");
     restart(cluster, 1);
@@ -154,7 +159,7 @@ fn replaced(cluster: &mut Cluster) -> String {
         cluster.status::<OrSet>(NEWCOMER).is_some_and(|status| !status.joining)
     });
 
-    // Ann's session goes on, at the newcomer.
+    // Ann's session continues at the new replica.
     add(cluster, "ann", "rm3.toml", "3", "after");
     let all = ["after", "early", "late", "meanwhile"].map(String::from).into();
     assert_eq!(elements(cluster, "ann", "rm3.toml", "3"), all);
@@ -166,18 +171,18 @@ fn replaced(cluster: &mut Cluster) -> String {
     let top = text(&run(cluster, &["top", "--once", "--config", "rm3.toml"]));
     assert!(top.contains("3 of 3") && !top.contains("rm0  "), "{top}");
 
-    // The newcomer's directory is its own by now: it starts like any other.
+    // The new replica now has its own data, so it restarts like any other.
     cluster.kill(NEWCOMER);
     let words = ["replica", "--config", "rm3.toml", "--record", "trace"];
     let (code, why) = said(&run(cluster, &words));
     assert!(code == Some(2) && why.contains("not after a replacement"), "{why}");
     cluster.run(NEWCOMER, false);
     let mut client = cluster.client::<OrSet>(PATIENCE);
-    client.route(Route::Only(ReplicaId(NEWCOMER)));
+    client.set_route(Route::Only(ReplicaId(NEWCOMER)));
     client.update(OrSetOp::Remove("early".into())).unwrap();
     wait_until_members_agree(cluster);
 
-    // By the new configuration it does not start.
+    // The lost replica does not start with the new configuration.
     let own = Config::read(&cluster.path(NEWCOMER)).unwrap();
     let replica = own.replica.map(|replica| chinwag::runtime::ReplicaConfig { id: 0, ..replica });
     fs::write(cluster.path(0), toml_of(&Config { replica, ..cluster.config.clone() })).unwrap();
@@ -199,7 +204,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn what_cannot_be_replaced_is_named_and_nothing_is_changed() {
+fn failed_replacement_changes_no_file() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     let good =
@@ -223,7 +228,11 @@ fn what_cannot_be_replaced_is_named_and_nothing_is_changed() {
     fs::set_permissions(at("good.toml"), fs::Permissions::from_mode(0o640)).unwrap();
     let cases: [(&[&str], i32, &str); 9] = [
         (&["0", "--by", "127.0.0.1:99", "alone.toml"], 2, "replaced: leaves nobody of whom"),
-        (&["0", "--by", "127.0.0.1:99", "sixteen.toml"], 2, "sixteen.toml: updatable: use 1 to 16"),
+        (
+            &["0", "--by", "127.0.0.1:99", "sixteen.toml"],
+            2,
+            "sixteen.toml: writable_replicas: use 1 to 16",
+        ),
         (&["2", "--by", "127.0.0.1:9", "good.toml"], 2, "good.toml: 2: no member; they are 0, 1"),
         (&["1", "--by", "127.0.0.1:9", "newer.toml"], 2, "newer.toml: 1: no member; they are 0, 2"),
         (&["1", "--by", "127.0.0.1:1", "good.toml"], 2, "127.0.0.1:1 is there twice"),
@@ -253,7 +262,7 @@ fn what_cannot_be_replaced_is_named_and_nothing_is_changed() {
         assert_eq!(fs::read_to_string(at(name)).unwrap(), *text, "{name} was changed");
     }
 
-    // Comments stay, and a second time changes nothing.
+    // The file keeps its comments, and a second call changes nothing.
     let words =
         ["replace", "1", "--by", "127.0.0.1:9", "good.toml", "--timeout-ms", "50", "--json"];
     let run = || text(&chinwag().args(words).current_dir(directory.path()).output().unwrap());

@@ -1,15 +1,15 @@
-//! Any schedule: every step keeps the invariants of `common::ghost`, and healing brings all together.
+//! Random schedules: every step keeps the invariants of `common::ghost`, and all replicas converge after the
+//! faults end.
 //!
-//! A failing schedule is printed as the list of its events, shrunk. More of them:
+//! A failing schedule is reduced, and printed as the list of its events. To run more schedules:
 //! `PROPTEST_CASES=20000 cargo test --release --test schedules`.
 
-mod common;
-
+use crate::common;
 use chinwag::{Group, Message, ReplicaId, ReplicaManager, Request, Routing, Sender};
 use common::*;
 use proptest::prelude::*;
 
-/// Who takes part.
+/// The members of the cluster.
 #[derive(Clone, Debug)]
 struct Setting {
     updatable: u16,
@@ -22,7 +22,7 @@ struct Setting {
     relays: bool,
 }
 
-/// What happens next. Numbers are taken modulo what there is.
+/// The next event. Numbers are taken modulo the number of candidates.
 #[derive(Clone, Debug)]
 enum Happening {
     Update(usize),
@@ -88,7 +88,7 @@ fn build(setting: &Setting) -> Cluster {
             let read_only = group.members().filter(|peer| !group.is_updatable(*peer));
             manager.partners = match group.is_updatable(manager.id) {
                 true => std::iter::once(ReplicaId((me + 1) % updatable)).chain(read_only).collect(),
-                // It must ask by itself for the tables that come round the ring.
+                // This replica must ask for the tables that the ring relays.
                 false => vec![ReplicaId(0)],
             };
         }
@@ -189,7 +189,7 @@ impl Run {
         }
     }
 
-    /// Everyone is up, nothing is lost any more, and timers fire.
+    /// Restarts all replicas, ends all faults, and fires timers.
     fn heal(&mut self) {
         for manager in self.cluster.group.members() {
             if self.cluster.managers[manager.index()].state.is_none() {
@@ -228,7 +228,7 @@ proptest! {
             |h: &Happening| matches!(h, Happening::Restart(_) | Happening::Independent(_));
         let overlaps = happenings.iter().any(may_overlap);
         if overlaps {
-            // The last update of a front end acknowledges only what was over when it was sent.
+            // The last update of a front end acknowledges only requests that were finished when it was sent.
             for client in 0..setting.clients {
                 run.cluster.update(client, &format!("last {client}"));
             }

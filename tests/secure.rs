@@ -1,4 +1,4 @@
-//! Replica processes with keys, and what they do with those who have others or none.
+//! Replica processes with keys: they reject other processes that have wrong keys or none.
 #![cfg(feature = "program")]
 
 #[cfg(feature = "tokio")]
@@ -14,6 +14,7 @@ use chinwag::{
 use std::{
     fs,
     net::{Ipv6Addr, SocketAddr, UdpSocket},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
     thread,
@@ -37,7 +38,6 @@ impl Cluster {
     fn start_at(addresses: &[SocketAddr]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let config = Config {
-            speaks: None,
             cluster: "test".into(),
             service: "counter".into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
@@ -55,9 +55,14 @@ impl Cluster {
                 data_dir: format!("rm{id}").into(),
                 listen: None,
                 http: None,
+                api: None,
+                api_tokens: None,
+                api_certificate: None,
+                api_private_key: None,
                 record: None,
                 gossip_interval_ms: 20,
                 gossip_batch: 0,
+                log_records_max: None,
                 unknown_past: Default::default(),
                 durability: Default::default(),
             };
@@ -76,7 +81,7 @@ impl Cluster {
         self.directory.path().join("ring")
     }
 
-    /// `chinwag WORDS RING MORE`.
+    /// Runs `chinwag WORDS RING MORE`.
     fn keys(&self, words: &[&str], more: &[&str]) -> Output {
         chinwag().args(words).arg(self.ring()).args(more).output().unwrap()
     }
@@ -97,7 +102,7 @@ impl Cluster {
             let id = child.id().to_string();
             assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
         }
-        // Each looks for the signal at least twenty times a second, and nothing tells when it has.
+        // Each replica checks for the signal at least twenty times a second, but does not report it.
         thread::sleep(Duration::from_millis(500));
     }
 }
@@ -141,7 +146,7 @@ fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
     stranger.update(100).unwrap_err();
     assert!(cluster.status(0).unwrap().dropped > before || cluster.status(1).unwrap().dropped > 0);
 
-    // Three rounds; clients that started before the last one have both keys.
+    // There are three rounds. Clients that started before the last one have both keys.
     for words in [["add", "peer"], ["add", "client"]] {
         assert!(cluster.keys(&["keys", words[0]], &[words[1]]).status.success());
     }
@@ -160,7 +165,7 @@ fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
     cluster.reload();
     let mut late = cluster.client_with(Some(cluster.ring()), PATIENCE);
     late.update(1).unwrap();
-    client.patience(Duration::from_millis(300));
+    client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
 
     let whole = |id| {
@@ -170,8 +175,37 @@ fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
     assert_eq!(late.query(()).unwrap(), 5);
 }
 
+/// The operator forgot the key ring of rm2 in a rotation.
 #[test]
-fn a_ring_that_others_may_read_or_an_open_address_without_one_is_refused() {
+fn doctor_names_a_peer_with_an_unknown_key() {
+    let cluster = Cluster::start();
+    for words in [["keys", "add", "peer"], ["keys", "primary", "3"], ["keys", "remove", "1"]] {
+        assert!(cluster.keys(&words[..2], &words[2..]).status.success());
+    }
+    for child in &cluster.children[..2] {
+        let id = child.id().to_string();
+        assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
+    }
+
+    let doctor = || {
+        let mut doctor = chinwag();
+        doctor.arg("doctor").arg("--config").arg(cluster.directory.path().join("rm0.toml"));
+        let output = doctor.output().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    };
+    let expected = [("rm0", "rm2"), ("rm1", "rm2"), ("rm2", "rm0"), ("rm2", "rm1")];
+    let is_said = |said: &str, (by, peer): (&str, &str)| {
+        let start = format!("{by}: no contact with {peer} for ");
+        said.lines().any(|line| line.starts_with(&start) && line.contains("key ring"))
+    };
+    wait_until(|| {
+        let (code, said) = doctor();
+        code == Some(1) && expected.into_iter().all(|pair| is_said(&said, pair))
+    });
+}
+
+#[test]
+fn unsafe_key_rings_and_addresses_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     assert!(chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
@@ -189,13 +223,12 @@ fn a_ring_that_others_may_read_or_an_open_address_without_one_is_refused() {
     let why = refused(format!("{text}{replica}"));
     assert!(why.contains("replica.listen") && why.contains("chinwag keygen"), "{why}");
 
-    use std::os::unix::fs::PermissionsExt;
-    fs::set_permissions(path("ring"), fs::Permissions::from_mode(0o640)).unwrap();
+    fs::set_permissions(path("ring"), fs::Permissions::from_mode(0o644)).unwrap();
     let why = refused(format!(
         "{text}keys = 'ring'\n{}",
         replica.replace("0.0.0.0:40999", "127.0.0.1:40999")
     ));
-    assert!(why.contains("mode 640") && why.contains("chmod 600"), "{why}");
+    assert!(why.contains("mode 644") && why.contains("chmod 600"), "{why}");
 
     fs::write(path("c.toml"), text.replace("127.0.0.1:9", "192.0.2.1:9")).unwrap();
     let output =
@@ -204,10 +237,54 @@ fn a_ring_that_others_may_read_or_an_open_address_without_one_is_refused() {
     assert!(output.status.code() == Some(2) && why.contains("no key ring"), "{why}");
 }
 
-/// The same session goes on from the client that blocks to the one that is awaited, and back.
+#[test]
+fn private_key_ring_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let ring = directory.path().join("ring");
+    assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());
+    let is_roots = fs::metadata(&ring).unwrap().uid() == 0;
+    let elsewhere = tempfile::tempdir().unwrap();
+    // Each case has a mode, and whether it is accepted: in general, if root owns the file, and as a
+    // credential of systemd.
+    let cases = [
+        (0o600, [true, true, true]),
+        (0o400, [true, true, true]),
+        (0o440, [false, true, true]),
+        (0o640, [false, true, true]),
+        (0o660, [false, false, false]),
+        (0o444, [false, false, false]),
+        (0o604, [false, false, false]),
+    ];
+    for (mode, [always, of_root, as_credential]) in cases {
+        fs::set_permissions(&ring, fs::Permissions::from_mode(mode)).unwrap();
+        let accepts = |credentials: &tempfile::TempDir| {
+            let mut command = chinwag();
+            command
+                .args(["keys", "list"])
+                .arg(&ring)
+                .env("CREDENTIALS_DIRECTORY", credentials.path());
+            command.output().unwrap().status.success()
+        };
+        assert_eq!(accepts(&elsewhere), always || is_roots && of_root, "{mode:o}");
+        assert_eq!(accepts(&directory), as_credential, "{mode:o}");
+    }
+
+    // After a change of the ring, the service can still read it.
+    fs::set_permissions(&ring, fs::Permissions::from_mode(0o600)).unwrap();
+    let group = if is_roots { Some(12_345) } else { None };
+    std::os::unix::fs::chown(&ring, None, group).unwrap();
+    fs::set_permissions(&ring, fs::Permissions::from_mode(if is_roots { 0o640 } else { 0o600 }))
+        .unwrap();
+    let access = || fs::metadata(&ring).map(|ring| (ring.uid(), ring.gid(), ring.mode())).unwrap();
+    let before = access();
+    assert!(chinwag().args(["keys", "add"]).arg(&ring).arg("peer").status().unwrap().success());
+    assert_eq!(access(), before);
+}
+
+/// One session moves from the blocking client to the asynchronous one, and back.
 #[cfg(feature = "tokio")]
 #[test]
-fn sealed_over_ipv6_a_session_goes_on_between_clients_that_block_and_clients_that_are_awaited() {
+fn session_moves_between_blocking_and_async_clients() {
     if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
         eprintln!("SKIPPED: this machine has no IPv6");
         return;
@@ -225,11 +302,11 @@ fn sealed_over_ipv6_a_session_goes_on_between_clients_that_block_and_clients_tha
     let mut blocks = cluster.client_with(Some(cluster.ring()), PATIENCE);
     blocks.update(1).unwrap();
     let mut client = awaited(config, PATIENCE);
-    client.join(&blocks.token()).unwrap();
+    client.merge_token(&blocks.token()).unwrap();
     runtime.block_on(client.update(2)).unwrap();
     assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
     let mut later = cluster.client_with(Some(cluster.ring()), PATIENCE);
-    later.join(&client.token()).unwrap();
+    later.merge_token(&client.token()).unwrap();
     assert_eq!(later.query(()).unwrap(), 3);
 
     let in_the_open = Config { keys: None, ..config.clone() };

@@ -1,8 +1,9 @@
-//! The source, statement by statement, in its order: rows of PROTOCOL section 6.
+//! The statements of the literature on the gossip architecture, in their order.
 //!
-//! A row that this version does not have is in [`ABSENT`]; where we do otherwise, the test says `Deviates:`.
+//! [`ABSENT`] lists the rows that this version does not implement. Where chinwag differs from the source, the
+//! test says `Deviates:`.
 
-mod common;
+use crate::common;
 
 #[path = "seed/agreement.rs"]
 mod agreement; // rows 22 to 44, and 47 to 50
@@ -26,7 +27,7 @@ fn only_causal_order_is_offered_and_the_group_is_fixed() {
     use chinwag::{Group, Request};
     assert_eq!(ABSENT.map(|(row, _)| row), [12, 13, 50]);
 
-    // Without `_`: whoever adds a stronger request, or a way to change the group, comes by here.
+    // The match has no `_`, so the compiler requires a change here when a stronger kind of request is added.
     let request: Request<common::Transcript> = Request::Query(());
     match request {
         Request::Update(_) | Request::Independent(_) | Request::Query(_) | Request::Tell { .. } => {
@@ -35,7 +36,7 @@ fn only_causal_order_is_offered_and_the_group_is_fixed() {
     let Group { updatable, replicas, .. } = Group::of(3);
     assert_eq!((updatable, replicas), (3, 3));
 
-    // Concurrent updates do run in different orders at different managers.
+    // Different replicas can apply concurrent updates in different orders.
     let mut cluster = common::Cluster::of(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(common::rm(n)));
     cluster.post(ann, "a");

@@ -1,66 +1,318 @@
-//! Which of the shipped services obey the law, and that the law notices those that do not.
+//! The shipped services obey the law of services, and the check of the law finds services that break it.
 
-use chinwag::{Applied, RequestId, Service, Timestamp, services::*};
-use chinwag_models::laws::{Sampled, converges, converges_exhaustively};
+use chinwag::{AppliedUpdate, FrontEndId, RequestId, Serial, Service, Timestamp, services::*};
+use chinwag::{
+    data::{self, Data},
+    law::{Law, UPDATES_BEFORE},
+};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
-/// Moves in the exhaustive tests: as many as take a second or two.
-const MOVES: usize = 4;
-
-macro_rules! obeys_the_law {
-    ($($name:ident: $service:ty),+) => {$(
-        mod $name {
-            use super::*;
-
-            #[test]
-            fn converges_after_random_histories() {
-                converges::<$service>();
-            }
-
-            #[test]
-            fn converges_after_every_small_history() {
-                let orders = converges_exhaustively::<$service>(MOVES);
-                assert!(orders > 10_000, "{orders} orders");
-            }
-        }
-    )+};
+fn id(front_end: u64) -> RequestId {
+    RequestId { front_end: FrontEndId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
-obeys_the_law!(
-    a_counter: Counter,
-    an_or_set: OrSet,
-    a_register_map: RegisterMap,
-    a_bulletin_board: BulletinBoard
-);
-
-macro_rules! breaks_the_law {
-    ($($name:ident: $service:ty),+) => {$(
-        mod $name {
-            use super::*;
-
-            #[test]
-            #[should_panic(expected = "two causal orders of one history differ")]
-            fn is_refuted_by_a_random_history() {
-                converges::<$service>();
-            }
-
-            #[test]
-            #[should_panic(expected = "two causal orders of one history differ")]
-            fn is_refuted_by_a_small_history() {
-                converges_exhaustively::<$service>(MOVES);
-            }
-        }
-    )+};
+fn or_set_operations() -> Vec<OrSetOp> {
+    let both = |key: &str| [OrSetOp::Add(key.into()), OrSetOp::Remove(key.into())];
+    ["tea", "milk"].into_iter().flat_map(both).collect()
 }
 
-breaks_the_law!(
-    a_transcript: Transcript,
-    a_bank_account: BankAccount,
-    a_set_that_keeps_one_timestamp_of_an_addition: OneStampSet
-);
+fn put(key: &str, value: &str) -> StoreOp {
+    StoreOp::Put { key: key.into(), value: value.into() }
+}
 
-/// An observed-remove set that forgets that an update can have several timestamps (C10).
+fn texts() -> Vec<StoreOp> {
+    vec![put("a", "1"), put("a", "2"), StoreOp::Delete("a".into()), put("b", "3")]
+}
+
+/// Returns operations of all kinds on one key.
+fn mixed(store: &Store) -> Vec<StoreOp> {
+    let (key, x) = ("a".to_owned(), "x".to_owned());
+    let StoreAnswer::Values(values) = store.answer(&StoreQuery::Get("a".into())) else { panic!() };
+    let items = values.into_iter().filter_map(|value| match value {
+        StoreValue::List(items) => Some(items),
+        _ => None,
+    });
+    let places: Vec<_> = items.flatten().map(|(place, _)| place).collect();
+    let between =
+        |after: Option<&data::Place>, before: Option<&data::Place>| StoreOp::PushBetween {
+            key: "a".into(),
+            value: "y".into(),
+            after: after.cloned().map(Box::new),
+            before: before.cloned().map(Box::new),
+        };
+    let pull = places
+        .first()
+        .map(|place| StoreOp::Pull { key: key.clone(), place: Box::new(place.clone()) });
+    let others = [
+        put("a", "1"),
+        StoreOp::Delete(key.clone()),
+        StoreOp::Add { key: key.clone(), amount: 2 },
+        StoreOp::Insert { key: key.clone(), element: x.clone() },
+        StoreOp::Remove { key: key.clone(), element: x.clone() },
+        StoreOp::SetField { key: key.clone(), field: x.clone(), value: x.clone() },
+        StoreOp::DeleteField { key: key.clone(), field: x.clone() },
+        StoreOp::Push { key, value: x },
+        between(places.first(), places.get(1)),
+    ];
+    others.into_iter().chain(pull).collect()
+}
+
+fn registers() -> Law<Store> {
+    let get = |key: &str| StoreQuery::Get(key.into());
+    let keys = StoreQuery::Keys(Page::default());
+    Law::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
+}
+
+/// Returns a post, and a reply to the last post. If there is none, the reply refers to an unknown post.
+fn posts(board: &BulletinBoard) -> Vec<Post> {
+    let last = board.answer(&()).last().map_or(id(1), |post| post.id);
+    vec![
+        Post::new("one"),
+        Post::new("two"),
+        Post::reply(last, "reply"),
+        Post::reply(id(1), "early"),
+    ]
+}
+
+/// A service that nests all data types: a map of maps with a register, a sum and a list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Nested(data::Map<u8, data::Map<u8, Leaf>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Leaf {
+    text: data::Register<u8>,
+    sum: data::Sum,
+    list: data::List<u8>,
+}
+
+chinwag::impl_data!(Leaf { text, sum, list });
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum Change {
+    Write(u8),
+    Add(i64),
+    Insert(Option<data::Place>),
+    RemoveInner,
+    RemoveOuter,
+}
+
+impl Service for Nested {
+    type Op = Change;
+    type Query = ();
+    /// The latest text, all texts, the sum and the list of each leaf.
+    type Answer = Vec<(Option<u8>, Vec<u8>, i128, Vec<u8>)>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, Change>) {
+        match update.op {
+            Change::Write(value) => {
+                self.0.entry(update, 0).entry(update, 0).text.set(update, *value);
+            }
+            Change::Add(amount) => {
+                self.0.entry(update, 0).entry(update, 0).sum.add(update, *amount)
+            }
+            Change::Insert(after) => {
+                let place = data::Place::between(after.as_ref(), None, update.id);
+                let list = &mut self.0.entry(update, 0).entry(update, 0).list;
+                list.entry(update, place).set(update, 1);
+            }
+            Change::RemoveInner => self.0.entry(update, 0).remove(update, &0),
+            Change::RemoveOuter => self.0.remove(update, &0),
+        }
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Change>) {
+        self.0.merge_duplicate(update.id, update.ts);
+    }
+
+    fn resize_timestamps(&mut self, entries: usize) {
+        self.0.resize_timestamps(entries);
+    }
+
+    fn answer(&self, (): &()) -> Self::Answer {
+        let leaves = self.0.iter().flat_map(|(_, inner)| inner.iter());
+        let shown = leaves.map(|(_, leaf)| {
+            let list = leaf.list.iter().filter_map(|(_, element)| element.latest().copied());
+            let values = leaf.text.values().copied().collect();
+            (leaf.text.latest().copied(), values, leaf.sum.get(), list.collect())
+        });
+        shown.collect()
+    }
+}
+
+#[test]
+fn data_types_keep_the_law_when_they_are_nested() {
+    Law::<Nested>::new()
+        .operations(|nested| {
+            let leaves = nested.0.iter().flat_map(|(_, inner)| inner.iter());
+            let places =
+                leaves.flat_map(|(_, leaf)| leaf.list.iter().map(|(place, _)| place.clone()));
+            let insert = places.map(Some).chain([None]).map(Change::Insert);
+            let others =
+                [Change::Write(1), Change::Add(2), Change::RemoveInner, Change::RemoveOuter];
+            insert.chain(others).collect()
+        })
+        .queries([()])
+        .check();
+}
+
+#[test]
+fn shipped_services_obey_the_law() {
+    let tried = [
+        Law::<Counter>::new().operations(|_| vec![1, -2, i64::MAX, i64::MIN]).queries([()]).check(),
+        Law::<OrSet>::new().operations(|_| or_set_operations()).queries([()]).check(),
+        registers().check(),
+        Law::<BulletinBoard>::new().operations(posts).queries([()]).check(),
+    ];
+    assert!(tried.iter().all(|tried| tried.updates_before == UPDATES_BEFORE), "{tried:?}");
+    let entries = StoreQuery::Entries(Page::default());
+    Law::<Store>::new().operations(mixed).queries([entries]).check();
+}
+
+/// Checks a service that breaks the law, and returns the message of the panic.
+fn broken<S: Service>(law: Law<S>) -> String {
+    let end = catch_unwind(AssertUnwindSafe(|| law.check()));
+    *end.expect_err("the service breaks the law").downcast().expect("a panic has a text")
+}
+
+#[test]
+fn services_that_break_the_law_are_found() {
+    let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
+    let broken = [
+        broken(Law::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
+        broken(Law::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()])),
+        broken(Law::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()])),
+    ];
+    for text in broken {
+        assert!(text.contains("two causal orders of the same updates"), "{text}");
+        assert!(!text.contains("random"), "{text}");
+    }
+}
+
+/// Stores the timestamps of each update, but lacks the two methods that such a service needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Arrivals(BTreeMap<RequestId, Vec<u64>>);
+
+impl Service for Arrivals {
+    type Op = ();
+    type Query = bool;
+    type Answer = Vec<Option<Vec<u64>>>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, ()>) {
+        self.0.insert(update.id, update.ts.entries().map(|(_, n)| n).collect());
+    }
+
+    fn answer(&self, with_time: &bool) -> Self::Answer {
+        self.0.values().map(|ts| with_time.then(|| ts.clone())).collect()
+    }
+}
+
+#[test]
+fn missing_methods_are_named() {
+    let text = |query| broken(Law::<Arrivals>::new().operations(|_| vec![()]).queries([query]));
+    assert!(text(true).contains("needs `Service::merge_duplicate`"), "{}", text(true));
+    assert!(text(false).contains("`Service::resize_timestamps` leaves"), "{}", text(false));
+}
+
+/// A shared to-do list that assigns the state of an item directly, so the update that arrives last wins.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct TodoList(BTreeMap<RequestId, (String, bool)>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum TodoOp {
+    Add(String),
+    Check { item: RequestId, done: bool },
+    Remove(RequestId),
+}
+
+impl Service for TodoList {
+    type Op = TodoOp;
+    type Query = ();
+    type Answer = Vec<(String, bool)>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, TodoOp>) {
+        match update.op {
+            TodoOp::Add(text) => drop(self.0.insert(update.id, (text.clone(), false))),
+            TodoOp::Check { item, done } => {
+                if let Some((_, checked)) = self.0.get_mut(item) {
+                    *checked = *done;
+                }
+            }
+            TodoOp::Remove(item) => drop(self.0.remove(item)),
+        }
+    }
+
+    fn answer(&self, (): &()) -> Vec<(String, bool)> {
+        self.0.values().cloned().collect()
+    }
+}
+
+#[test]
+fn an_order_dependent_assignment_is_found_every_time() {
+    let changes = |item: &RequestId| {
+        let check = |done| TodoOp::Check { item: *item, done };
+        [check(true), check(false), TodoOp::Remove(*item)]
+    };
+    let operations = move |list: &TodoList| {
+        list.0.keys().flat_map(changes).chain([TodoOp::Add("milk".into())]).collect()
+    };
+    for _ in 0..100 {
+        let text = broken(Law::<TodoList>::new().operations(operations).queries([()]));
+        // The shortest history: one item, and two clients that check it off and on.
+        let updates: Vec<_> = text.lines().filter(|line| line.contains(" prev ")).collect();
+        assert_eq!(updates.len(), 6, "{text}");
+        assert!(
+            updates[0].contains("Add") && updates[1..3].iter().all(|u| u.contains("Check")),
+            "{text}"
+        );
+    }
+}
+
+/// A register that keeps the write with the largest timestamp.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Heaviest(u128, Option<RequestId>, u8);
+
+impl Service for Heaviest {
+    type Op = u8;
+    type Query = ();
+    type Answer = u8;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
+        *self = self.clone().max(Self(update.prev.weight(), Some(update.id), *update.op));
+    }
+
+    fn answer(&self, (): &()) -> u8 {
+        self.2
+    }
+}
+
+#[test]
+fn update_of_a_new_session_takes_effect_if_promised() {
+    let law = || Law::<Heaviest>::new().operations(|_| vec![1, 2]).queries([()]);
+    law().check();
+    let text = broken(law().new_sessions_take_effect(|value, op| value.2 == *op));
+    assert!(text.contains("the last of these updates has no effect"), "{text}");
+
+    let is_kept = |store: &Store, op: &StoreOp| match op {
+        StoreOp::Put { key, value } => {
+            store.answer(&StoreQuery::Get(key.clone())).texts().contains(&value.as_str())
+        }
+        _ => true, // A deletion removes only values that its session has seen.
+    };
+    registers().new_sessions_take_effect(is_kept).histories(1).check();
+}
+
+#[test]
+fn a_seed_repeats_the_random_histories() {
+    let law = || Law::<Counter>::new().operations(|_| vec![1]).queries([()]).histories(10);
+    let tried = law().check();
+    assert_eq!(law().seed(tried.seed).check(), tried);
+}
+
+/// An observed-remove set that forgets that an update can have several timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct OneStampSet(BTreeMap<RequestId, Stamps>);
 
@@ -70,7 +322,7 @@ impl Service for OneStampSet {
     type Query = ();
     type Answer = bool;
 
-    fn apply(&mut self, update: Applied<'_, bool>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
         self.0.retain(|_, stamps| !stamps.seen_by(update.prev));
         if *update.op {
             self.0.insert(update.id, Stamps::of(update.ts));
@@ -82,80 +334,85 @@ impl Service for OneStampSet {
     }
 }
 
-impl Sampled for OneStampSet {
-    fn op(_: &Self, choice: u8) -> bool {
-        choice.is_multiple_of(2)
-    }
-
-    fn queries() -> Vec<()> {
-        vec![()]
-    }
-}
-
 #[test]
-fn a_removal_that_saw_the_other_record_of_an_addition_removes_it_everywhere() {
+fn removal_covers_all_records_of_an_addition() {
     let [nothing, at_rm0, at_rm1, later] =
         [[0, 0], [1, 0], [0, 1], [0, 2]].map(Timestamp::from_iter);
     let (add, remove) = (OrSetOp::Add("x".into()), OrSetOp::Remove("x".into()));
-    let id = |fe, number| RequestId {
-        front_end: chinwag::FrontEndId(fe),
-        serial: chinwag::Serial { incarnation: 0, number },
-    };
-    let added = |ts| Applied { op: &add, id: id(0, 1), prev: &nothing, ts };
-    let removed = || Applied { op: &remove, id: id(1, 1), prev: &at_rm1, ts: &later };
+    let added = |ts| AppliedUpdate { op: &add, id: id(0), prev: &nothing, ts };
+    let removed = || AppliedUpdate { op: &remove, id: id(1), prev: &at_rm1, ts: &later };
 
     let (mut rm0, mut rm1) = (OrSet::default(), OrSet::default());
     rm0.apply(added(&at_rm0));
-    rm0.also_stamped(added(&at_rm1));
+    rm0.merge_duplicate(added(&at_rm1));
     rm0.apply(removed());
     rm1.apply(added(&at_rm1));
     rm1.apply(removed());
-    rm1.also_stamped(added(&at_rm0));
+    rm1.merge_duplicate(added(&at_rm0));
 
     assert_eq!(rm0, rm1);
     assert!(rm0.answer(&()).is_empty());
 }
 
 #[test]
-fn concurrent_values_of_a_register_are_all_kept_until_someone_saw_them() {
+fn concurrent_values_stay_until_a_client_has_seen_them() {
     let [nothing, ts0, ts1, both, ts2] =
         [[0, 0], [1, 0], [0, 1], [1, 1], [2, 1]].map(Timestamp::from_iter);
-    let id = |fe| RequestId {
-        front_end: chinwag::FrontEndId(fe),
-        serial: chinwag::Serial { incarnation: 0, number: 1 },
-    };
-    let put = |value: &str| RegisterOp::Put { key: "k".into(), value: value.into() };
-    let (a, b, delete) = (put("a"), put("b"), RegisterOp::Delete("k".into()));
-    let get = |map: &RegisterMap| map.answer(&RegisterQuery::Get("k".into()));
+    let (a, b, delete) = (put("k", "a"), put("k", "b"), StoreOp::Delete("k".into()));
+    let get = |map: &Store| map.answer(&StoreQuery::Get("k".into()));
 
-    let mut map = RegisterMap::default();
-    map.apply(Applied { op: &b, id: id(1), prev: &nothing, ts: &ts1 });
-    map.apply(Applied { op: &a, id: id(0), prev: &nothing, ts: &ts0 });
-    assert_eq!(get(&map), RegisterAnswer::Values(vec!["a".into(), "b".into()]));
+    let mut map = Store::default();
+    map.apply(AppliedUpdate { op: &b, id: id(1), prev: &nothing, ts: &ts1 });
+    map.apply(AppliedUpdate { op: &a, id: id(0), prev: &nothing, ts: &ts0 });
+    assert_eq!(get(&map), StoreAnswer::Values(vec!["a".into(), "b".into()]));
 
     let mut half = map.clone();
-    half.apply(Applied { op: &delete, id: id(2), prev: &ts0, ts: &ts2 });
-    assert_eq!(get(&half), RegisterAnswer::Values(vec!["b".into()]));
+    half.apply(AppliedUpdate { op: &delete, id: id(2), prev: &ts0, ts: &ts2 });
+    assert_eq!(get(&half), StoreAnswer::Values(vec!["b".into()]));
 
-    map.apply(Applied { op: &delete, id: id(2), prev: &both, ts: &ts2 });
-    assert_eq!(map, RegisterMap::default(), "nothing is left, tombstones neither");
+    map.apply(AppliedUpdate { op: &delete, id: id(2), prev: &both, ts: &ts2 });
+    assert_eq!(map, Store::default(), "nothing is left, tombstones neither");
 }
 
 #[test]
-fn a_reply_is_not_shown_before_what_it_answers() {
+fn reply_is_hidden_until_its_post_arrives() {
     let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-    let id = |fe| RequestId {
-        front_end: chinwag::FrontEndId(fe),
-        serial: chinwag::Serial { incarnation: 0, number: 1 },
-    };
     let (post, reply) = (Post::new("question"), Post::reply(id(0), "answer"));
 
     let mut board = BulletinBoard::default();
-    board.apply(Applied { op: &reply, id: id(1), prev: &nothing, ts: &ts1 });
+    board.apply(AppliedUpdate { op: &reply, id: id(1), prev: &nothing, ts: &ts1 });
     assert_eq!(board.answer(&()), []);
 
-    board.apply(Applied { op: &post, id: id(0), prev: &nothing, ts: &ts0 });
+    board.apply(AppliedUpdate { op: &post, id: id(0), prev: &nothing, ts: &ts0 });
     let shown = board.answer(&());
     let texts: Vec<_> = shown.iter().map(|post| (post.depth, &*post.text)).collect();
     assert_eq!(texts, [(0, "question"), (1, "answer")]);
+}
+
+#[test]
+fn compare_and_set_takes_effect_only_on_the_expected_text() {
+    let [nothing, ts0, ts1, both] = [[0, 0], [1, 0], [0, 1], [1, 1]].map(Timestamp::from_iter);
+    let set = |expected: Option<&str>, value: Option<&str>| StoreOp::CompareAndSet {
+        key: "k".into(),
+        expected: expected.map(Into::into),
+        value: value.map(Into::into),
+    };
+    let refused = StoreOp::Unexpected("k".into());
+    let mut store = Store::default();
+    let is_set = |store: &Store, so_far: &[StoreOp], op: &StoreOp| {
+        let decided = store.decide(so_far, op);
+        assert!(decided == *op || decided == refused);
+        decided == *op
+    };
+    let (create, replace) = (set(None, Some("a")), set(Some("a"), Some("b")));
+    assert!(is_set(&store, &[], &create) && !is_set(&store, &[], &replace));
+    assert!(!is_set(&store, std::slice::from_ref(&create), &create), "the other one comes first");
+    assert!(is_set(&store, &[create.clone(), refused.clone()], &replace));
+
+    store.apply(AppliedUpdate { op: &create, id: id(0), prev: &nothing, ts: &ts0 });
+    assert!(is_set(&store, &[], &replace) && !is_set(&store, &[], &create));
+    store.apply(AppliedUpdate { op: &put("k", "c"), id: id(1), prev: &nothing, ts: &ts1 });
+    assert!(!is_set(&store, &[], &replace), "the key has two texts");
+    store.apply(AppliedUpdate { op: &set(None, None), id: id(2), prev: &both, ts: &both });
+    assert_eq!(store, Store::default());
 }

@@ -1,4 +1,4 @@
-//! Style by numbers, and that README.md speaks of what exists. It judges text; the compiler judges code.
+//! Limits for the style of code and prose, and checks that documents name existing things.
 
 use chinwag_models::{
     catalogue,
@@ -7,39 +7,41 @@ use chinwag_models::{
 };
 use std::{fs, path::Path};
 
-/// Lines of a file. A longer one is two files.
+/// The largest number of lines in a file. A longer file should be split.
 const LINES_MAX: usize = 400;
 
-/// Lines of a file of tests: they are many small things in a row.
+/// The same for tests. The limit is higher, because such a file consists of many independent parts.
 const TEST_LINES_MAX: usize = 500;
 
-/// Characters of a line, but for tables under `#[rustfmt::skip]`.
+/// The largest number of characters in a line, except in tables under `#[rustfmt::skip]`.
 const COLUMNS_MAX: usize = 110;
 
-/// All Rust sources: their path from the root, and their text.
-fn sources() -> Vec<(String, String)> {
-    fn walk(directory: &Path, found: &mut Vec<(String, String)>) {
+/// Returns all files of the repository with this extension: their path from the root, and their text.
+fn files(extension: &str) -> Vec<(String, String)> {
+    fn walk(directory: &Path, extension: &str, found: &mut Vec<(String, String)>) {
         for entry in fs::read_dir(directory).expect("the repository can be read") {
             let path = entry.expect("the repository can be read").path();
-            if path.is_dir() {
-                walk(&path, found);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let text = fs::read_to_string(&path).expect("sources are text");
-                let root = env!("CARGO_MANIFEST_DIR");
-                let path = path.strip_prefix(root).expect("it was found there");
-                found.push((path.to_str().expect("sources have plain names").to_owned(), text));
+            let name = path.file_name().and_then(|name| name.to_str()).expect("names are UTF-8");
+            if path.is_dir() && !name.starts_with('.') && name != "target" {
+                walk(&path, extension, found);
+            } else if path.extension().is_some_and(|known| known == extension) {
+                let text = fs::read_to_string(&path).expect("sources and documents are text");
+                let path = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).expect("it is below");
+                found.push((path.to_str().expect("names are UTF-8").to_owned(), text));
             }
         }
     }
     let mut found = Vec::new();
-    for directory in ["src", "models", "oracle", "simulator", "tests", "examples"] {
-        walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut found);
-    }
+    walk(Path::new(env!("CARGO_MANIFEST_DIR")), extension, &mut found);
     found
 }
 
+fn sources() -> Vec<(String, String)> {
+    files("rs")
+}
+
 fn protocol() -> impl Iterator<Item = (String, String)> {
-    sources().into_iter().filter(|(path, _)| path.starts_with("src/protocol/"))
+    sources().into_iter().filter(|(path, _)| path.starts_with("src/core/protocol/"))
 }
 
 fn nothing_in(complaints: Vec<String>) {
@@ -73,7 +75,7 @@ fn lines_are_short() {
     nothing_in(long);
 }
 
-/// Comments may name what is absent; code may not use it.
+/// Only code is checked, because comments may name forbidden things.
 #[test]
 fn the_protocol_uses_no_clock_thread_chance_or_hash_order() {
     let mut found = Vec::new();
@@ -90,29 +92,53 @@ fn the_protocol_uses_no_clock_thread_chance_or_hash_order() {
     nothing_in(found);
 }
 
-/// `node.rs` and the uppermost `mod.rs` decide nothing: they only hand on, and list.
-#[test]
-fn every_decision_of_the_protocol_cites() {
-    let cites = |text: &str| {
-        let starts = |word: &str| {
-            let mut letters = word.chars();
-            letters.next().is_some_and(|c| "SCPTLE".contains(c))
-                && letters.next().is_some_and(|c| c.is_ascii_digit())
+/// Clauses such as "what was lost" hide the noun that a reader looks for ("the lost updates"). The other
+/// words are dated.
+const HARD_WORDS: [&str; 9] =
+    ["what", "who", "whoever", "whom", "whichever", "whatever", "anew", "mend", "likewise"];
+
+/// Such words per 1,000 in documents, and in comments.
+const HARD_WORDS_MAX: [usize; 2] = [4, 8];
+
+/// Returns the text without code. Of Rust files, this is the text of the comments.
+fn prose(path: &str, text: &str) -> String {
+    let mut in_code = false;
+    let lines = text.lines().filter_map(|line| {
+        let line = match path.ends_with(".rs") {
+            true => line.trim_start().strip_prefix("//")?.trim_start_matches(['/', '!']),
+            false => line,
         };
-        let comments = text.lines().filter_map(|line| line.split_once("//"));
-        comments.flat_map(|(_, said)| said.split(|c: char| !c.is_alphanumeric())).any(starts)
-    };
-    let hands_on = |path: &str| path == "src/protocol/mod.rs" || path.ends_with("/node.rs");
-    let silent = protocol().filter(|(path, text)| !hands_on(path) && !cites(text));
-    nothing_in(silent.map(|(path, _)| path).collect());
+        let is_fence = line.trim_start().starts_with("```");
+        in_code ^= is_fence;
+        (!in_code && !is_fence).then_some(line)
+    });
+    let without_code = |line: &str| line.split('`').step_by(2).collect::<Vec<_>>().join("X");
+    lines.map(without_code).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn prose_names_things() {
+    let (documents, comments) = (files("md"), files("rs"));
+    assert!(documents.len() > 30 && comments.len() > 300, "some texts were not found");
+    let wordy = documents.into_iter().chain(comments).filter_map(|(path, text)| {
+        let prose = prose(&path, &text).to_lowercase();
+        let words: Vec<_> =
+            prose.split(|c: char| !c.is_alphabetic()).filter(|w| !w.is_empty()).collect();
+        let hard = words.iter().filter(|word| HARD_WORDS.contains(word)).count();
+        let allowed = HARD_WORDS_MAX[usize::from(path.ends_with(".rs"))] * words.len() / 1_000 + 1;
+        (hard > allowed).then(|| {
+            format!("{path}: {hard} times \"what\", \"who\" and the like, {allowed} are allowed")
+        })
+    });
+    nothing_in(wordy.collect());
 }
 
 /// Rows of the table between `<!-- claims -->` and `<!-- /claims -->`: claim, property, model, mutant.
 #[test]
-fn what_the_readme_claims_exists() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
-    let readme = fs::read_to_string(path).expect("there is a README");
-    let (_, rest) = readme.split_once("<!-- claims -->\n").expect("the table of claims is marked");
+fn the_table_of_properties_names_existing_models_and_bugs() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/models.md");
+    let page = fs::read_to_string(path).expect("docs/models.md can be read");
+    let (_, rest) = page.split_once("<!-- claims -->\n").expect("the table of claims is marked");
     let (table, _) = rest.split_once("<!-- /claims -->").expect("the table of claims ends");
     let rows: Vec<_> = table.trim().lines().skip(2).collect();
     assert!(rows.len() >= 10, "the table of claims has {} rows", rows.len());
@@ -140,17 +166,29 @@ fn what_the_readme_claims_exists() {
     nothing_in(missing);
 }
 
-/// What `scripts/figures.sh` wrote is of this catalogue: each model with the counts that are pinned.
+/// `scripts/figures.sh` wrote the table from the present catalogue: each model has its expected state counts.
 #[test]
-fn the_readmes_figures_are_those_that_are_pinned() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
-    let readme = fs::read_to_string(path).expect("there is a README");
+fn the_table_of_models_has_the_expected_state_counts() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/models.md");
+    let page = fs::read_to_string(path).expect("docs/models.md can be read");
     let digits = |cell: &str| cell.replace(',', "").parse::<u64>().ok();
     let shown = |name: &str| {
-        let row = readme.lines().find(|line| line.starts_with(&format!("| `{name}` |")))?;
+        let row = page.lines().find(|line| line.starts_with(&format!("| `{name}` |")))?;
         let cells: Vec<_> = row.trim_matches('|').split('|').map(str::trim).collect();
         Some((digits(cells.get(2)?)?, digits(cells.get(4)?)? as usize))
     };
     let stale = catalogue::CATALOGUE.iter().filter(|model| shown(model.name) != Some(model.pinned));
     nothing_in(stale.map(|model| format!("`{}`: {:?}", model.name, shown(model.name))).collect());
+}
+
+#[test]
+fn every_property_has_a_heading_in_the_book() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/properties.md");
+    let page = fs::read_to_string(path).expect("docs/properties.md can be read");
+    let headings: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    let mut listed = headings.clone();
+    let mut judged: Vec<_> = properties::promises().map(|property| property.sentence).collect();
+    listed.sort_unstable();
+    judged.sort_unstable();
+    assert_eq!(listed, judged);
 }

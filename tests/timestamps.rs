@@ -1,4 +1,4 @@
-//! Timestamps form a lattice: exhaustively on {0..3}^3, by chance beyond.
+//! Timestamps form a lattice. The tests check {0..3}^3 exhaustively, and larger timestamps at random.
 
 use chinwag::{ReplicaId, Timestamp};
 use proptest::prelude::*;
@@ -61,7 +61,7 @@ fn small_timestamps_form_a_lattice_that_weight_extends() {
 }
 
 #[test]
-fn concurrency_is_not_transitive_so_sorting_by_causality_would_lie() {
+fn concurrency_is_not_transitive() {
     let [a, b, c] = [[0, 1], [2, 0], [1, 2]].map(Timestamp::from_iter);
 
     assert_eq!((a.partial_cmp(&b), b.partial_cmp(&c)), (None, None));
@@ -100,7 +100,7 @@ fn timestamps_of_two_clusters_do_not_compare() {
     let _ = Timestamp::zero(2).covers(&Timestamp::zero(3));
 }
 
-/// Three timestamps of one length, also of such as do not fit without allocating.
+/// Returns three timestamps of one length. Some are too long to be stored without allocation.
 fn three() -> impl Strategy<Value = [Timestamp; 3]> {
     (1..9usize).prop_flat_map(|n| {
         let entry = prop_oneof![0..4u64, any::<u64>(), Just(u64::MAX)];

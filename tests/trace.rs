@@ -1,4 +1,4 @@
-//! What real processes recorded is an execution of the model, and what was altered is none.
+//! The recordings of real processes are executions of the model, and altered recordings are not.
 #![cfg(feature = "program")]
 
 use chinwag::{
@@ -6,7 +6,7 @@ use chinwag::{
     runtime::{
         ClientConfig, ClusterId, Config, Observer, Recorder, ReplicaConfig, Route, Step, StepInput,
         TraceHeader, TraceInput, TraceStep,
-        command::CliService,
+        command::{ReadyMade, Syntax},
         trace_file_name,
         udp::{self, UdpClient},
     },
@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
@@ -33,7 +33,7 @@ fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// A cluster of processes that record. They end with it.
+/// A cluster of processes that record their steps. They end when this value is dropped.
 struct Cluster {
     directory: tempfile::TempDir,
     config: Config,
@@ -41,12 +41,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start<S: CliService>(replicas: u16, gossip_interval_ms: u64, records: bool) -> Self {
+    fn start<S: Syntax>(replicas: u16, gossip_interval_ms: u64, records: bool) -> Self {
         let addresses = udp::free_addresses(replicas).unwrap();
         let config = Config {
-            speaks: None,
             cluster: "traced".into(),
-            service: S::NAME.into(),
+            service: S::name().into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             updatable: None,
@@ -64,8 +63,13 @@ impl Cluster {
                 listen: None,
                 gossip_interval_ms,
                 gossip_batch: 0,
+                log_records_max: None,
                 record: records.then(|| "trace".into()),
                 http: None,
+                api: None,
+                api_tokens: None,
+                api_certificate: None,
+                api_private_key: None,
                 unknown_past: Default::default(),
                 durability: Default::default(),
             };
@@ -115,14 +119,14 @@ impl Cluster {
         });
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     fn kill(&mut self, id: u16) {
         let mut child = self.children[usize::from(id)].take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// SIGTERM to all, and what they recorded.
+    /// Stops all processes with SIGTERM, and returns their recording.
     fn stop(mut self) -> (tempfile::TempDir, PathBuf) {
         for child in self.children.iter_mut().filter_map(Option::as_mut) {
             Command::new("kill").arg(child.id().to_string()).status().unwrap();
@@ -152,34 +156,34 @@ fn accepted(verdict: Verdict) -> Summary {
 }
 
 #[test]
-fn what_processes_that_are_killed_recorded_is_an_execution_of_the_model() {
+fn recording_of_killed_processes_is_an_execution_of_the_model() {
     let mut cluster = Cluster::start::<OrSet>(3, 20, true);
     let mut client = cluster.client::<OrSet>();
     for round in 0..6 {
         for number in 0..20 {
             client.update(OrSetOp::Add(format!("{round}.{number}"))).unwrap();
         }
-        // Two of three are always there.
+        // Two of the three replicas are always running.
         let id = round % 3;
         cluster.kill(id);
         client.update(OrSetOp::Add(format!("{round}"))).unwrap();
         cluster.run(id, false);
         cluster.wait_for::<OrSet>(id);
         let mut reader = cluster.client::<OrSet>();
-        reader.route(Route::Only(ReplicaId(id)));
+        reader.set_route(Route::Only(ReplicaId(id)));
         reader.query(()).unwrap();
     }
     cluster.wait_until_all_agree::<OrSet>();
     let (_directory, path) = cluster.stop();
 
-    let summary = accepted(trace::check_directory(&path).unwrap());
+    let summary = accepted(trace::check_directory::<ReadyMade>(&path).unwrap());
     assert_eq!(summary.missing, Vec::<String>::new());
     assert_eq!((summary.boots, summary.killed, summary.updates), (9, 6, 126));
     assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
     eprintln!("{summary:?}");
 
-    // Who looks at it sees no timers at which nothing was told.
-    let shown = trace::record_directory(&path).unwrap();
+    // The explorer omits timers that caused no message.
+    let shown = trace::record_directory::<ReadyMade>(&path).unwrap();
     let speaks = |step: &&chinwag_models::render::Step| step.action.starts_with("gossips to");
     let mut spoken = shown.run.steps.iter().filter(speaks);
     assert!(spoken.all(|step| !step.sent.is_empty() || !step.changes.is_empty()));
@@ -189,19 +193,21 @@ fn what_processes_that_are_killed_recorded_is_an_execution_of_the_model() {
     assert!(left_out > 0 && shown.moments.len() <= most.min(5_000), "{left_out} of {most}");
 }
 
-/// Three processes, one of them killed, some updates and queries: few enough steps to try all alterations.
+/// Records three processes, one of which is killed, with some updates and queries. The recording is short
+/// enough to try all alterations.
 fn small() -> Trace<Witnessed<OrSet>> {
     let mut cluster = Cluster::start::<OrSet>(3, 300, true);
     let mut client = cluster.client::<OrSet>();
-    client.route(Route::Only(ReplicaId(0)));
+    client.set_route(Route::Only(ReplicaId(0)));
     client.update(OrSetOp::Add("milk".into())).unwrap();
     cluster.kill(0);
-    client.route(Route::Only(ReplicaId(1)));
+    client.set_route(Route::Only(ReplicaId(1)));
     cluster.run(0, false);
-    // Until then it is silent, and what the others say twice meanwhile could as well be said once.
+    // The replica is silent until then. Repeated messages of its peers meanwhile would make some alterations
+    // harmless.
     cluster.wait_for::<OrSet>(0);
     client.update(OrSetOp::Remove("milk".into())).unwrap();
-    client.route(Route::Only(ReplicaId(2)));
+    client.set_route(Route::Only(ReplicaId(2)));
     client.query(()).unwrap();
     cluster.wait_until_all_agree::<OrSet>();
     let (_directory, path) = cluster.stop();
@@ -211,7 +217,7 @@ fn small() -> Trace<Witnessed<OrSet>> {
 type Small = Trace<Witnessed<OrSet>>;
 type SmallStep = TraceStep<Witnessed<OrSet>>;
 
-/// Numbers the steps anew, so that only their content can betray what was done to them.
+/// Renumbers the steps, so that the checker can find an alteration only by the content of the steps.
 fn renumber(trace: &mut Small, boot: usize) {
     let steps = &mut trace.boots[boot].steps;
     let (mut last, mut commit) = (steps.first().map_or(0, |step| step.commit), 0);
@@ -230,13 +236,14 @@ fn is_refused(trace: &Small) -> bool {
     trace::check(trace).map_or(true, |verdict| verdict.is_refused())
 }
 
-/// Does the step leave everything as it was?
+/// Returns whether the step leaves the state unchanged.
 fn is_idle(trace: &Small, boot: usize, step: usize) -> bool {
     let steps = &trace.boots[boot].steps;
     step > 0 && steps[step].after == steps[step - 1].after && steps[step].journal.is_empty()
 }
 
-/// Does gossip arrive that leads back to where the step before it began, by asking for a receipt?
+/// Returns whether this step is gossip that asks for a receipt, and restores the state before the previous
+/// step.
 fn asks_for_the_receipt_just_given(trace: &Small, boot: usize, step: usize) -> bool {
     let [.., start, gives, asks] = &trace.boots[boot].steps[..=step] else { return false };
     let is_question = matches!(&asks.input, TraceInput::Message { message: Message::Gossip(gossip), .. }
@@ -251,7 +258,7 @@ fn places(trace: &Small) -> Vec<(usize, usize)> {
 }
 
 #[test]
-fn a_trace_with_a_step_dropped_swapped_doubled_or_altered_is_refused() {
+fn altered_trace_is_rejected() {
     let whole = small();
     let summary = accepted(trace::check(&whole).unwrap());
     assert!(summary.missing.is_empty() && summary.all_properties && summary.quiescent);
@@ -287,19 +294,19 @@ fn a_trace_with_a_step_dropped_swapped_doubled_or_altered_is_refused() {
             assert!(cut || is_refused(&other), "{what}, and the numbers say so: {boot} {step}");
             renumber(&mut other, boot);
             if other == numbered {
-                // Twice the same in a row, swapped: but for the numbers, the very trace.
+                // The two exchanged steps are equal except for their numbers, so the trace is unchanged.
                 assert!(what == "swapped" && !is_refused(&other));
                 continue;
             }
             let refused = is_refused(&other);
             count(what, refused);
-            // What changes nothing may happen once less, once more, or a moment later.
+            // A step without effect may be missing, occur twice, or occur later.
             let harmless = is_idle(&whole, boot, step)
                 && (what != "swapped" || is_idle(&whole, boot, step + 1))
                 || what == "doubled" && whole.boots[boot].steps[step].journal.is_empty()
-                // A receipt and the next question crossed: they could as well not have.
+                // A receipt and the next request for it have crossed, which can also happen in a real run.
                 || what == "swapped" && asks_for_the_receipt_just_given(&whole, boot, step + 1)
-                // Nothing tells of the end of a log but its own count.
+                // Only the number of steps tells whether the last step of a log is missing.
                 || what == "dropped" && last;
             let shown = &whole.boots[boot].steps[step.saturating_sub(1)..];
             let shown = &shown[..shown.len().min(3)];
@@ -324,7 +331,7 @@ fn a_trace_with_a_step_dropped_swapped_doubled_or_altered_is_refused() {
     }
 }
 
-/// Why a step that is altered there may be one of the model's too, if it may.
+/// Returns the reason why this alteration may lead to another valid execution, if there is one.
 fn harmless(path: &str, step: &SmallStep, is_idle: bool) -> Option<&'static str> {
     match &step.input {
         _ if path == "/commit" => Some("the end of a batch, which matters only to a crash"),
@@ -342,7 +349,8 @@ fn harmless(path: &str, step: &SmallStep, is_idle: bool) -> Option<&'static str>
     }
 }
 
-/// The step with each number, word and truth value in it altered; none if nothing can be read then.
+/// Returns the step with each of its numbers, words and truth values altered. `None` means that the altered
+/// step cannot be decoded.
 fn alterations(step: &SmallStep) -> Vec<(String, Option<SmallStep>)> {
     fn walk(value: &serde_json::Value, path: &str, found: &mut Vec<String>) {
         match value {
@@ -378,11 +386,11 @@ fn alterations(step: &SmallStep) -> Vec<(String, Option<SmallStep>)> {
 }
 
 #[test]
-fn a_recorder_that_must_stop_says_that_steps_are_missing() {
+fn incomplete_recording_is_marked() {
     let directory = tempfile::tempdir().unwrap();
     let group = chinwag::Group::of(1);
     let node = chinwag::ReplicaManager::new(ReplicaId(0), group);
-    let header = TraceHeader::of(&node, ClusterId(1), "counter");
+    let header = TraceHeader::of(&node, ClusterId(1), ("counter", 1));
     let limit = 1_200;
     let mut recorder = Recorder::create(directory.path(), &header).unwrap().with_bytes_max(limit);
     let mut fx = chinwag::Effects::default();
@@ -400,12 +408,12 @@ fn a_recorder_that_must_stop_says_that_steps_are_missing() {
     assert!(read.boots[0].steps.len() < 10, "some steps did not fit");
 }
 
-/// What a process leaves that is killed before, or just after, its file has a name.
+/// Files of a process that was killed before its recording had its final name, or just after.
 #[test]
-fn a_start_that_is_killed_before_its_first_line_is_whole_leaves_no_gap_in_the_trace() {
+fn start_killed_before_its_first_line_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let node = chinwag::ReplicaManager::new(ReplicaId(0), chinwag::Group::of(1));
-    let header = TraceHeader::of(&node, ClusterId(1), "counter");
+    let header = TraceHeader::of(&node, ClusterId(1), ("counter", 1));
     let create = || Recorder::create(directory.path(), &header).unwrap();
     let unnamed = directory.path().join("rm0.unnamed");
     create();
@@ -426,11 +434,12 @@ fn a_start_that_is_killed_before_its_first_line_is_whole_leaves_no_gap_in_the_tr
     assert!(why.contains("rm0.00000.jsonl:1: empty, or cut within its first line"), "{why}");
 }
 
-/// Not judged: the ratio of two rates of one run, alternated. `cargo test --test trace -- --ignored
-/// --nocapture`
+/// Prints the ratio of the rates with and without recording, measured alternately in one run. There is no
+/// limit, because the ratio depends on the machine. Run it with `cargo test --test trace -- --ignored
+/// --nocapture`.
 #[test]
 #[ignore = "it measures"]
-fn what_recording_costs() {
+fn cost_of_recording() {
     let mut rates = [0.0; 2];
     let rounds = 3;
     for round in 0..2 * rounds {
@@ -457,7 +466,7 @@ fn what_recording_costs() {
             let bytes: u64 =
                 fs::read_dir(&path).unwrap().map(|f| f.unwrap().metadata().unwrap().len()).sum();
             let begin = Instant::now();
-            let summary = accepted(trace::check_directory(&path).unwrap());
+            let summary = accepted(trace::check_directory::<ReadyMade>(&path).unwrap());
             let rate = summary.steps as f64 / begin.elapsed().as_secs_f64();
             let each = bytes / summary.steps as u64;
             eprintln!("{} steps of {each} bytes, {rate:.0} steps/s; {summary:?}", summary.steps);

@@ -1,16 +1,15 @@
-//! Real processes on loopback: kill -9, restarts, sessions from process to process, exit codes.
+//! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
 #![cfg(feature = "program")]
 
-#[path = "common/processes.rs"]
-mod processes;
-
+use crate::processes;
 use chinwag::{
     FrontEndId, Group, ReplicaId, Service,
     runtime::{
-        ClientError, ClusterId, Codec, DurabilityConfig, Level, Route, SessionError, SessionFile,
+        ClientError, ClusterId, Codec, Conflict, DurabilityConfig, Level, Route, SessionError,
+        SessionFile,
         udp::{self, UdpClient},
     },
-    services::{Counter, OrSet, OrSetOp, RegisterMap},
+    services::{Counter, OrSet, OrSetOp, Store},
 };
 use processes::{Cluster, PATIENCE, chinwag, text, wait_until};
 use std::{
@@ -22,10 +21,10 @@ use std::{
     time::Duration,
 };
 
-/// Acknowledged updates before and after each kill.
+/// The number of acknowledged updates before and after each kill.
 const STRIDE: usize = 60;
 
-/// Kills each replica in turn while `acknowledged` grows, and restarts it.
+/// Kills and restarts one replica after the other while `acknowledged` grows.
 fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsize) {
     let count = || acknowledged.load(Ordering::SeqCst);
     for id in 0..cluster.children.len() as u16 {
@@ -39,7 +38,7 @@ fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsi
     }
 }
 
-/// A client that adds elements until told to stop, and reads them back wherever it can.
+/// Runs a client that adds elements until `stop` is set, and reads them from all reachable replicas.
 fn add_and_roam(
     cluster: &Cluster,
     name: usize,
@@ -57,28 +56,29 @@ fn add_and_roam(
         own.push(element);
         acknowledged.fetch_add(1, Ordering::SeqCst);
         if number % 4 == name {
-            client.route(Route::Only(ReplicaId(number as u16 / 4 % 3)));
+            client.set_route(Route::Only(ReplicaId(number as u16 / 4 % 3)));
             reads += usize::from(reads_its_own_writes(&mut client, &own));
-            client.route(Route::Fastest);
+            client.set_route(Route::Fastest);
         }
     }
     assert!(reads > 0, "client {name} never read");
     own
 }
 
-/// Wherever the client asks. While the only holder of its last update is dead, no other can answer.
+/// Checks the answers of all replicas. While the only replica with the client's last update is down, no other
+/// replica can answer.
 fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
-    client.patience(Duration::from_millis(100));
+    client.set_timeout(Duration::from_millis(100));
     let answered = match client.query(()) {
         Ok(answer) => {
             let missing: Vec<_> = own.iter().filter(|own| !answer.contains(*own)).collect();
             assert!(missing.is_empty(), "a client does not read its own {missing:?}");
             true
         }
-        Err(ClientError::Unanswered | ClientError::DependencyUnavailable(_)) => false,
+        Err(ClientError::TimedOut | ClientError::DependencyUnavailable(_)) => false,
         Err(error) => panic!("{error}"),
     };
-    client.patience(PATIENCE);
+    client.set_timeout(PATIENCE);
     answered
 }
 
@@ -102,7 +102,7 @@ fn under_load(
     acknowledged: &AtomicUsize,
     stop: &AtomicBool,
 ) -> (Cluster, Vec<String>) {
-    // Clients see the configuration only; the processes belong to the main thread.
+    // Clients use only the configuration, because the processes belong to the main thread.
     let view = Cluster {
         directory: tempfile::tempdir().unwrap(),
         config: cluster.config.clone(),
@@ -132,10 +132,10 @@ fn an_update_that_is_repeated_to_other_replicas_runs_once() {
                 client.update(1).unwrap();
                 total += 1;
                 acknowledged.fetch_add(1, Ordering::SeqCst);
-                client.patience(Duration::from_millis(20));
-                // While the only holder of the last update is dead, nobody can answer.
+                client.set_timeout(Duration::from_millis(20));
+                // While the only replica with the last update is down, no other replica can answer.
                 assert_eq!(client.query(()).unwrap_or(total), total);
-                client.patience(PATIENCE);
+                client.set_timeout(PATIENCE);
             }
             total
         });
@@ -166,7 +166,7 @@ fn a_cluster_that_was_killed_as_a_whole_goes_on_where_it_was() {
 
 #[test]
 fn a_session_goes_on_in_another_process_and_at_another_replica() {
-    let cluster = Cluster::start::<RegisterMap>(2, 1);
+    let cluster = Cluster::start::<Store>(2, 1);
     let session = cluster.directory.path().join("session");
     let session = session.to_str().unwrap();
 
@@ -191,7 +191,7 @@ fn a_session_is_continued_by_one_process_at_a_time_under_fresh_numbers() {
     let group = Group::of(2);
     let codec = Codec::new(ClusterId::of("test", "kv", group), group);
     let open = |fresh| SessionFile::open(&path, FrontEndId(fresh), codec, &[]);
-    // Other tests start processes: one that is about to be has our lock for a moment, too.
+    // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
         let mut opened = None;
         wait_until("the session is free", || {
@@ -221,16 +221,16 @@ fn a_session_is_continued_by_one_process_at_a_time_under_fresh_numbers() {
 }
 
 #[test]
-fn a_token_carries_what_was_seen_to_another_client() {
+fn token_carries_dependencies_to_another_client() {
     let cluster = Cluster::start::<Counter>(2, 0);
     let mut writer = cluster.client::<Counter>(PATIENCE);
     let mut reader = cluster.client::<Counter>(PATIENCE);
-    writer.route(Route::Only(ReplicaId(0)));
-    reader.route(Route::Only(ReplicaId(1)));
+    writer.set_route(Route::Only(ReplicaId(0)));
+    reader.set_route(Route::Only(ReplicaId(1)));
 
     for total in 1..20 {
         writer.update(1).unwrap();
-        reader.join(&writer.token().to_string().parse().unwrap()).unwrap();
+        reader.merge_token(&writer.token().to_string().parse().unwrap()).unwrap();
         assert_eq!(reader.query(()).unwrap(), total);
     }
 }
@@ -246,15 +246,15 @@ fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
     };
     let path = cluster.path(0);
 
-    // Someone else's lock, seen only where the address is free.
+    // The lock of another process is visible only if the address is free.
     let text = fs::read_to_string(&path).unwrap();
     let busy = cluster.directory.path().join("busy.toml");
     let free = udp::free_addresses(1).unwrap()[0].to_string();
     fs::write(&busy, text.replace(&cluster.config.replicas[0], &free)).unwrap();
     let (code, why) = replica(&busy, false);
-    assert!(code == Some(2) && why.contains("another process"), "{why}");
+    assert!(code == Some(1) && why.contains("another process"), "{why}");
 
-    // In haste, and of several minds: a further signal does not kill what is about to end by itself.
+    // Further signals must not kill a replica that is already shutting down.
     let pid = cluster.children[0].as_ref().unwrap().id().to_string();
     let signals = "kill -TERM $0; kill -TERM $0; kill -INT $0; kill -TERM $0; true";
     assert!(Command::new("sh").args(["-c", signals, &pid]).status().unwrap().success());
@@ -265,7 +265,7 @@ fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
     fs::rename(cluster.directory.path().join("rm0"), cluster.directory.path().join("moved"))
         .unwrap();
     let (code, why) = replica(&path, false);
-    assert!(code == Some(2) && why.contains("--init"), "{why}");
+    assert!(code == Some(1) && why.contains("--init"), "{why}");
     fs::write(&busy, text.replace("id = 0", "id = 5")).unwrap();
     let (code, why) = replica(&busy, false);
     assert!(code == Some(2) && why.contains("busy.toml: replica.id: use 0 to 0"), "{why}");
@@ -275,7 +275,7 @@ fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
 fn a_directory_that_was_restored_from_an_old_copy_does_not_serve() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
     let mut client = cluster.client::<Counter>(PATIENCE);
-    client.route(Route::Only(ReplicaId(0)));
+    client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     cluster.kill(0);
@@ -294,12 +294,74 @@ fn a_directory_that_was_restored_from_an_old_copy_does_not_serve() {
     assert_eq!(cluster.exit(0).code(), Some(5));
 }
 
+/// A machine is cloned, and the clone is started at another address beside the original.
+#[test]
+fn copy_of_a_data_directory_does_not_serve_beside_the_original() {
+    let cluster = Cluster::start::<Counter>(3, 0);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(1)));
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    let at = |name: &str| cluster.directory.path().join(name);
+    copy_files(&at("rm1"), &at("copy"));
+    let listen = udp::free_addresses(1).unwrap()[0];
+    let config = fs::read_to_string(cluster.path(1)).unwrap();
+    let moved = format!("data_dir = \"copy\"\nlisten = \"{listen}\"");
+    fs::write(at("copy.toml"), config.replace("data_dir = \"rm1\"", &moved)).unwrap();
+
+    let ended = chinwag().args(["replica", "--config"]).arg(at("copy.toml")).output().unwrap();
+
+    let why = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{why}");
+    assert!(why.contains(&format!("hears it at {}", cluster.config.replicas[1])), "{why}");
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    let noticed = [0, 2].map(|id| cluster.status::<Counter>(id).unwrap().conflicts);
+    assert!(noticed.concat().contains(&(ReplicaId(1), Conflict::SecondProcess)), "{noticed:?}");
+}
+
+/// Staging has the name, the service and the size of production, and one of its files an address of
+/// production.
+#[test]
+fn address_of_another_cluster_harms_neither() {
+    let production = Cluster::start::<Counter>(2, 0);
+    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.wait_until_all_agree::<Counter>();
+    let mut staging = Cluster::start::<Counter>(2, 0);
+    let mut client = staging.client::<Counter>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(0)));
+    (0..5).for_each(|_| drop(client.update(100).unwrap()));
+    staging.wait_until_all_agree::<Counter>();
+    staging.kill(1);
+    let wrong = fs::read_to_string(staging.path(1)).unwrap();
+    let wrong = wrong.replace(&staging.config.replicas[0], &production.config.replicas[0]);
+    fs::write(staging.path(1), wrong).unwrap();
+
+    staging.run(1, false);
+
+    for (cluster, id, peer) in [(&production, 0, 1), (&staging, 1, 0)] {
+        wait_until("both sides report it", || {
+            let conflict = (ReplicaId(peer), Conflict::OtherDirectory);
+            cluster.status::<Counter>(id).is_some_and(|status| status.conflicts == [conflict])
+        });
+    }
+    let doctor = production.call(&["doctor"]);
+    let said = String::from_utf8(doctor.stdout).unwrap();
+    assert!(said.contains("claims to be rm1 but has another data directory"), "{said}");
+    client.set_route(Route::Only(ReplicaId(1)));
+    client.update(100).unwrap();
+    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.wait_until_all_agree::<Counter>();
+    assert_eq!(production.answers::<Counter>(&()), [2, 2]);
+}
+
 #[test]
 fn a_wiped_directory_does_not_serve_and_a_sound_one_says_what_it_acknowledges() {
     let mut cluster = Cluster::start::<Counter>(2, 1);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.update(1).unwrap();
-    // Until they do, nobody counts on what was here, and it comes back by itself.
+    // Until all replicas have acknowledged the records, a replica without data is not noticed, and receives
+    // its data again.
     wait_until("the others know that each has it", || {
         let status = |id| cluster.status::<Counter>(id);
         (0..3).all(|id| status(id).is_some_and(|status| status.discarded.weight() == 1))
@@ -329,16 +391,16 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
 }
 
 #[test]
-fn an_update_that_two_must_hold_waits_for_the_second() {
+fn update_waits_for_its_second_replica() {
     let durability = DurabilityConfig { acknowledged_by: 2, ..DurabilityConfig::default() };
     let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.update(1).unwrap();
     cluster.kill(1);
-    client.patience(Duration::from_millis(500));
-    assert!(matches!(client.update(1), Err(ClientError::Indefinite { .. })));
+    client.set_timeout(Duration::from_millis(500));
+    assert!(matches!(client.update(1), Err(ClientError::OutcomeUnknown { .. })));
     cluster.run(1, false);
-    client.patience(PATIENCE);
+    client.set_timeout(PATIENCE);
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     assert_eq!(cluster.answers::<Counter>(&()), [3; 2]);

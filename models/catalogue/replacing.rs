@@ -1,11 +1,11 @@
-//! The models in which a manager is replaced (PROTOCOL 1.10).
+//! The models in which a replica is replaced.
 
 use crate::model::{Asks, Model, Net, PLAIN};
 
 /// The old one is lost, restored and replaced at any moment.
 pub const ANY_MOMENT: Model = Model {
     name: "replace",
-    purpose: "a manager that is lost or comes back from an old copy, and is replaced at any moment",
+    purpose: "a replica that is lost or returns from an old copy, and is replaced at any moment",
     updatable: 3,
     scripts: &["uq", "u"],
     replaces: true,
@@ -16,7 +16,7 @@ pub const ANY_MOMENT: Model = Model {
 /// With loss.
 pub const LOSS: Model = Model {
     name: "replace-loss",
-    purpose: "the same with loss, so that nothing but receipts tells what arrived",
+    purpose: "the same with lost messages",
     scripts: &["uq"],
     net: Net::Lossy,
     pinned: (38_422, 25),
@@ -26,7 +26,7 @@ pub const LOSS: Model = Model {
 /// With requests that arrive again.
 pub const LATE: Model = Model {
     name: "replace-late",
-    purpose: "the same with requests that arrive again, also after both collections",
+    purpose: "the same with repeated requests, also after records and identifiers are discarded",
     scripts: &["uu"],
     late: true,
     net: Net::Echoes,
@@ -37,7 +37,7 @@ pub const LATE: Model = Model {
 /// With two that stay.
 pub const TWO_STAY: Model = Model {
     name: "replace-two",
-    purpose: "the same with two that stay, of whom both must have recorded it",
+    purpose: "the same with two remaining replicas, which must both record the replacement",
     updatable: 4,
     scripts: &["u"],
     asks: Asks::Home(&[1]),

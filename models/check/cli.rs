@@ -1,242 +1,222 @@
 //! The command line.
 
 use crate::numbers::{parse_number, parse_seconds, parse_size, parse_some, parse_threads};
-use chinwag_models::history::formats::Format;
-use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use std::path::PathBuf;
+use chinwag_history::formats::Format;
+use chinwag_models::shard::Shard;
+use clap::{
+    ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    error::{ContextKind, ErrorKind},
+    parser::ValueSource,
+};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
+/// `check` is replaced by the words that start the program.
 const EXAMPLES: &str = "\
 Examples:
-  check                                verify every model that is not deep
-  check --deep --memory-limit 12GiB    all models
-  check --only pair                    one model; may be repeated
-  check --report out                   the same as a page for people, out/report.html
-  check --only pair --mutant \"answers too early\"
-                                       a model with this seeded bug in: what a violation looks like
-  check show pair \"a query waits\"      how it comes that a query waits
-  check mutants                        the kill matrix of the seeded bugs
-  check mutants \"makes a single\"       the counterexample that finds out one of them
-  check mutants \"makes a single\" --trace-dir out
-                                       the same as text, SVG, ITF JSON, ShiViz log, replay file
-                                       and scenario
-  check replay out/NAME.replay.json    does it still happen on today's code?
-  check walk pair --seed 7             random walks, judged at each step
-  check history FILE                   is what these clients of any store saw causally consistent?
-  check trace DIR                      is what a real cluster recorded an execution of the model?
-  check scenario FILE.txt              does a scenario print what its text says, and keep all promises?
-  check explore pair                   click through the states in a browser
-  check explore out/NAME.replay.json   the same, from a counterexample on
-  check explore NAME.txt               a scenario of tests/scenarios, step by step
-  check explore DIR                    what a cluster or `simulate` recorded, step by step
+  check
+      verify all models that take seconds
+  check --model MODEL --mutant \"answers too early\"
+      one model with a seeded bug
+  check history FILE
+      judge the reads and writes of any store
+  check explore MODEL
+      click through the states in a browser
 
 Exit codes:
-  0  all as expected, exhaustively within the bounds that --list shows
-  1  a property is violated, or something else is not as the catalogue, or a scenario's text, says
-  2  the command line, or a file that it names, makes no sense
-  3  cut off: a bound on time, memory or states was met, it was interrupted, or a replay diverged
-  4  internal error, a failed assertion of the protocol, or stdout that could not be written
-  130  interrupted twice
+  0  as expected            3  cut off by a limit, or not decided
+  1  violation              4  internal error, or output not written
+  2  wrong command or file  130  interrupted twice";
 
-Searches are deterministic: only `walk` has a --seed, and prints the one it took.
-With NO_COLOR set, with --no-color, or when not on a terminal, there are no colours.";
-
-const JSON: &str = "\
-Write what was found to FILE, as JSON.
-
-verify:
-  {format, command, exit, exhaustive, seconds, peak_bytes,
-   collision_probability,
-   models: [{name, purpose, deep, expected, refutes, end, exhaustive,
-     unique, generated, depth, widest, levels: [states], idle, seconds,
-     states_per_second,
-     bytes_per_state, collision_probability,
-     pinned: {unique, depth} or null,
-     problems: [text], never_happened: [kind],
-     violations: [{property, depth}], witnesses: [{property, depth}],
-     actions: {kind: count}}],
-   witnesses: [{property, source, model or null, depth or null}]}
-mutants:
-  {format, command, exit, seconds,
-   mutants: [{name, slip, model, expected, problem,
-     killed_by: [{property, depth}], states, seconds}],
-   properties: [{property, kills: [name]}]}
-history:
-  {format, command, exit, read_as, operations, transactions, sessions,
-   keys, seconds,
-   answers: [{question, verdict, pattern, operations: [text],
-     cycle: [[from, to, text]], shortest, why}]}
-trace:
-  {format, command, exit, seconds, trace: {starts, killed, steps, lost,
-     received, repeated, updates, lies, all_properties, quiescent,
-     missing: [text]}
-     or {refused: {file, line, step, why, because: [text], accepted,
-       differences: [{what, recorded, computed}]}}}
-scenario:
-  {format, command, exit,
-   scenarios: [{file, as_expected, verdict, steps, violated: [property],
-     why: [text],
-     differs: [{line, command, expected: [text], printed: [text]}]}]}
-replay, show, walk, mutants NAME:
-  {format, command, exit, run}; `run` is what the diagram shows.";
-
-/// Model-checks the gossip architecture of chinwag: every state of bounded clusters, every property.
+/// Verifies models, recorded runs and histories.
 #[derive(Debug, Parser)]
-#[command(name = "check", version, after_help = EXAMPLES, max_term_width = 110)]
+#[command(name = "check", no_binary_name = true, version, max_term_width = 110)]
 #[command(allow_negative_numbers = true)]
 pub struct Cli {
-    /// What to do; without a command, verify.
+    /// Without a command, `check` verifies the models.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// List models, properties and mutants, and verify nothing.
-    #[arg(long, conflicts_with_all = ["only", "deep", "pin", "json", "report"])]
+    /// List models, properties and seeded bugs
+    #[arg(long, conflicts_with_all = [
+        "only", "deep", "pin", "json", "report", "threads", "timeout", "memory_limit", "trace_dir", "quiet",
+        "ascii", "width",
+    ])]
     pub list: bool,
-    /// Verify this model only; may be repeated.
-    #[arg(long, value_name = "MODEL")]
+    /// Verify this model only; may be repeated
+    #[arg(long = "model", alias = "only", value_name = "MODEL")]
     pub only: Vec<String>,
-    /// Verify the deep models too: minutes, and gigabytes.
+    /// Verify the large models too: minutes and gigabytes
     #[arg(long)]
     pub deep: bool,
-    /// Verify with this seeded bug in, to see what a violation looks like.
+    /// Verify with this seeded bug
     #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "pin"])]
     pub mutant: Option<String>,
-    /// Print the counts to paste into the catalogue.
-    #[arg(long)]
+    /// Verify only a share of the models, to split the work over machines; see `check merge`
+    #[arg(long, value_name = "I/N")]
+    pub shard: Option<Shard>,
+    /// Print the numbers of states for the catalogue
+    #[arg(long = "print-expected", alias = "pin")]
     pub pin: bool,
-    /// What all commands take.
+    /// Options of several commands.
     #[command(flatten)]
     pub common: Common,
 }
 
-/// What all commands take.
+/// Options of several commands. [`IGNORED`] lists where each has no effect.
 #[derive(Args, Debug)]
 pub struct Common {
-    /// Threads that search; 0 for as many as there are processors. What looks for a shortest way has one.
+    /// Threads of a search; 0: one per processor
     #[arg(long, global = true, default_value_t = 0, value_name = "N", value_parser = parse_threads)]
     pub threads: usize,
-    /// Stop after so many seconds in all; what was not finished is CUT OFF.
+    /// Stop after this time
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<f64>,
-    /// Stop a search that takes more memory, such as 12GiB or 500MB.
+    /// Stop a search that needs more, such as 12GiB
     #[arg(long, global = true, value_name = "SIZE", value_parser = parse_size,
         allow_hyphen_values = true)]
     pub memory_limit: Option<u64>,
-    #[arg(long, global = true, value_name = "FILE", long_help = JSON)]
-    /// Write what was found to FILE, as JSON (--help describes it).
+    /// Write the result as JSON; `-`: standard output
+    #[arg(long, global = true, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write each counterexample to DIR: text, SVG, ITF JSON, ShiViz log, replay file, scenario.
+    /// Write violations as text, pictures and more
     #[arg(long, global = true, value_name = "DIR")]
     pub trace_dir: Option<PathBuf>,
-    /// Write a page for people to DIR: report.html, or of `check mutants`, mutants.html.
+    /// Write the result as a web page
     #[arg(long, global = true, value_name = "DIR")]
     pub report: Option<PathBuf>,
-    /// No progress, and one line where there would be a diagram.
+    /// No progress and no diagrams
     #[arg(long, short, global = true)]
     pub quiet: bool,
-    /// No colours.
+    /// No colours
     #[arg(long, global = true)]
     pub no_color: bool,
-    /// Draw with ASCII characters alone.
+    /// Draw diagrams with ASCII characters only
     #[arg(long, global = true)]
     pub ascii: bool,
-    /// Columns; otherwise those of the terminal.
+    /// Columns of diagrams; otherwise those of the terminal
     #[arg(long, global = true, value_name = "N", value_parser = parse_some::<usize>)]
     pub width: Option<usize>,
 }
 
-/// What to do.
+/// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Check that each seeded bug is found out by its property; with a name, show how.
+    /// Check that the properties find each seeded bug
     #[command(allow_negative_numbers = true)]
     Mutants {
-        /// A mutant, or a part of its name that no other has.
+        /// Show how this one is found; a part of its name is enough
         name: Option<String>,
-        /// Give up on a mutant after so many states.
-        #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_some::<u64>)]
+        /// Stop the search for a bug after this number of states
+        #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_some::<u64>,
+            conflicts_with = "name")]
         states_max: u64,
-        /// Search on after the first violation, so that every property that finds a mutant out is listed.
-        #[arg(long)]
+        /// List every property that finds a bug, not only the first
+        #[arg(long, conflicts_with = "name")]
         keep_going: bool,
     },
-    /// Show the shortest way to a violation or to a witness.
+    /// Show the shortest way to a violation or to a witness
     #[command(allow_negative_numbers = true)]
     Show {
-        /// The model.
+        /// The model
         model: String,
-        /// The property or witness, in words or a part of them; otherwise what the model refutes, or
-        /// whatever is violated first.
+        /// The property or witness, or a part of its words; otherwise the first violation
         property: Option<String>,
-        /// With this bug in.
-        #[arg(long)]
+        /// Put this seeded bug in
+        #[arg(long, value_name = "BUG")]
         mutant: Option<String>,
     },
-    /// Take the steps of a replay file on today's code; exit 1 if it still violates its property.
-    #[command(allow_negative_numbers = true)]
-    Replay {
-        /// A `.replay.json` of --trace-dir.
-        file: PathBuf,
-    },
-    /// Judge a history of any store: causal consistency, CM, CCv, and the session guarantees.
+    /// Judge the recorded reads and writes of any store
     #[command(allow_negative_numbers = true)]
     History(HistoryArgs),
-    /// Check what the hosts of a cluster recorded: is it an execution of the model?
-    #[command(allow_negative_numbers = true)]
+    /// Check that a recorded cluster behaved like the model
+    #[command(allow_negative_numbers = true, name = "conformance", alias = "trace")]
     Trace {
-        /// The directory of `chinwag cluster --record DIR`; docs/trace-format.md describes it.
+        /// The directory of `chinwag cluster --record DIR`
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
-    /// Play scenarios on the model, judged at each step: does each print what its text says?
+    /// Repeat counterexamples and other scenarios, and compare their output with their texts
     #[command(allow_negative_numbers = true)]
     Scenario(ScenarioArgs),
-    /// Walk through a model at random, judging each state.
+    /// Give one verdict for all reports of `--shard I/N --json FILE`
     #[command(allow_negative_numbers = true)]
+    Merge {
+        /// The reports
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// Walk through a model at random and judge each state
+    #[command(allow_negative_numbers = true, name = "random", alias = "walk")]
     Walk(WalkArgs),
-    /// Click through the states of a model, or of a counterexample, in a browser on this machine.
+    /// Click through the states of a model or a run in a browser
     #[command(allow_negative_numbers = true)]
     Explore(ExploreArgs),
+}
+
+impl Command {
+    /// The word on the command line.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Mutants { .. } => "mutants",
+            Command::Show { .. } => "show",
+            Command::History(_) => "history",
+            Command::Trace { .. } => "conformance",
+            Command::Scenario(_) => "scenario",
+            Command::Merge { .. } => "merge",
+            Command::Walk(_) => "random",
+            Command::Explore(_) => "explore",
+        }
+    }
 }
 
 /// Scenarios.
 #[derive(Args, Debug)]
 pub struct ScenarioArgs {
-    /// Texts such as those of tests/scenarios, whose README.md has the language.
+    /// A NAME.scenario.txt of --trace-dir, or another text in the language of models/scenarios/README.md;
+    /// `-`: standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// With this bug in.
+    /// Put this seeded bug in
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
 }
 
-/// What is explored.
+/// Options of `check explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
-    /// A model, a file of --trace-dir, a scenario (NAME.txt), or a directory of `chinwag cluster --record`;
-    /// otherwise the model `pair`. The page links to all models and scenarios.
+    /// A model, a file of --trace-dir, a scenario (NAME.txt) or a directory of `chinwag cluster --record`;
+    /// otherwise the model `pair`
     #[arg(value_name = "MODEL | FILE | DIR")]
     pub what: Option<String>,
-    /// With this bug in.
-    #[arg(long)]
+    /// Put this seeded bug in
+    #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
-    /// The port on 127.0.0.1; 0 for any. stateright's own explorer has the next one, or says which.
+    /// The port on 127.0.0.1; 0: any
     #[arg(long, default_value_t = 3000, value_parser = parse_number::<u16>)]
     pub port: u16,
 }
 
-/// A history of a store, and what is asked of it.
+/// Options of `check history`.
 #[derive(Args, Debug)]
 pub struct HistoryArgs {
-    /// The file; models/tests/histories/README.md describes the formats.
-    pub file: PathBuf,
-    /// Its format: lines, itf, elle, dbcop or plume; otherwise guessed by how it begins.
+    /// Histories in a format of models/history/tests/histories/README.md; `-`: standard input
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// lines, itf, elle, dbcop or plume; otherwise the beginning of a file tells it
     #[arg(long)]
     pub format: Option<Format>,
-    /// Ask this alone; may be repeated. Otherwise all is asked.
-    #[arg(long, value_name = "QUESTION")]
+    /// The value of all keys before the first write, such as 0
+    #[arg(long, value_name = "VALUE")]
+    pub initial: Option<String>,
+    /// Judge only this; may be repeated: cc (causal consistency), cm (causal memory), ccv (causal
+    /// convergence), sessions (the four session guarantees)
+    #[arg(long, value_name = "QUESTION", hide_possible_values = true)]
     pub ask: Vec<Asked>,
 }
 
-/// What can be asked of a history.
+/// A question about a history.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Asked {
     /// Causal consistency.
@@ -252,51 +232,95 @@ pub enum Asked {
 /// A random walk.
 #[derive(Args, Debug)]
 pub struct WalkArgs {
-    /// The model.
+    /// The model
     pub model: String,
-    /// With this bug in.
-    #[arg(long)]
+    /// Put this seeded bug in
+    #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
-    /// Where the random choices begin: walk number N, from 0, is the first walk of seed SEED + N. The same
-    /// seed, model, mutant and steps make the same choices. Otherwise from the clock; it is printed either
-    /// way.
+    /// Repeat the walks of this seed; otherwise a new one is chosen and printed
     #[arg(long, value_parser = parse_number::<u64>)]
     pub seed: Option<u64>,
-    /// Steps of each walk.
+    /// Steps of each walk
     #[arg(long, default_value_t = 200, value_parser = parse_some::<usize>)]
     pub steps: usize,
-    /// How many walks.
+    /// Number of walks
     #[arg(long, default_value_t = 1000, value_parser = parse_some::<u64>)]
     pub walks: u64,
-    /// Show the last walk although it violates nothing.
+    /// Show the last walk even if it violates nothing
     #[arg(long)]
     pub show: bool,
 }
 
+/// Common options without an effect on a command: its help leaves them out, and the program rejects them.
+const IGNORED: [(&str, &[&str]); 7] = [
+    ("mutants", &[]),
+    ("show", &["report"]),
+    ("history", &["threads", "timeout", "memory_limit", "report", "ascii", "width"]),
+    (
+        "conformance",
+        &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"],
+    ),
+    ("scenario", &["threads", "timeout", "memory_limit", "report"]),
+    ("merge", &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"]),
+    ("random", &["threads", "memory_limit", "report"]),
+];
+
+/// Common options that `explore` has, which serves pages until it is stopped.
+const EXPLORER: [&str; 2] = ["threads", "no_color"];
+
+/// Does a command ignore a common option?
+fn ignores(command: &str, option: &str) -> bool {
+    match IGNORED.iter().find(|(name, _)| *name == command) {
+        Some((_, ignored)) => ignored.contains(&option),
+        None => !EXPLORER.contains(&option),
+    }
+}
+
 impl Cli {
-    /// Parses the command line; ends the process with help, or with exit code 2 and what is wrong.
-    pub fn of_the_process() -> Self {
-        let is_seed = |argument: String| argument == "--seed" || argument.starts_with("--seed=");
-        Cli::try_parse().unwrap_or_else(|error| {
-            let unknown = error.kind() == clap::error::ErrorKind::UnknownArgument;
-            let context = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
-            if unknown && context.is_some_and(is_seed) {
-                let why = "only `check walk` has a --seed: everything else is deterministic; to look at a \
+    /// Parses the words after the name of the program; ends the process with help, or with exit code 2 and
+    /// the mistake.
+    pub fn read(program: &str, words: impl IntoIterator<Item = OsString>) -> Self {
+        // `--help` is as short as `-h`, so that it fits on one screen.
+        let help = clap::Arg::new("help").short('h').long("help").global(true).help("Print help");
+        let mut command = Cli::command()
+            .bin_name(program)
+            .after_help(EXAMPLES.replace("\n  check", &format!("\n  {program}")))
+            .disable_help_flag(true)
+            .arg(help.action(ArgAction::HelpShort));
+        let common: Vec<clap::Arg> =
+            command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
+        let names: Vec<String> =
+            command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
+        for name in names {
+            let ignored = common.iter().filter(|option| ignores(&name, option.get_id().as_str()));
+            let hidden: Vec<_> = ignored.map(|option| option.clone().hide(true)).collect();
+            command = command.mut_subcommand(name, |command| command.args(hidden));
+        }
+        let parsed = command.try_get_matches_from_mut(words).and_then(|matches| {
+            ignored_option(&matches, &common)?;
+            Cli::from_arg_matches(&matches)
+        });
+        parsed.unwrap_or_else(|error| {
+            let is_seed = |argument: String| argument == "--seed" || argument.starts_with("--seed=");
+            let context = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+            if error.kind() == ErrorKind::UnknownArgument && context.is_some_and(is_seed) {
+                let why = "only `check random` has a --seed: everything else is deterministic; to look at a \
                            run of the simulator, `simulate --seed N --record DIR`, then \
                            `check explore DIR`";
-                Cli::command().error(clap::error::ErrorKind::UnknownArgument, why).exit()
+                command.error(ErrorKind::UnknownArgument, why).exit()
             }
-            error.exit()
+            error.format(&mut command).exit()
         })
     }
 
-    /// What was asked for to no effect, or cannot be done in the end.
+    /// A combination of options that has no effect, or a file that cannot be written in the end.
     pub fn mistake(&self) -> Option<String> {
         let options = [
             ("--list", self.list),
-            ("--only", !self.only.is_empty()),
+            ("--model", !self.only.is_empty()),
             ("--deep", self.deep),
-            ("--pin", self.pin),
+            ("--shard", self.shard.is_some()),
+            ("--print-expected", self.pin),
             ("--mutant before a command", self.mutant.is_some()),
         ];
         if self.command.is_some()
@@ -304,32 +328,18 @@ impl Cli {
         {
             return Some(format!("{option} goes with no command"));
         }
-        let reports = matches!(self.command, None | Some(Command::Mutants { name: None, .. }));
-        if self.common.report.is_some() && !reports {
-            let why = "--report goes with the verification and with `check mutants` without a name";
-            return Some(why.into());
-        }
-        let bounds = [
-            ("--timeout", self.common.timeout.is_some()),
-            ("--memory-limit", self.common.memory_limit.is_some()),
-        ];
-        let searches = matches!(
-            self.command,
-            None | Some(Command::Mutants { .. } | Command::Walk(_) | Command::Show { .. })
-        );
-        if let (false, Some((option, _))) =
-            (searches, bounds.into_iter().find(|(_, is_given)| *is_given))
+        if self.common.report.is_some()
+            && matches!(self.command, Some(Command::Mutants { name: Some(_), .. }))
         {
-            return Some(format!("{option} goes with what searches: this command does not"));
+            return Some("`check mutants NAME` has no --report, only `check mutants`".to_owned());
         }
-        let written = [
-            ("--json", self.common.json.is_some()),
-            ("--trace-dir", self.common.trace_dir.is_some()),
-        ];
-        if let (Some(Command::Explore(_)), Some((option, _))) =
-            (&self.command, written.into_iter().find(|(_, is_given)| *is_given))
+        let directories =
+            [("--trace-dir", &self.common.trace_dir), ("--report", &self.common.report)];
+        let is_stream = |directory: &Option<PathBuf>| directory.as_deref() == Some(Path::new("-"));
+        if let Some((option, _)) =
+            directories.into_iter().find(|(_, directory)| is_stream(directory))
         {
-            return Some(format!("{option} goes with what ends: the page saves what it shows"));
+            return Some(format!("{option} needs a directory, and `-` is standard output"));
         }
         let file = self.common.json.as_deref()?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -342,5 +352,23 @@ impl Cli {
             _ if file.is_dir() => Some(format!("--json {}: it is a directory", file.display())),
             _ => None,
         }
+    }
+}
+
+/// Fails if a common option was given to a command that ignores it.
+fn ignored_option(matches: &ArgMatches, common: &[clap::Arg]) -> Result<(), clap::Error> {
+    let Some((name, _)) = matches.subcommand() else { return Ok(()) };
+    let is_given = |option: &&clap::Arg| {
+        matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
+    };
+    let mut ignored = common.iter().filter(|option| ignores(name, option.get_id().as_str()));
+    match ignored.find(is_given) {
+        Some(option) => {
+            let option = option.get_long().unwrap_or_default();
+            let why =
+                format!("`check {name}` has no option --{option}, because it would have no effect");
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, why))
+        }
+        None => Ok(()),
     }
 }

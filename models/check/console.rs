@@ -1,11 +1,16 @@
-//! What goes to the terminal, and how numbers read.
+//! Output to the terminal, and the format of numbers.
 
 use crate::cli::Common;
-use chinwag_models::render::{Run, TextStyle, text};
+use chinwag_models::render::{Run, TextStyle, text, visible};
 use std::{
     io::{Error, ErrorKind, IsTerminal, Write, stderr, stdout},
+    path::Path,
     sync::{Mutex, PoisonError},
 };
+
+/// Where a colour begins and ends, until the line is written. All other control characters are spelt out
+/// then, because names may come from a foreign file.
+const INK: [char; 2] = ['\u{f0000}', '\u{f0001}'];
 
 /// The first error of stdout: nothing is written there after it.
 static LOST: Mutex<Option<Error>> = Mutex::new(None);
@@ -18,6 +23,8 @@ pub struct Console {
     colour: bool,
     ascii: bool,
     width: usize,
+    /// Standard output is for JSON, and text goes to standard error.
+    is_aside: bool,
 }
 
 /// Emphasis.
@@ -39,24 +46,34 @@ pub enum Ink {
 const WIDTH: usize = 100;
 
 impl Console {
-    /// What the command line and the terminal say.
+    /// Returns the console for these options and this terminal.
     pub fn of(common: &Common) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let columns = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
+        let is_aside = common.json.as_deref().is_some_and(is_standard_output);
+        let is_terminal = if is_aside { stderr().is_terminal() } else { stdout().is_terminal() };
         Console {
             quiet: common.quiet,
-            colour: stdout().is_terminal() && !no_color && !common.no_color,
+            is_aside,
+            colour: is_terminal && !no_color && !common.no_color,
             ascii: common.ascii,
             width: common.width.or_else(columns).unwrap_or(WIDTH).clamp(60, 200),
         }
     }
 
-    /// A line on stdout. Whoever closed it does not want the rest, but how it ends is in the exit code.
+    /// Writes a line for the user.
     pub fn say(&self, line: &str) {
-        let mut lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
-        if lost.is_none() {
-            *lost = writeln!(stdout(), "{line}").err();
+        self.write(&visible(line).replace(INK[0], "\x1b[").replace(INK[1], "\x1b[0m"));
+    }
+
+    /// If the reader of standard output closed it, the rest is not wanted, and the exit code still tells the
+    /// end.
+    fn write(&self, line: &str) {
+        if self.is_aside {
+            let _ = writeln!(stderr(), "{line}"); // Without a stderr there is nobody to tell.
+            return;
         }
+        print(line);
     }
 
     /// Why stdout is not whole, unless its reader went away.
@@ -81,12 +98,12 @@ impl Console {
 
     /// A warning on stderr.
     pub fn warn(&self, line: &str) {
-        let _ = writeln!(stderr(), "warning: {line}"); // Without a stderr there is nobody to warn.
+        let _ = writeln!(stderr(), "warning: {}", visible(line)); // Without a stderr there is nobody to warn.
     }
 
     /// An error on stderr.
     pub fn error(&self, line: &str) {
-        let _ = writeln!(stderr(), "error: {line}"); // As above.
+        let _ = writeln!(stderr(), "error: {}", visible(line)); // As above.
     }
 
     /// The text in colour, if there are any.
@@ -98,14 +115,33 @@ impl Console {
             Ink::Bold => "1",
             Ink::Dim => "2",
         };
-        if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+        if self.colour { format!("{}{code}m{text}{}", INK[0], INK[1]) } else { text.to_owned() }
     }
 
     /// The run as a diagram.
     pub fn draw(&self, run: &Run) {
         let style = TextStyle { width: self.width, colour: self.colour, ascii: self.ascii };
-        self.say(text(run, &style).trim_end());
+        self.write(text(run, &style).trim_end());
     }
+}
+
+/// Writes a line to standard output, unless an earlier one could not be written.
+pub fn print(line: &str) {
+    let mut lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
+    if lost.is_none() {
+        *lost = writeln!(stdout(), "{line}").err();
+    }
+}
+
+/// Notes that a result could not be written, so that the exit code says so.
+pub fn is_lost(why: String) {
+    let mut lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
+    lost.get_or_insert_with(|| Error::other(why));
+}
+
+/// Does an option that takes a file mean standard output?
+pub fn is_standard_output(file: &Path) -> bool {
+    file == Path::new("-") || file == Path::new("/dev/stdout")
 }
 
 /// `1,234,567`.

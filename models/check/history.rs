@@ -1,13 +1,13 @@
-//! Judges a history that someone brings.
+//! Judges histories of any store, from files.
 
 use crate::{
     Complaint, Ended, Exit,
     cli::{Asked, Common, HistoryArgs},
     console::{Console, Ink, count, plural, seconds},
-    input::Wanted,
+    input::{Wanted, stem},
     json,
 };
-use chinwag_models::history::{
+use chinwag_history::{
     History, Judgement, Question, Verdict, Violation,
     formats::{self, FILE_BYTES_MAX, Format},
     judge,
@@ -19,19 +19,59 @@ use std::{
     time::Instant,
 };
 
-/// Judges a file: exit 0 if all that was asked holds, 1 if something is violated, 3 if a limit forbade an
-/// answer.
+/// Judges each file: exit 0 if all that was asked holds, 1 if something is violated, 2 if a file cannot be
+/// read, 3 if a limit forbade an answer.
 pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended {
-    let file = args.file.display().to_string();
+    let mut all = Vec::new();
+    let mut exits = Vec::new();
+    let mut stems: Vec<String> = Vec::new();
+    for file in &args.files {
+        let mut name = stem(file);
+        while stems.contains(&name) {
+            name.push('+'); // Of a file with the same name in another directory.
+        }
+        if args.files.len() > 1 {
+            console.say(&format!("{}{}:", if all.is_empty() { "" } else { "\n" }, file.display()));
+        }
+        match judged(file, &name, args, common, console) {
+            Ok((exit, told)) => {
+                exits.push(exit);
+                all.push(told);
+            }
+            Err(complaint) if args.files.len() == 1 => return Err(complaint),
+            Err(Complaint(why)) => {
+                console.error(&why);
+                exits.push(Exit::Usage);
+            }
+        }
+        stems.push(name);
+    }
+    let worst =
+        [Exit::Violation, Exit::Usage, Exit::CutOff].into_iter().find(|e| exits.contains(e));
+    json::write(common, || if args.files.len() == 1 { all.remove(0) } else { all.into() })?;
+    Ok(worst.unwrap_or(Exit::AsExpected))
+}
+
+fn judged(
+    path: &Path,
+    stem: &str,
+    args: &HistoryArgs,
+    common: &Common,
+    console: &Console,
+) -> Result<(Exit, Value), Complaint> {
+    let file = path.display().to_string();
     let complain = |what: String| Complaint(format!("{file}: {what}"));
     let started = Instant::now();
-    let text = HISTORY.read(&args.file).map_err(complain)?;
+    let text = HISTORY.read(path).map_err(complain)?;
     let format = args.format.or_else(|| Format::guess(&text)).ok_or_else(|| {
         let all = Format::ALL.map(|(name, _)| name).join(", ");
-        complain(format!("its format is not plain: say --format, one of {all}"))
+        complain(format!(
+            "its beginning fits none of the formats {all}; models/history/tests/histories/README.md \
+             describes them"
+        ))
     })?;
-    let history = formats::read(&text, format)
-        .map_err(|mistake| complain(format!("as {}: {mistake}", format.name())))?;
+    let history = formats::read(&text, format, args.initial.as_deref())
+        .map_err(|mistake| complain(format!("read as {}: {mistake}", format.name())))?;
     drop(text);
     let read = started.elapsed().as_secs_f64();
     let started = Instant::now();
@@ -39,20 +79,19 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended 
     let judged = started.elapsed().as_secs_f64();
     say_size(&history, format, read, judged, console);
     say_answers(&judgement, console);
-    let written = write(&judgement, &args.file, common)?;
+    let written = write(&judgement, stem, common)?;
     written.iter().for_each(|path| console.say(&format!("wrote {}", path.display())));
     let exit = match (judgement.is_violated(), judgement.is_decided()) {
         (true, _) => Exit::Violation,
         (false, false) => Exit::CutOff,
         (false, true) => Exit::AsExpected,
     };
-    json::write(common, || told(&history, &judgement, format, judged, exit))?;
-    Ok(exit)
+    Ok((exit, told(&file, &history, &judgement, format, judged, exit)))
 }
 
 const HISTORY: Wanted = Wanted {
     what: "a history",
-    remedy: "models/tests/histories has some, and its README.md the formats",
+    remedy: "models/history/tests/histories has some, and its README.md the formats",
     bytes_max: FILE_BYTES_MAX,
 };
 
@@ -81,6 +120,7 @@ fn say_size(history: &History, format: Format, read: f64, judged: f64, console: 
         seconds(read),
         seconds(judged),
     ));
+    history.notes().iter().for_each(|note| console.say(&format!("not judged: {note}")));
     console.say("");
 }
 
@@ -106,16 +146,14 @@ fn say_answers(judgement: &Judgement, console: &Console) {
         return;
     }
     for (number, violation) in (1..).zip(shown) {
-        let text = printable(&violation.to_string());
-        console.say(&format!("\n{}. {}", count(number), text.trim_end()));
+        console.say(&format!("\n{}. {}", count(number), violation.to_string().trim_end()));
     }
 }
 
 /// Each different violation as text and as SVG.
-fn write(judgement: &Judgement, file: &Path, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
+fn write(judgement: &Judgement, stem: &str, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
     let Some(dir) = &common.trace_dir else { return Ok(Vec::new()) };
     fs::create_dir_all(dir).map_err(|error| Complaint(format!("{}: {error}", dir.display())))?;
-    let stem = file.file_stem().map_or_else(|| "history".into(), |stem| stem.to_string_lossy());
     let (mut seen, mut paths): (Vec<&Violation>, Vec<PathBuf>) = (Vec::new(), Vec::new());
     for (question, verdict) in &judgement.answers {
         let Verdict::Violated(violation) = verdict else { continue };
@@ -136,6 +174,7 @@ fn write(judgement: &Judgement, file: &Path, common: &Common) -> Result<Vec<Path
 }
 
 fn told(
+    file: &str,
     history: &History,
     judgement: &Judgement,
     format: Format,
@@ -162,21 +201,14 @@ fn told(
         "format": json::FORMAT,
         "command": "history",
         "exit": exit as u8,
+        "file": file,
         "read_as": format.name(),
         "operations": history.operations(),
         "transactions": history.transactions(),
         "sessions": history.sessions(),
         "keys": history.keys(),
+        "not_judged": history.notes(),
         "seconds": seconds,
         "answers": answers.collect::<Vec<_>>(),
     })
-}
-
-/// Keys and values are a stranger's: what would control a terminal is spelt out.
-fn printable(text: &str) -> String {
-    let spelt = |c: char| match c.is_control() && c != '\n' {
-        true => c.escape_default().collect::<String>(),
-        false => c.into(),
-    };
-    text.chars().map(spelt).collect()
 }

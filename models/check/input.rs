@@ -1,12 +1,23 @@
-//! Files that someone names: text, whole, and not more of it than can be meant.
+//! Reads the text files that the command line names. `-` is standard input.
 
 use std::{
     fs::File,
-    io::{ErrorKind, Read},
+    io::{ErrorKind, Read, stdin},
     path::Path,
 };
 
-/// A file of text: what it should be, in words, and how much of it is read.
+/// The name of standard input on the command line.
+pub const STANDARD_INPUT: &str = "-";
+
+/// The beginning of the names of files about this one.
+pub fn stem(path: &Path) -> String {
+    match path.file_stem() {
+        Some(stem) if stem != STANDARD_INPUT => stem.to_string_lossy().into_owned(),
+        _ => "stdin".to_owned(),
+    }
+}
+
+/// An expected text file: its description, and the maximum size.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
     /// "a history".
@@ -25,13 +36,17 @@ impl Wanted {
             ErrorKind::NotFound => format!("there is no such file; {remedy}"),
             _ => error.to_string(),
         };
+        let open = || -> std::io::Result<Box<dyn Read>> {
+            if path == Path::new(STANDARD_INPUT) {
+                return Ok(Box::new(stdin()));
+            }
+            Ok(Box::new(File::open(path)?))
+        };
         if path.is_dir() {
             return Err(format!("it is a directory, and {what} is a file"));
         }
         let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
-            .map_err(told)?;
+        open().and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes)).map_err(told)?;
         if bytes.len() as u64 > bytes_max {
             return Err(format!("larger than {} MiB, which is all that is read", bytes_max >> 20));
         }

@@ -1,7 +1,13 @@
-//! What was found, for machines. The schema is in `check --help`.
+//! Results for other programs. docs/models.md has the schema.
 
 use crate::{
-    Complaint, Exit, cli::Common, lab::Lab, mutants::Studied, summary, vacuity, verify::Verified,
+    Complaint, Exit,
+    cli::Common,
+    console::{self, is_standard_output},
+    lab::Lab,
+    mutants::Studied,
+    summary, vacuity,
+    verify::Verified,
 };
 use chinwag_models::{
     engine::{End, Expectation, Finding, Report},
@@ -10,15 +16,36 @@ use chinwag_models::{
     render::Run,
 };
 use serde_json::{Map, Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name and version of the format.
 pub const FORMAT: &str = "chinwag-check/1";
 
+static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
+
 /// Writes the file, if one was asked for.
 pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), Complaint> {
     let Some(path) = &common.json else { return Ok(()) };
-    let text = format!("{:#}\n", content());
-    std::fs::write(path, text).map_err(|e| Complaint(format!("{}: {e}", path.display())))
+    IS_WRITTEN.store(true, Ordering::Relaxed);
+    let text = format!("{:#}", content());
+    if is_standard_output(path) {
+        console::print(&text);
+        return Ok(());
+    }
+    if let Err(error) = std::fs::write(path, text + "\n") {
+        console::is_lost(format!("{}: {error}", path.display()));
+    }
+    Ok(())
+}
+
+/// Writes how a command ended that had nothing else to tell, such as a search that was cut off.
+pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), Complaint> {
+    match IS_WRITTEN.load(Ordering::Relaxed) {
+        true => Ok(()),
+        false => {
+            write(common, || json!({ "format": FORMAT, "command": command, "exit": exit as u8 }))
+        }
+    }
 }
 
 /// A verification.
@@ -28,8 +55,7 @@ pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
         let seen = summary::first_seen(all, p.sentence);
         json!({
             "property": p.sentence,
-            "source": p.source,
-            "model": seen.map(|(model, _)| model),
+            "model": seen.map(|(model, _)| model.name),
             "depth": seen.map(|(_, depth)| depth),
         })
     });

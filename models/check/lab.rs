@@ -1,10 +1,10 @@
-//! Runs one search within what is left of the overall bounds, and survives a panic in it.
+//! Runs one search within the remaining bounds, and survives a panic in it.
 
 use crate::{
     cli::Common,
     progress::{self, Line},
 };
-use chinwag::{Rules, rules::FAITHFUL};
+use chinwag::{Rules, rules::STANDARD};
 use chinwag_models::{
     engine::{
         End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace, search, shortest,
@@ -30,16 +30,16 @@ pub struct Lab {
     memory_max: Option<u64>,
 }
 
-/// What to search for, and how far.
+/// The goal and the bounds of a search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     /// Go on after a violation.
     pub keep_going: bool,
-    /// Stop after so many states.
+    /// Stop after this number of states.
     pub states_max: Option<u64>,
 }
 
-/// What came of looking for a way to something.
+/// The result of a search for a path.
 #[derive(Debug)]
 pub enum Way<T> {
     /// The shortest one.
@@ -51,7 +51,7 @@ pub enum Way<T> {
 }
 
 impl<T> Way<T> {
-    /// The same of what was found.
+    /// Converts a found path.
     pub fn map<U>(self, to: impl FnOnce(T) -> U) -> Way<U> {
         match self {
             Way::Found(found) => Way::Found(to(found)),
@@ -105,7 +105,7 @@ impl Lab {
         caught(|| search(tables, &options, &mut |progress| line.tell(progress)))
     }
 
-    /// What is left of the bounds.
+    /// Returns the remaining bounds.
     fn options(&self, states_max: Option<u64>) -> Options {
         Options {
             threads: self.threads,
@@ -139,8 +139,9 @@ impl Lab {
 /// The tables of a model, with a bug in it or not.
 pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
     let (rules, disk): (&'static Rules, Disk) =
-        mutant.map_or((&FAITHFUL, Disk::Honest), |m| (m.rules, m.disk));
-    let system = System::new(model, rules, disk);
+        mutant.map_or((&STANDARD, Disk::Honest), |m| (m.rules, m.disk));
+    let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.studied_in(model));
+    let system = System::new(&model, rules, disk);
     let rules = system.rules();
     Arc::new(Tables::new(Arc::new(system), rules))
 }
@@ -155,13 +156,13 @@ pub fn remember_panics() {
     }));
 }
 
-/// What the first panic since the last time said.
+/// Returns the message of the first panic since the last call.
 pub fn last_panic() -> String {
     let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     first.take().unwrap_or_else(|| "a panic without words".to_owned())
 }
 
-/// What it comes to, or how it panicked. Tables that saw a panic are not used again.
+/// Runs `work` and catches a panic. Tables must not be used again after a panic.
 pub fn caught<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     panic::catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked(last_panic()))
 }

@@ -1,4 +1,4 @@
-//! The kill matrix: which property kills which mutant, in which model, in how many steps.
+//! The kill matrix: the property that finds each mutant, the model, and the depth of the violation.
 
 use crate::{
     Exit,
@@ -9,18 +9,18 @@ use crate::{
 };
 use chinwag_models::properties;
 
-/// What is about to be done, and the names of the columns.
+/// Prints the names of the columns.
 pub fn heading(console: &Console) {
-    console.say("Each seeded bug must be found out by the property that its row names.");
+    console.say("Each seeded bug must be found by the property that its row names.");
     console.say("");
-    let names = row("mutant", "model", "steps", "states", "time", "found out by");
+    let names = row("mutant", "model", "depth", "states", "time", "found by");
     console.say(&console.ink(Ink::Bold, &names));
 }
 
-/// The line of one mutant, and below it what is not as expected.
+/// Prints the line of one seeded bug, and differences from the expected result.
 pub fn line(console: &Console, one: &Studied) {
     let killer = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
-    let steps = killer.map_or_else(String::new, |(_, depth)| depth.to_string());
+    let depth = killer.map_or_else(String::new, |(_, depth)| depth.to_string());
     let by = match (killer, one.named) {
         _ if one.cut => console.ink(Ink::Warn, "CUT OFF"),
         (Some((sentence, _)), _) => console.ink(Ink::Good, sentence),
@@ -28,7 +28,7 @@ pub fn line(console: &Console, one: &Studied) {
         (None, _) => console.ink(Ink::Bad, "NOT AS EXPECTED"),
     };
     let (states, time) = (count(one.states), seconds(one.seconds));
-    console.say(&row(one.mutant.name, one.model, &steps, &states, &time, &by));
+    console.say(&row(one.mutant.name, one.model, &depth, &states, &time, &by));
     if let Some(problem) = &one.problem {
         console.say(&format!("    {}", console.ink(Ink::Bad, problem)));
     }
@@ -39,8 +39,8 @@ pub fn line(console: &Console, one: &Studied) {
     }
 }
 
-fn row(name: &str, model: &str, steps: &str, states: &str, time: &str, by: &str) -> String {
-    format!("{name:<45} {model:<14} {steps:>5} {states:>9} {time:>7}  {by}")
+fn row(name: &str, model: &str, depth: &str, states: &str, time: &str, by: &str) -> String {
+    format!("{name:<45} {model:<14} {depth:>5} {states:>9} {time:>7}  {by}")
 }
 
 /// For each promise, the mutants that it kills.
@@ -49,13 +49,16 @@ pub fn kills(all: &[Studied]) -> Vec<(&'static str, Vec<&'static str>)> {
         let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == sentence));
         (sentence, killed.map(|one| one.mutant.name).collect())
     };
-    properties::promises().map(|promise| of(promise.sentence)).collect()
+    // This one judges only the properties that users write. A service of `models/tests/user.rs` violates it.
+    let is_of_a_bug =
+        |promise: &properties::Promise| promise.sentence != properties::OF_THE_SERVICE;
+    properties::promises().filter(is_of_a_bug).map(|promise| of(promise.sentence)).collect()
 }
 
 /// Prints the other side of the matrix.
 pub fn promises(console: &Console, all: &[Studied], kills: &[(&'static str, Vec<&'static str>)]) {
     console.say("");
-    console.say(&console.ink(Ink::Bold, "Each promise, and the mutants that it finds out"));
+    console.say(&console.ink(Ink::Bold, "Properties, and the seeded bugs that each one finds"));
     let cut = all.iter().any(|one| one.cut);
     for (sentence, killed) in kills {
         let number = killed.len();
@@ -64,17 +67,17 @@ pub fn promises(console: &Console, all: &[Studied], kills: &[(&'static str, Vec<
             (0, false) => console.ink(Ink::Bad, NONE),
             _ => console.ink(Ink::Dim, &some(killed)),
         };
-        console.say(&format!("  {number:>3}  {sentence:<56} {names}"));
+        console.say(&format!("  {number:>3}  {sentence:<66} {names}"));
     }
     console.say("");
 }
 
-/// What is said of a promise that found out nothing.
-pub const NONE: &str = "NONE: it is not known to be able to fail";
+/// The text for a property that finds no bug.
+pub const NONE: &str = "NONE: no seeded bug violates it";
 /// The same when not all was tried.
-pub const CUT: &str = "none before the cut";
+pub const CUT: &str = "none before the limit";
 
-/// What the whole comes to: the exit code, and the words for the terminal and for the page alike.
+/// Returns the exit code and the verdict, for the terminal and for the page.
 pub fn verdict(
     lab: &Lab,
     all: &[Studied],
@@ -85,18 +88,20 @@ pub fn verdict(
     let idle = kills.iter().filter(|(_, killed)| killed.is_empty()).count();
     let spent = seconds(lab.seconds());
     let (exit, ink, head, words) = if bad == 0 && cut > 0 {
-        let words = format!("{} not studied to the end.", plural(cut, "mutant"));
+        let words = format!("{} not searched completely.", plural(cut, "seeded bug"));
         (Exit::CutOff, Ink::Warn, "CUT OFF.", words)
     } else if bad > 0 || idle > 0 {
-        let (bad, idle) = (plural(bad, "mutant"), plural(idle, "promise"));
-        let words = format!("{bad} not as the row says, {idle} without a mutant ({spent}).");
+        let bad = plural(bad, "seeded bug");
+        let words = format!(
+            "{bad} not found as expected; properties without a seeded bug: {idle} ({spent})."
+        );
         (Exit::Violation, Ink::Bad, "NOT AS EXPECTED.", words)
     } else {
         let dead = all.iter().filter(|one| one.named.is_some()).count();
         let words = format!(
-            "{} found out by the property that is meant for it, {} equivalent and found out by nothing; \
-             every promise finds out one at least ({spent}). check mutants NAME shows how.",
-            plural(dead, "mutant"),
+            "{} found by the expected property, and {} that are harmless. Every property finds at least one \
+             bug ({spent}). `check mutants NAME` shows the counterexample.",
+            plural(dead, "seeded bug"),
             all.len() - dead
         );
         (Exit::AsExpected, Ink::Good, "AS EXPECTED.", words)

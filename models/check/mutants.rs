@@ -1,9 +1,9 @@
 //! Studies the seeded bugs: each must be found out by the property that its row names.
 
 use crate::{
-    Ended, Exit,
+    Complaint, Ended, Exit,
     cli::Common,
-    console::{Console, Ink, count, seconds},
+    console::{Console, Ink, count, plural, seconds},
     json,
     lab::{self, Lab, Panicked, Wanted, Way},
     matrix, names, report, show,
@@ -16,7 +16,7 @@ use chinwag_models::{
 };
 use std::time::Instant;
 
-/// What came of one mutant.
+/// The result for one seeded bug.
 #[derive(Debug)]
 pub struct Studied {
     /// The mutant.
@@ -27,7 +27,7 @@ pub struct Studied {
     pub named: Option<&'static str>,
     /// The properties that did, with the length of the shortest way there.
     pub killers: Vec<(&'static str, usize)>,
-    /// What is not as the row says.
+    /// The difference from the expected result.
     pub problem: Option<String>,
     /// A bound on time or memory was met.
     pub cut: bool,
@@ -44,11 +44,17 @@ const SURVIVAL_STATES_MAX: u64 = 300_000;
 pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     let lab = Lab::open(common);
     matrix::heading(console);
-    let mut all = Vec::new();
+    let (mut all, mut written) = (Vec::new(), 0);
     for mutant in MUTANTS {
         let one = study(&lab, mutant, wanted);
         matrix::line(console, &one);
+        if common.trace_dir.is_some() {
+            written += trace(&lab, &one, common)?;
+        }
         all.push(one);
+    }
+    if let Some(dir) = &common.trace_dir {
+        console.say(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
     }
     let kills = matrix::kills(&all);
     matrix::promises(console, &all, &kills);
@@ -57,6 +63,21 @@ pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     report::write(common, report::MUTANTS, || report::studied(&all, &kills, &verdict))?;
     json::write(common, || json::studied(&lab, &all, &kills, exit))?;
     Ok(exit)
+}
+
+/// Writes the counterexample to the property that finds out a mutant. Returns how many files that were.
+fn trace(lab: &Lab, one: &Studied, common: &Common) -> Result<usize, Complaint> {
+    let killer = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
+    let killer = killer.or(one.killers.first());
+    let (Some((sentence, _)), Some(model)) = (killer, catalogue::find(one.model)) else {
+        return Ok(0);
+    };
+    let tables = lab::tables(model, Some(one.mutant));
+    let property = names::property(tables.system(), sentence)?;
+    match show::counterexample(lab, &tables, Some(one.mutant), &property)? {
+        Way::Found(shown) => Ok(shown.write(common)?.1.len()),
+        Way::None | Way::Cut(_) => Ok(0),
+    }
 }
 
 /// Shows how one of them is found out, or that it survives.

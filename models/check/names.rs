@@ -1,8 +1,8 @@
 //! Finds models, mutants and properties by name, and has suggestions when there is none.
 
-use crate::Complaint;
+use crate::{Complaint, subject::subject};
 use chinwag_models::{
-    catalogue::{self, CATALOGUE},
+    catalogue,
     engine::{Expectation, PropertyInfo, SILENCE, System as _},
     model::Model,
     mutants::{self, MUTANTS, Mutant},
@@ -12,8 +12,9 @@ use chinwag_models::{
 
 /// The model of this name.
 pub fn model(name: &str) -> Result<&'static Model, Complaint> {
-    catalogue::find(name)
-        .ok_or_else(|| unknown("model", name, CATALOGUE.iter().map(|m| m.name).collect()))
+    let models = subject().models;
+    let found = models.iter().find(|model| model.name == name).or_else(|| catalogue::find(name));
+    found.ok_or_else(|| unknown("model", name, models.iter().map(|m| m.name).collect()))
 }
 
 /// The mutant of this name, or of which it is a part.

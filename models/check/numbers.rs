@@ -1,4 +1,4 @@
-//! Numbers of the command line: what they may be, and what is said of others.
+//! Numbers on the command line: their limits and error messages.
 
 /// One at least: of none, nothing could be said.
 pub fn parse_some<N: Whole>(text: &str) -> Result<N, String> {

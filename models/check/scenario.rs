@@ -1,10 +1,10 @@
-//! Plays scenarios on the model, and compares what they print with what their texts say.
+//! Runs scenarios in the model, and compares their output with the expected one.
 
 use crate::{
     Complaint, Ended, Exit,
     cli::{Common, ScenarioArgs},
     console::{Console, Ink, plural},
-    input::Wanted,
+    input::{Wanted, stem},
     json, names, show,
 };
 use chinwag_models::{
@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 
 const SCENARIO: Wanted = Wanted {
     what: "a scenario",
-    remedy: "tests/scenarios has some, and its README.md the language",
+    remedy: "`check mutants NAME --trace-dir DIR` writes one, and models/scenarios/README.md describes the \
+             language",
     bytes_max: 4 << 20,
 };
 
@@ -28,10 +29,10 @@ struct Done<'a> {
     played: Played,
 }
 
-/// Plays all: exit 0 if each prints what its text says, and breaks no promise but what the text says.
+/// Runs all scenarios. The exit code is 0 if each has the expected output and violates no other property.
 pub fn scenarios(args: &ScenarioArgs, common: &Common, console: &Console) -> Ended {
     let mutant = names::mutant_if(args.mutant.as_deref())?;
-    // All are read before the first is played: what makes no sense is said at once.
+    // Read all files first, to report errors at once.
     let read = |file: &PathBuf| Ok((file.clone(), read(file)?.1));
     let scripts: Vec<_> = args.files.iter().map(read).collect::<Result<_, Complaint>>()?;
     let mut all = Vec::new();
@@ -67,12 +68,12 @@ pub fn read(file: &Path) -> Result<(String, Script), Complaint> {
     let hint = if is_of_the_simulator(&text) { SIMULATED } else { "" };
     let script = Script::read(&text).map_err(|why| complain(format!("{why}{hint}")))?;
     if !hint.is_empty() {
-        return Err(complain(format!("it is no scenario of tests/scenarios{hint}")));
+        return Err(complain(format!("it is no scenario of models/scenarios{hint}")));
     }
     if script.has_no_command() {
         return Err(complain("there is no command in it, only comments".to_owned()));
     }
-    Ok((file.file_stem().unwrap_or_default().to_string_lossy().into_owned(), script))
+    Ok((stem(file), script))
 }
 
 const SIMULATED: &str = ": it is one of `simulate`, which has another language: `simulate --scenario FILE \
@@ -98,8 +99,7 @@ fn play(
         let why = "it says itself which bug is in: no --mutant";
         return Err(complain(why.to_owned()));
     }
-    let title = file.file_stem().unwrap_or_default().to_string_lossy();
-    script.played(mutant.map_or(PROTOCOL, By::from), &title).map_err(complain)
+    script.played(mutant.map_or(PROTOCOL, By::from), &stem(file)).map_err(complain)
 }
 
 fn is_good(played: &Played) -> bool {
@@ -109,9 +109,7 @@ fn is_good(played: &Played) -> bool {
 fn say(file: &Path, played: &Played, console: &Console) {
     let recording = &played.recording;
     let ink = if is_good(played) { Ink::Good } else { Ink::Bad };
-    let steps = plural(recording.moments.len(), "step");
-    let line = format!("{} ({steps})", console.ink(ink, &recording.headline));
-    console.say(&format!("{}: {line}", file.display()));
+    console.say(&format!("{}: {}", file.display(), console.ink(ink, &recording.headline)));
     if console.quiet || is_good(played) {
         return;
     }
@@ -123,7 +121,7 @@ fn say(file: &Path, played: &Played, console: &Console) {
     }
 }
 
-/// What the text says and what is printed, line by line.
+/// Prints the expected and the actual output, line by line.
 fn say_difference(mismatch: &Mismatch, console: &Console) {
     console.say(&format!("\n  line {}: {}", mismatch.line, mismatch.command));
     for (whose, line) in mismatch.lines() {
@@ -145,7 +143,7 @@ fn write(
 ) -> Result<(), Complaint> {
     let Some(dir) = common.trace_dir.as_ref().filter(|_| !is_good(played)) else { return Ok(()) };
     let in_dir = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
-    let stem = show::slug(&file.file_stem().unwrap_or_default().to_string_lossy());
+    let stem = show::slug(&stem(file));
     let written = render::write_all(dir, &stem, &played.recording.run).map_err(in_dir)?;
     for path in written {
         console.say(&console.ink(Ink::Dim, &format!("wrote {}", path.display())));

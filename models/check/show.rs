@@ -4,38 +4,38 @@ use crate::{
     Complaint, Ended, Exit,
     cli::Common,
     console::{Console, Ink},
-    files::{self, Replay},
     json,
     lab::{self, Lab, Panicked, Wanted, Way},
-    names, table,
+    names,
+    subject::subject,
+    table,
 };
 use chinwag_models::{
     engine::{End, Expectation, PropertyInfo, Tables, Trace},
     model::{Expected, Model},
     mutants::Mutant,
-    render::{self, Run, TextStyle},
+    render::{self, Run},
     scenario,
     story::{self, About},
     system::System,
 };
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// Columns of an exported text.
-const EXPORT_COLUMNS: usize = 100;
+/// The ending of a scenario's file.
+pub const SCENARIO: &str = "scenario.txt";
 
-/// A run, and what it takes to replay it.
+/// A run, and the scenario that repeats it.
 #[derive(Debug)]
 pub struct Shown {
     /// The run.
     pub run: Run,
     stem: String,
-    replay: Replay,
-    /// The same as a scenario, if one can say it.
-    scenario: Option<String>,
+    /// The text of the scenario, or the reason why no scenario can describe this run.
+    scenario: Result<String, String>,
 }
 
 impl Shown {
-    /// Tells a trace.
+    /// Describes a trace. `command` finds the same trace again.
     pub fn of(
         system: &System,
         trace: &Trace<System>,
@@ -45,57 +45,56 @@ impl Shown {
     ) -> Self {
         let model = &system.model;
         let run = story::tell(system, trace, &About { mutant, property, replay: command });
-        let replay = Replay::of(system, trace, mutant, property, &run);
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
-        let scenario = scenario::export(system, trace, mutant, property).ok();
-        Shown { run, stem, replay, scenario }
+        let scenario = scenario::export(system, trace, mutant, property);
+        Shown { run, stem, scenario }
     }
 
-    /// The file of one of the [`EXPORTS`]: its name and its text.
-    pub fn exported(&self, format: &str) -> Option<(String, String)> {
+    /// Names the scenario's file in `dir` as the way to repeat the run, if there is a scenario.
+    pub fn repeated_by(mut self, dir: &Path) -> Self {
+        if self.scenario.is_ok() {
+            let file = dir.join(format!("{}.{SCENARIO}", self.stem));
+            let file = quoted(&file.to_string_lossy());
+            self.run.replay = format!("{} scenario {file}", subject().command);
+        }
+        self
+    }
+
+    /// Returns the name and the text of the run's file in a format.
+    pub fn exported(&self, format: &str) -> Result<(String, String), Complaint> {
         let text = match format {
-            "svg" => render::svg(&self.run),
-            "itf.json" => format!("{:#}\n", render::itf(&self.run)),
-            "shiviz.log" => render::shiviz(&self.run),
-            "txt" => render::text(&self.run, &TextStyle::plain(EXPORT_COLUMNS)),
-            "json" => format!("{:#}\n", serde_json::json!(self.run)),
-            "replay.json" => self.replay.to_text(),
-            _ => return None,
+            SCENARIO => {
+                let complain = |why| Complaint(format!("not as a scenario: {why}"));
+                self.scenario.clone().map_err(complain)?
+            }
+            _ => render::file(&self.run, format).ok_or_else(|| {
+                let all = render::FORMATS.join(", ");
+                Complaint(format!("no format \"{format}\"; there are {all}, {SCENARIO}"))
+            })?,
         };
-        Some((self.named(format), text))
+        Ok((format!("{}.{format}", self.stem), text))
     }
 
-    /// The name of its file of a format.
-    pub fn named(&self, format: &str) -> String {
-        format!("{}.{format}", self.stem)
-    }
-
-    /// Writes it where that was asked for, and from then on replays from there.
-    pub fn write(mut self, common: &Common) -> Result<(Run, Vec<PathBuf>), Complaint> {
+    /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
+    pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), Complaint> {
         let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
-        let file = dir.join(format!("{}.replay.json", self.stem));
-        self.run.replay = format!("{} replay {}", files::COMMAND, quoted(&file.to_string_lossy()));
-        self.replay.run = self.run.clone();
+        let shown = self.repeated_by(dir);
         let in_dir = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
-        let mut written = render::write_all(dir, &self.stem, &self.run).map_err(in_dir)?;
-        std::fs::write(&file, self.replay.to_text()).map_err(in_dir)?;
-        written.push(file);
-        if let Some(text) = &self.scenario {
-            let file = dir.join(format!("{}.scenario.txt", self.stem));
+        let mut written = render::write_all(dir, &shown.stem, &shown.run).map_err(in_dir)?;
+        if let Ok(text) = &shown.scenario {
+            let file = dir.join(format!("{}.{SCENARIO}", shown.stem));
             std::fs::write(&file, text).map_err(in_dir)?;
             written.push(file);
         }
-        Ok((self.run, written))
+        Ok((shown.run, written))
     }
 }
 
-/// The formats of [`Shown::exported`].
-pub const EXPORTS: [&str; 6] = ["svg", "itf.json", "shiviz.log", "txt", "json", "replay.json"];
-
 /// The command that finds the same again.
 fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
-    let mut command = format!("{} show {} {}", files::COMMAND, model.name, quoted(property.name));
+    let mut command =
+        format!("{} show {} {}", subject().command, model.name, quoted(property.name));
     if let Some(mutant) = mutant {
         command += &format!(" --mutant {}", quoted(mutant.name));
     }
@@ -132,7 +131,7 @@ pub fn counterexample(
     Ok(trace.map(|trace| Shown::of(tables.system(), &trace, mutant, Some(property), &command)))
 }
 
-/// Shows what was asked for.
+/// Shows a run.
 pub fn show(
     model: &str,
     words: Option<&str>,
@@ -186,7 +185,7 @@ fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
     Exit::CutOff
 }
 
-/// Draws a run, and says what was written.
+/// Draws a run, and lists the written files.
 pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
     match console.quiet {
         true => console.say(&format!("{}: {}", run.title, run.verdict)),

@@ -1,29 +1,39 @@
-//! What the whole run comes to, in words that promise no more than was checked.
+//! The summary of a run. It claims only checked facts.
 
 use crate::{
     Exit,
     cli::Cli,
     console::{Console, Ink, bytes, count, plural, seconds},
     lab::Lab,
-    progress, vacuity,
+    progress,
+    subject::subject,
+    vacuity,
     verify::Verified,
 };
 use chinwag_models::{
     engine::{Expectation, Report},
-    model::Expected,
+    model::{Expected, Model},
     mutants::Mutant,
     properties::{Kind, PROPERTIES},
 };
 
-/// Where a witness was first seen: in which model, and after how many steps.
-pub fn first_seen<'a>(all: &'a [Verified], sentence: &str) -> Option<(&'a str, usize)> {
+/// Returns the first model that reached a situation, and the depth at which that was.
+pub fn first_seen<'a>(all: &'a [Verified], sentence: &str) -> Option<(&'a Model, usize)> {
     all.iter().find_map(|one| {
         let found = one.report.as_ref()?.finding(sentence)?;
-        Some((one.model.name, found.depth?))
+        Some((one.model, found.depth?))
     })
 }
 
-/// What was promised of nothing: situations and promises of which nothing was checked.
+/// Returns the number of steps to a state at this depth, such as "4 steps".
+///
+/// Returns nothing for a model in which replies arrive at once: the search does not count these steps, but a
+/// drawn counterexample shows them with their numbers.
+pub fn length(model: &Model, depth: usize) -> Option<String> {
+    (!model.eager).then(|| plural(depth, "step"))
+}
+
+/// Situations that never occurred, and properties that no model tested.
 #[derive(Debug, Default)]
 pub struct Vacuous {
     /// The witnesses that no model shows.
@@ -90,30 +100,37 @@ fn never_happened(console: &Console, all: &[Verified]) {
 /// Where a witness was first seen, or why it was not, in words.
 pub fn where_seen(all: &[Verified], sentence: &str, unseen: &[&str]) -> (Option<Ink>, String) {
     match first_seen(all, sentence) {
-        Some((model, depth)) => (None, format!("{model}, after {}", plural(depth, "step"))),
+        Some((model, depth)) => {
+            let after = length(model, depth).map_or_else(String::new, |n| format!(", after {n}"));
+            (None, format!("{}{after}", model.name))
+        }
         None if all.iter().any(Verified::is_cut) => (Some(Ink::Dim), "not before the cut".into()),
         None if all.iter().any(Verified::ended_early) => {
             (Some(Ink::Dim), "not before the violation".into())
         }
-        None if unseen.contains(&sentence) => (Some(Ink::Bad), "NEVER SEEN".into()),
+        None if unseen.contains(&sentence) => (Some(Ink::Bad), "NOT REACHED".into()),
         None => (Some(Ink::Dim), "not in these models".into()),
     }
 }
 
 fn witnesses(console: &Console, all: &[Verified], unseen: &[&str], cli: &Cli) {
-    console.say(
-        &console.ink(Ink::Bold, "Witnesses: what must happen somewhere, and where it first did"),
-    );
+    if subject().is_users {
+        return;
+    }
+    console.say(&console.ink(
+        Ink::Bold,
+        "Reachability checks: situations that must occur, and where each occurred first",
+    ));
     for property in PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes) {
-        let (sentence, source) = (property.sentence, property.source);
+        let sentence = property.sentence;
         let seen = match where_seen(all, sentence, unseen) {
             (Some(ink), words) => console.ink(ink, &words),
             (None, words) => words,
         };
-        console.say(&format!("  {source:<5} {sentence:<53} {seen}"));
+        console.say(&format!("  {sentence:<66} {seen}"));
     }
     if !cli.only.is_empty() {
-        let all = "(with --only, a witness that is not seen is no failure)";
+        let all = "(with --only, a situation that does not occur is not a failure)";
         console.say(&console.ink(Ink::Dim, &format!("  {all}")));
     }
     console.say("");
@@ -136,28 +153,27 @@ fn numbers(console: &Console, lab: &Lab, all: &[Verified]) {
     if reports().next().is_none() {
         return;
     }
-    let tested = match untested_anywhere(all).len() {
-        0 => "each put to the test".to_owned(),
-        some => format!("{some} of them not put to the test"),
-    };
     let models = plural(reports().count(), "model");
-    field("Promises", format!("{most}, in {models}, {tested}"));
-    field("States", format!("{} and {} on fair continuations", count(states), count(fair)));
-    field(
-        "Collisions",
-        format!("two states took each other's place with probability < {collision:.1e}"),
-    );
+    let tested = match untested_anywhere(all).len() {
+        0 => format!("{most}, in {models}, each one tested"),
+        some => format!(
+            "{most}, in {models}. For {some} of them, the tested situation never occurs there"
+        ),
+    };
+    field("Properties", tested);
+    field("States", format!("{}, and {} more after the last fault", count(states), count(fair)));
+    field("Collisions", format!("probability that two states were confused < {collision:.1e}"));
     field("Time", format!("{}, peak memory {}", seconds(lab.seconds()), bytes(peak)));
 }
 
-/// What the whole run comes to.
+/// The verdict for a run.
 #[derive(Debug)]
 pub struct Verdict {
     /// How the head is meant.
     pub ink: Ink,
     /// Two or three words.
     pub head: &'static str,
-    /// What they mean, a paragraph each.
+    /// The explanation, in paragraphs.
     pub paragraphs: Vec<String>,
 }
 
@@ -169,7 +185,7 @@ impl Verdict {
     }
 }
 
-/// What a verification comes to, in words for the terminal and for the page alike.
+/// Returns the verdict for the terminal and for the page.
 pub fn verdict(
     all: &[Verified],
     vacuous: &Vacuous,
@@ -191,11 +207,12 @@ pub fn verdict(
     };
     if let Some(Mutant { name, slip, .. }) = mutant {
         verdict.head = match exit {
-            Exit::AsExpected => "NOT FOUND OUT.",
-            Exit::Violation => "FOUND OUT.",
+            Exit::AsExpected => "NOT FOUND.",
+            Exit::Violation => "FOUND.",
             _ => verdict.head,
         };
-        let words = format!("This is not the protocol: the seeded bug \"{name}\" ({slip}) is in.");
+        let words =
+            format!("The protocol contains the seeded bug \"{name}\", which assumes: {slip}.");
         verdict.paragraphs.insert(0, words);
     }
     verdict
@@ -208,26 +225,27 @@ fn names(all: &[Verified], which: impl Fn(&Verified) -> bool) -> String {
 
 fn cut_off(all: &[Verified]) -> String {
     let what = match progress::is_interrupted() {
-        true => "It was interrupted",
-        false => "A bound was met",
+        true => "The search was interrupted",
+        false => "The search met a limit",
     };
     let cut = names(all, Verified::is_cut);
     format!(
-        "{what} before every state was visited: {cut}. What was visited is as expected; of the rest \
-         nothing is known."
+        "{what} before it had visited every state of {cut}. The visited states are as expected. The \
+         others are \
+         unknown."
     )
 }
 
 fn not_as_expected(all: &[Verified], vacuous: &Vacuous) -> Vec<String> {
     let bad = names(all, |one| !one.problems.is_empty());
-    let bad = (!bad.is_empty()).then(|| format!("See the lines of: {bad}."));
+    let bad = (!bad.is_empty()).then(|| format!("See the lines of {bad}."));
     let promised_of_nothing = [
         (
-            "Never seen in any model, so that what is promised of it is promised of nothing",
+            "These situations occur in no model, so the properties about them were not tested",
             &vacuous.unseen,
         ),
         (
-            "Promises that no model put to the test, since what they speak of never happened there",
+            "These properties were tested by no model, because their situation never occurred",
             &vacuous.untested,
         ),
     ];
@@ -241,21 +259,21 @@ fn as_expected(all: &[Verified]) -> String {
     let refuted = all.iter().filter(|one| one.model.expected != Expected::Holds).count();
     let held = all.len() - refuted;
     let mut words = format!(
-        "Every promise holds in every reachable state of {}, and at the end of the fair continuation of each",
+        "Every property holds in every reachable state of {}, and also after the last fault",
         plural(held, "model")
     );
     if refuted > 0 {
-        words += &format!("; {} shows what is not promised", plural(refuted, "model"));
+        words +=
+            &format!(". The expected counterexample was found in {}", plural(refuted, "model"));
     }
-    words += ". The search was exhaustive within the bounds of the models (check --list shows them): \
-              scripts, retries and crashes are bounded, the order and delay of messages are not. It says \
-              nothing about larger clusters or longer scripts.";
+    words += ". The search was exhaustive within the bounds of the models, which check --list shows: the \
+              requests, retries and crashes are limited, the order and delay of messages are not. It says \
+              nothing about larger clusters or more requests.";
     let eager = all.iter().filter(|one| one.model.eager).map(|one| one.model.name);
     let eager: Vec<_> = eager.collect();
     if !eager.is_empty() {
         words += &format!(
-            " In {} a reply that its client waits for arrives at once: a reduction, compared with complete \
-             searches in the tests.",
+            " In {}, replies arrive at once. Tests compare this reduction with complete searches.",
             eager.join(", ")
         );
     }

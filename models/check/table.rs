@@ -4,6 +4,7 @@ use crate::{
     cli::Cli,
     console::{Console, Ink, count, plural, seconds},
     progress,
+    subject::subject,
     verify::Verified,
 };
 use chinwag_models::{
@@ -12,7 +13,7 @@ use chinwag_models::{
     mutants::Mutant,
 };
 
-/// What is about to be done, and the names of the columns.
+/// Prints the names of the columns.
 pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mutant>, cli: &Cli) {
     let threads = match cli.common.threads {
         0 => std::thread::available_parallelism().map_or(1, |n| n.get()),
@@ -43,7 +44,7 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
     ));
 }
 
-/// The line of one model, and below it what is not as expected.
+/// Prints the line of one model, and differences from the expected result.
 pub fn line(console: &Console, one: &Verified) {
     let name = one.model.name;
     let Some(report) = &one.report else {
@@ -109,7 +110,7 @@ pub fn bound(end: End) -> &'static str {
     }
 }
 
-/// What the search of a model comes to, in words.
+/// Describes the result of a search.
 pub fn outcome(one: &Verified, report: &Report) -> (Ink, String) {
     if !one.problems.is_empty() {
         return (Ink::Bad, "NOT AS EXPECTED".into());
@@ -122,7 +123,7 @@ pub fn outcome(one: &Verified, report: &Report) -> (Ink, String) {
         Expected::Refuted(_) => "refuted, as expected",
     };
     match one.model.pinned {
-        (0, 0) => (Ink::Warn, format!("{words} (not pinned)")),
+        (0, 0) if !subject().is_users => (Ink::Warn, format!("{words} (no expected count)")),
         _ => (Ink::Good, words.into()),
     }
 }

@@ -1,12 +1,13 @@
-//! Checks what the hosts of a cluster recorded.
+//! Checks the traces of a cluster.
 
 use crate::{
     Complaint, Ended, Exit,
     cli::Common,
     console::{Console, Ink, count, plural, seconds},
     json,
+    subject::subject,
 };
-use chinwag_models::trace::{Refused, Summary, Verdict, check_directory};
+use chinwag_models::trace::{Refused, Summary, Verdict};
 use serde_json::{Value, json};
 use std::{path::Path, time::Instant};
 
@@ -14,7 +15,7 @@ use std::{path::Path, time::Instant};
 /// it.
 pub fn trace(directory: &Path, common: &Common, console: &Console) -> Ended {
     let started = Instant::now();
-    let verdict = check_directory(directory);
+    let verdict = (subject().check_traces)(directory);
     let verdict = verdict.map_err(|error| Complaint(error.to_string()))?;
     let elapsed = started.elapsed().as_secs_f64();
     let exit = match &verdict {

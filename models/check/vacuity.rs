@@ -1,4 +1,4 @@
-//! What a model allows and what never happened in it: of that, nothing was checked.
+//! Finds steps that a model allows and that never occurred. They were not checked.
 
 use crate::verify::Verified;
 use chinwag_models::{
@@ -39,18 +39,19 @@ fn allowed(model: &Model) -> Vec<&'static str> {
     let lines: Vec<Line> = model.lines().into_iter().flatten().collect();
     let says = |what: fn(&Line) -> bool| lines.iter().any(what);
     let updates = says(|line| matches!(line, Line::Update(_) | Line::Independent(_)));
-    let queries = says(|line| *line == Line::Query);
+    let queries = says(|line| matches!(line, Line::Query | Line::Ask));
+    let has_peers = model.updatable + model.read_only > 1;
     let kinds = [
         ("update", updates),
         ("update reply", updates),
         ("query", queries),
         ("query reply", queries),
         ("tell", says(|line| matches!(line, Line::Tell(_)))),
-        ("gossip timer", updates),
-        ("gossip", updates),
+        ("gossip timer", updates && has_peers),
+        ("gossip", updates && has_peers),
         ("pull", model.pulls),
         ("retry", model.retries > 0),
-        ("crash", model.crashes.iter().any(|times| *times > 0)),
+        ("crash", model.restarts > 0 || model.crashes.iter().any(|times| *times > 0)),
         ("lose", model.net == Net::Lossy),
     ];
     kinds.into_iter().filter(|(_, is_allowed)| *is_allowed).map(|(kind, _)| kind).collect()

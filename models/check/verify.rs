@@ -1,32 +1,33 @@
-//! Verifies the models of the catalogue and compares with what is expected of them.
+//! Verifies the models in the catalogue, and compares the results with the expected ones.
 
 use crate::{
     Complaint, Ended, Exit,
     cli::Cli,
-    console::{Console, Ink},
+    console::{Console, Ink, plural},
     json,
     lab::{self, Lab, Panicked, Wanted, Way},
     names, report, show,
+    subject::subject,
     summary::{self, Vacuous},
     table,
 };
 use chinwag_models::{
-    catalogue::CATALOGUE,
     engine::{End, Finding, Report},
     model::{Expected, Model},
     mutants::Mutant,
     render::Run,
+    shard::Shard,
     shows::shown_by,
 };
 
-/// What came of one model.
+/// The result for one model.
 #[derive(Debug)]
 pub struct Verified {
     /// The model.
     pub model: &'static Model,
-    /// What the search found; nothing if there was no time for it, or if it panicked.
+    /// The result of the search. It is missing if there was no time or the search panicked.
     pub report: Option<Report>,
-    /// What is not as expected, in words.
+    /// Differences from the expected result.
     pub problems: Vec<String>,
     /// A panic.
     pub panicked: bool,
@@ -54,9 +55,13 @@ impl Verified {
     }
 }
 
-/// Verifies what the command line asks for.
+/// Verifies the models that the command line selects.
 pub fn verify(cli: &Cli, console: &Console) -> Ended {
-    let (models, mutant) = (chosen(cli)?, names::mutant_if(cli.mutant.as_deref())?);
+    let (chosen, mutant) = (chosen(cli)?, names::mutant_if(cli.mutant.as_deref())?);
+    let work = work(&chosen, mutant);
+    let shard = cli.shard.unwrap_or(Shard::WHOLE);
+    let models = (0..).zip(chosen).filter(|(place, _)| shard.has(*place));
+    let models: Vec<_> = models.map(|(_, model)| model).collect();
     let lab = Lab::open(&cli.common);
     table::heading(console, &models, mutant, cli);
     let mut all: Vec<Verified> = Vec::new();
@@ -69,7 +74,8 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
     for one in &all {
         shown.extend(counterexamples(cli, console, &lab, one, mutant)?);
     }
-    let vacuous = match cli.only.is_empty() && mutant.is_none() {
+    let must_reach = cli.only.is_empty() && mutant.is_none() && !subject().is_users;
+    let vacuous = match must_reach && shard == Shard::WHOLE {
         true => Vacuous::find(&all),
         false => Vacuous::default(), // Others may show it, or it without the bug.
     };
@@ -81,8 +87,26 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
     }
     let words = || report::verified(&cli.common, &lab, &all, &vacuous, &shown, &verdict);
     report::write(&cli.common, report::VERIFIED, words)?;
-    json::write(&cli.common, || json::verified(&lab, &all, exit))?;
+    json::write(&cli.common, || {
+        let mut told = json::verified(&lab, &all, exit);
+        told["shard"] = shard.to_string().into();
+        told["work"] = work.into();
+        told["must_reach"] = must_reach.into();
+        told
+    })?;
     Ok(exit)
+}
+
+/// Names the work: reports belong together if they are of the same models in the same program.
+fn work(models: &[&Model], mutant: Option<&Mutant>) -> String {
+    let names = models.iter().map(|model| model.name).collect::<Vec<_>>().join(" ");
+    let bug = mutant.map_or_else(String::new, |mutant| format!(" with \"{}\"", mutant.name));
+    let (version, models) = (env!("CARGO_PKG_VERSION"), plural(models.len(), "model"));
+    format!("check {version}: {models} ({:08x}){bug}", fingerprint(&names))
+}
+
+fn fingerprint(text: &str) -> u32 {
+    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, Complaint> {
@@ -91,7 +115,7 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, Complaint> {
             cli.only.iter().enumerate().filter(|(at, name)| !cli.only[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     }
-    Ok(CATALOGUE.iter().filter(|model| cli.deep || !model.deep).collect())
+    Ok(subject().models.iter().filter(|model| cli.deep || !model.deep).collect())
 }
 
 fn overall(all: &[Verified], vacuous: &Vacuous) -> Exit {
@@ -127,16 +151,17 @@ fn verify_model(lab: &Lab, model: &'static Model, mutant: Option<&'static Mutant
 fn unseen<'a>(witnesses: &'a [&str], report: &'a Report) -> impl Iterator<Item = String> + 'a {
     let is_seen = |name: &str| report.finding(name).is_some_and(|found| found.depth.is_some());
     let unseen = witnesses.iter().filter(move |name| !is_seen(name));
-    unseen.map(|name| format!("NEVER SEEN, though it should be: {name}"))
+    unseen.map(|name| format!("NOT REACHED, although expected: {name}"))
 }
 
-/// What is violated that should hold.
+/// Returns the violated properties.
 fn violations(model: &Model, report: &Report) -> Vec<String> {
     let refutes = refuted(model);
     let bad = report.violations().filter(|found| Some(found.property.name) != refutes);
     let line = |found: &Finding| {
-        let (name, depth) = (found.property.name, found.depth.unwrap_or_default());
-        format!("VIOLATED: {name} ({depth} steps)")
+        let length = summary::length(model, found.depth.unwrap_or_default());
+        let length = length.map_or_else(String::new, |steps| format!(" ({steps})"));
+        format!("VIOLATED: {}{length}", found.property.name)
     };
     bad.map(line).collect()
 }
@@ -148,14 +173,14 @@ fn refuted(model: &Model) -> Option<&'static str> {
     }
 }
 
-/// What is not as the catalogue says.
+/// Returns the differences from the catalogue.
 fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     let (mut problems, refutes) = (violations(model, report), refuted(model));
     if !report.is_exhaustive() {
         return problems; // What was not seen yet may be seen later; counts mean nothing.
     }
     if let Some(sentence) = refutes.filter(|s| report.violations().all(|f| f.property.name != *s)) {
-        problems.push(format!("NOT REFUTED, though it should be: {sentence}"));
+        problems.push(format!("NOT VIOLATED, although expected: {sentence}"));
     }
     problems.extend(unseen(shown_by(model.name), report));
     if report.eager_conflicts > 0 {
@@ -167,8 +192,9 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     let now = (report.unique, report.depth);
     if model.pinned != (0, 0) && model.pinned != now {
         problems.push(format!(
-            "COUNTS CHANGED: {:?} were pinned, now {now:?}. The behaviour of the protocol or of the model \
-             changed; if that was meant, say why in the commit and paste what --pin prints",
+            "COUNTS CHANGED: expected {:?}, found {now:?}. The protocol or the model behaves differently. \
+             If this is intended, explain it in the commit and copy the output of --print-expected into the \
+             catalogue",
             model.pinned
         ));
     }
@@ -178,7 +204,9 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
 fn no_way(model: &Model, found: &Finding, end: End) -> String {
     let (name, property) = (model.name, show::quoted(found.property.name));
     let bound = table::bound(end);
-    format!("the shortest way was not found ({bound}); check show {name} {property} looks for it")
+    format!(
+        "no shortest counterexample was found ({bound}); `check show {name} {property}` searches for it"
+    )
 }
 
 /// Draws the first counterexample, which it returns, and writes all of them where that was asked for.
@@ -201,7 +229,7 @@ fn counterexamples(
         let shown = match show::counterexample(lab, &tables, mutant, &found.property)? {
             Way::Found(shown) => shown,
             Way::None => {
-                console.warn(&format!("no way was found to: {}", found.property.name));
+                console.warn(&format!("no counterexample was found for: {}", found.property.name));
                 continue;
             }
             Way::Cut(end) => {
@@ -249,7 +277,7 @@ mod tests {
 
         let Vacuous { unseen, .. } = Vacuous::find(&all);
 
-        assert!(unseen.contains(&"a forgotten update is requested once more"), "{unseen:?}");
+        assert!(unseen.contains(&"a late duplicate arrives"), "{unseen:?}");
         assert!(!unseen.contains(&"a query waits"), "{unseen:?}");
         assert_eq!(overall(&all, &Vacuous::default()), Exit::AsExpected);
         let vacuous = Vacuous { unseen, untested: Vec::new() };
@@ -262,8 +290,8 @@ mod tests {
 
         let Vacuous { untested, .. } = Vacuous::find(&all);
 
-        assert!(untested.contains(&"a read-only replica makes no record"), "{untested:?}");
-        assert!(!untested.contains(&"every query ends up answered"), "{untested:?}");
+        assert!(untested.contains(&"a read-only replica records no updates"), "{untested:?}");
+        assert!(!untested.contains(&"every query is eventually answered"), "{untested:?}");
         let vacuous = Vacuous { unseen: Vec::new(), untested };
         assert_eq!(overall(&all, &vacuous), Exit::Violation);
     }
@@ -274,9 +302,13 @@ mod tests {
         let report = one.report.expect("it was searched");
 
         let found: Vec<_> =
-            unseen(&["a query waits", "an identifier is forgotten"], &report).collect();
+            unseen(&["a query waits", "an identifier leaves the deduplication table"], &report)
+                .collect();
 
-        assert_eq!(found, ["NEVER SEEN, though it should be: an identifier is forgotten"]);
+        assert_eq!(
+            found,
+            ["NOT REACHED, although expected: an identifier leaves the deduplication table"]
+        );
     }
 
     #[test]

@@ -4,10 +4,12 @@ use crate::{
     Complaint, Ended, Exit,
     cli::{Common, WalkArgs},
     console::{Console, Ink, count},
-    files, json,
+    json,
     lab::{self, Lab, Panicked},
-    names, replay,
+    names,
     show::{self, Shown},
+    steps,
+    subject::subject,
     table,
 };
 use chinwag_models::{
@@ -65,14 +67,14 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
         "{} steps, nothing violated; where fair continuations end was not looked at.",
         count(steps)
     ));
-    console.paragraph(&format!("Witnesses: {}.", witnessed.join("; ")));
+    console.paragraph(&format!("Situations reached: {}.", witnessed.join("; ")));
     Ok(Exit::AsExpected)
 }
 
 /// The command that walks the same way.
 fn command(args: &WalkArgs, seed: u64) -> String {
     let mut command =
-        format!("{} walk {} --seed {seed} --steps {}", files::COMMAND, args.model, args.steps);
+        format!("{} walk {} --seed {seed} --steps {}", subject().command, args.model, args.steps);
     if let Some(mutant) = &args.mutant {
         command += &format!(" --mutant {}", show::quoted(mutant));
     }
@@ -101,7 +103,7 @@ fn present(
     json::write(common, || json::shown("walk", &run, exit))
 }
 
-/// A walk: what was chosen, and what was found on the way.
+/// A random walk: the chosen steps and the findings.
 struct Walked {
     actions: Vec<Action>,
     verdict: Verdict,
@@ -124,7 +126,7 @@ fn one_walk(
             }
             let chosen = moves.swap_remove(random.below(moves.len()));
             let action = chosen.action();
-            if !replay::is_eager(tables.system(), &state.snapshot(), &action) {
+            if !steps::is_eager(tables.system(), &state.snapshot(), &action) {
                 walked.actions.push(action);
             }
             match model.next_state(&state, chosen) {

@@ -1,5 +1,5 @@
-//! Judging a history by what clients saw, without a look at any timestamp. Deliberately knows nothing of
-//! how the answers came about, so it judges other protocols as well.
+//! Judges a history by the observations of clients, without timestamps. It knows nothing about chinwag's
+//! protocol, so it also judges other systems.
 //!
 //! Two checkers, which agree wherever both apply (`tests/agreement.rs` tries all small histories):
 //!
@@ -11,7 +11,7 @@
 //! | tells | consistent or not | which guarantee broke, where and why |
 
 //!
-//! For long histories of registers, each write with a value of its own, see [`crate::history`].
+//! For long histories of registers, each write with a value of its own, see the crate `chinwag-history`.
 
 mod search;
 pub mod sessions;

@@ -24,18 +24,18 @@ pub struct Exceeded;
 pub struct Operation<'a, Op, Ret> {
     /// Whose it is.
     pub session: usize,
-    /// What was invoked.
+    /// The invocation.
     pub op: &'a Op,
-    /// What it returned, if it did.
+    /// The return value, if the operation returned.
     pub ret: Option<&'a Ret>,
 }
 
 /// Finds for each operation its causal past, one operation after the other.
 ///
-/// Two facts keep it small. A past that explains its operation is never worse than a larger one: the causal
-/// order has fewer edges, and every explanation of a later operation remains one. So only the minimal pasts
-/// are tried, and the least conceivable one, if it explains, is the only one to try. And an operation that
-/// got the least one can be placed at once: being placed only adds to what others may have in their past.
+/// Two facts keep the search small. First, a smaller set of dependencies that explains an operation is
+/// never worse than a larger one, because the causal order has fewer edges. So the search tries only
+/// minimal sets, and if the smallest possible one works, no others. Second, an operation with the smallest
+/// possible set can be placed at once, because this only adds possible dependencies for others.
 pub struct Search<'a, RefObj: SequentialSpec> {
     init: &'a RefObj,
     operations: Vec<Operation<'a, RefObj::Op, RefObj::Ret>>,
@@ -102,7 +102,8 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         found
     }
 
-    /// What the session alone puts before the operation. None if it is placed or its predecessor is not.
+    /// Returns the dependencies that follow from the session alone. `None` if the operation is already
+    /// placed or its predecessor is not.
     fn least_past(&self, of: usize) -> Option<Set> {
         if self.pasts[of].is_some() {
             return None;
@@ -143,7 +144,7 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         members(set).all(|k| self.pasts[k].is_some_and(|past| past & !set == 0))
     }
 
-    /// Whether the operation returned what it returns after some execution of `past`.
+    /// Returns whether the operation can return its value after some execution of `past`.
     fn explains(&mut self, of: usize, past: Set) -> Result<bool, Exceeded> {
         if self.operations[of].ret.is_none() {
             return Ok(true);
@@ -158,7 +159,8 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         Ok(explained)
     }
 
-    /// Executes what is left of the past in every order that extends the causal one, then the operation.
+    /// Executes the remaining dependencies in every order that extends the causal order, then the
+    /// operation.
     fn runs(
         &mut self,
         of: usize,
@@ -203,8 +205,8 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
     }
 }
 
-/// What was left to execute, and on which object. (A set of pairs, but stateright's own specifications are
-/// not `Eq`.)
+/// Tried combinations of remaining operations and objects. (A set of pairs would do, but stateright's
+/// specifications are not `Eq`.)
 struct Tried<RefObj>(HashMap<(Set, u64), Vec<RefObj>>);
 
 impl<RefObj: Clone + PartialEq + Hash> Tried<RefObj> {

@@ -1,12 +1,12 @@
-//! Session guarantees and causal consistency, for services whose answers list the updates that they
-//! reflect in the order of execution, as [`Transcript`](chinwag::services::Transcript) does. Deliberately
-//! not for other services: that an answer tells its whole past is what makes this polynomial.
+//! Session guarantees and causal consistency for services whose answers list their updates in the order of
+//! application, such as [`Transcript`](chinwag::services::Transcript). This information makes the check
+//! polynomial.
 //!
-//! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated
-//! data" (PDIS 1994), read off answers instead of servers: they are P10, P10b and P10c. Causal consistency
+//! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated data"
+//! (PDIS 1994), read off answers instead of servers: they are the four session guarantees. Causal consistency
 //! implies them. Without messages between clients it is no more than them, and that no query reflects an
-//! update of the future (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004; `tests/agreement.rs`); with
-//! messages, which carry causality past the service, it is.
+//! update of the future (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004; `tests/agreement.rs`); with messages,
+//! which carry causality past the service, it is.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,11 +34,11 @@ pub type History<U, M = u8> = Vec<Vec<Event<U, M>>>;
 pub struct Violation {
     /// Which guarantee.
     pub guarantee: &'static str,
-    /// The client that was shown what it should not have been.
+    /// The client with the wrong answer.
     pub client: usize,
     /// Which of its events showed it.
     pub event: usize,
-    /// What was wrong with it.
+    /// The error in the answer.
     pub why: String,
 }
 
@@ -49,12 +49,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What names updates and messages.
+/// An identifier of updates and messages.
 pub trait Name: Copy + Ord + fmt::Debug {}
 
 impl<T: Copy + Ord + fmt::Debug> Name for T {}
 
-/// A query reflects the updates that its client asked for before (P10).
+/// A query reflects the updates that its client asked for before.
 pub fn read_your_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     for query in queries(history) {
         for update in query.before().filter_map(as_update) {
@@ -67,7 +67,7 @@ pub fn read_your_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(),
     Ok(())
 }
 
-/// A query reflects what earlier queries of its client reflected (P10).
+/// A query reflects all updates of earlier queries of its client.
 pub fn monotonic_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     for query in queries(history) {
         for update in query.before().filter_map(as_answer).flatten() {
@@ -80,7 +80,7 @@ pub fn monotonic_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), 
     Ok(())
 }
 
-/// An update is executed after the updates that its client asked for before (P10b).
+/// An update is executed after the updates that its client asked for before.
 pub fn monotonic_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let mut causes = Vec::new();
     for events in history {
@@ -92,7 +92,7 @@ pub fn monotonic_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(),
     executed_in_order(history, "monotonic writes", &causes)
 }
 
-/// An update is executed after the updates that its client had been shown (P10c).
+/// An update is executed after the updates that its client had been shown.
 pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let mut causes = Vec::new();
     for events in history {
@@ -106,13 +106,13 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
     executed_in_order(history, "writes follow reads", &causes)
 }
 
-/// Causal consistency: answers are explained by the least causal order (P8, P10).
+/// Causal consistency: answers are explained by the least causal order.
 ///
-/// That order is forced: it holds the order of each client's events, each update before each query that
-/// reflects it, each sending before its receipt, and what follows by transitivity. It must be one (no
-/// cycles), and each query must reflect exactly the updates before it, in an order that extends it. This is
-/// CC of [`super::Level::Causal`] for this kind of service: any other causal order contains this one, and
-/// so asks for more.
+/// The causal order follows from the history: the order of each client's events, each update before each
+/// query that reflects it, each sent message before its receipt, and all transitive consequences. It must
+/// have no cycles, and each query must reflect exactly the updates before it, in an order that extends the
+/// causal one. This is [`super::Level::Causal`] for such services, because every other causal order
+/// contains this one and is stricter.
 pub fn causal<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let updates = positions(history, as_update);
     for query in queries(history) {

@@ -1,6 +1,6 @@
 //! A service as a sequential specification, so that testers can judge histories of the shipped ones.
 
-use chinwag::{Applied, RequestId, Service, Timestamp};
+use chinwag::{AppliedUpdate, RequestId, Service, Timestamp};
 use serde::Serialize;
 use stateright::semantics::SequentialSpec;
 
@@ -8,7 +8,7 @@ use stateright::semantics::SequentialSpec;
 ///
 /// Each update has all earlier ones in its past. That is the right specification for a service whose
 /// answers are those of *some* sequence: a transcript, a counter, a board. To one that shows concurrency
-/// ([`OrSet`](chinwag::services::OrSet), [`RegisterMap`](chinwag::services::RegisterMap)) it denies that
+/// ([`OrSet`](chinwag::services::OrSet), [`Store`](chinwag::services::Store)) it denies that
 /// there is any, and a history with siblings, say, is rightly not consistent with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct ServiceSpec<S> {
@@ -16,7 +16,7 @@ pub struct ServiceSpec<S> {
     executed: u64,
 }
 
-/// What a client asks a [`ServiceSpec`].
+/// An invocation of a [`ServiceSpec`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum ServiceOp<Op, Query> {
     /// An update, by its name, which some services show.
@@ -25,7 +25,7 @@ pub enum ServiceOp<Op, Query> {
     Query(Query),
 }
 
-/// What a client is told.
+/// A return value of a [`ServiceSpec`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum ServiceRet<Answer> {
     /// The update was accepted; that is all an update returns.
@@ -44,7 +44,7 @@ impl<S: Service> SequentialSpec for ServiceSpec<S> {
                 let prev = Timestamp::from_iter([self.executed]);
                 self.executed += 1;
                 let ts = Timestamp::from_iter([self.executed]);
-                self.value.apply(Applied { op, id: *id, prev: &prev, ts: &ts });
+                self.value.apply(AppliedUpdate { op, id: *id, prev: &prev, ts: &ts });
                 ServiceRet::Accepted
             }
             ServiceOp::Query(query) => ServiceRet::Answer(self.value.answer(query)),

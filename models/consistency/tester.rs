@@ -16,7 +16,7 @@ pub enum Level {
     CausalMemory,
 }
 
-/// What a history turned out to be.
+/// The verdict for a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// A causal order explains it.
@@ -29,13 +29,12 @@ pub enum Verdict {
 
 /// Tests histories for causal consistency with a sequential specification.
 ///
-/// The definition is that of Bouajjani, Enea, Guerraoui and Hamza, "On verifying causal consistency"
-/// (POPL 2017). There must be a strict partial order of the operations, the causal order, that
-/// contains the order of each session (AxCausal), so that for each operation that returned, the operations
-/// before it in the causal order can be executed in some order that extends the causal one, and then the
-/// operation itself, which then returns what it did return (AxCausalValue). What the others return there
-/// does not matter, except as [`Level`] says. Different operations may be explained by different orders:
-/// nothing says that sessions agree on the order of concurrent updates (that would be causal convergence).
+/// The definition is from Bouajjani, Enea, Guerraoui and Hamza, "On verifying causal consistency" (POPL
+/// 2017). There must be a strict partial order of the operations, the causal order, that contains the order
+/// of each session (AxCausal). For each operation that returned, the earlier operations can be executed in
+/// an order that extends the causal one, so that the operation then returns its actual value
+/// (AxCausalValue). The return values of the earlier operations do not matter, except as [`Level`] says.
+/// Sessions need not agree on the order of concurrent updates. That would be causal convergence.
 ///
 /// An operation that was invoked and did not return may be in the past of others; it need not be.
 ///

@@ -56,7 +56,7 @@ impl<T> Arena<T> {
         0..self.next.load(Relaxed)
     }
 
-    /// Bytes of the slots, without what the entries own elsewhere.
+    /// Returns the size of the slots in bytes, without data that the entries own elsewhere.
     pub fn bytes(&self) -> usize {
         let slots: usize = self.chunks.iter().filter_map(|c| c.get()).map(|c| c.len()).sum();
         slots * size_of::<OnceLock<T>>()
@@ -72,7 +72,7 @@ fn place(id: u32) -> (usize, usize) {
 
 /// An entry that knows its stable fingerprint.
 pub(super) trait Stamped {
-    /// The fingerprint: the same in every run, whatever the entry's number.
+    /// Returns the fingerprint. It is the same in every run, independent of the entry's number.
     fn stamp(&self) -> u64;
 }
 
@@ -120,7 +120,7 @@ impl<T: Stamped> Interner<T> {
         self.arena.ids()
     }
 
-    /// Bytes of the tables, without what the values own elsewhere.
+    /// Returns the size of the tables in bytes, without data that the values own elsewhere.
     pub fn bytes(&self) -> usize {
         // A hash table of numbers takes 4 + 1 bytes a bucket, at most two buckets an entry.
         self.arena.bytes() + self.len() * 10

@@ -19,7 +19,7 @@ pub struct DeadFlaw<S: System> {
     pub node: usize,
     /// Its state in which the message is called dead.
     pub local: S::Local,
-    /// Who sent the message.
+    /// The sender of the message.
     pub src: usize,
     /// The message.
     pub message: S::Message,
@@ -38,9 +38,10 @@ pub enum DeadReason<S: System> {
 
 /// Checks `is_dead` over all local steps and all messages that a search met.
 ///
-/// For every node state, every step from it, and every message that the node may take: if the message is
-/// dead, delivering it has no effect, and it is dead after the step. By induction it is dead for ever, as far
-/// as the search went. Run the search without `drop_dead` first, if that is feasible: it meets more.
+/// Checks every step of every node state with every message that the node can take. If the message is dead,
+/// its delivery has no effect, and it is still dead after the step. By induction it stays dead forever,
+/// within the searched states. Run the search without `drop_dead` first, if possible, because it reaches
+/// more states.
 pub fn check_dead<S: System>(tables: &Tables<S>) -> Result<Checked, Box<DeadFlaw<S>>> {
     let mut checked = Checked::default();
     let edges = tables.edges();

@@ -31,8 +31,8 @@ pub(super) struct Walker {
 impl Walker {
     /// How the fair continuation of a state ends; nothing when it joins one that was followed before.
     ///
-    /// `known` holds every state of the continuations that were followed. What ended badly is there too:
-    /// it was reported when it was found.
+    /// `known` contains every visited state of the continuations, including the violations that were
+    /// reported before.
     pub fn follow<S: System>(
         &mut self,
         reader: &mut Reader<'_, S>,
@@ -125,7 +125,7 @@ fn turn<S: System>(tables: &Tables<S>, node: usize, mut place: u32) -> Vec<FairS
     steps
 }
 
-/// Takes a step of the fair continuation: each message is delivered once, whatever the network.
+/// Takes a step of the fair continuation. Each message is delivered once, independent of the network.
 pub(super) fn take_fair_step<S: System>(
     reader: &mut Reader<'_, S>,
     state: &mut Flat,

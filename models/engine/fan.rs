@@ -1,4 +1,4 @@
-//! A toy that makes several messages eager at once, and what the engine does with them.
+//! A small test system that makes several messages eager at once.
 
 use super::*;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// Node 0 tells two nodes a number, once; each keeps the first it hears, and hears it at once.
 #[derive(Clone, Copy, Debug)]
 struct Fan {
-    /// Whom it tells the numbers 1 and 2.
+    /// The receivers of the numbers 1 and 2.
     told: [usize; 2],
 }
 

@@ -43,7 +43,7 @@ impl<S: System> Interned<S> {
         &self.tables
     }
 
-    /// What is found of a state, quiescence included, fair continuations not.
+    /// Judges a state, including idle states, but without fair continuations.
     pub fn judge(&self, state: &InternedState<S>) -> Verdict {
         let examine = || Examiner::new(Reader::brief(&self.tables)).examine(&state.flat, ALL, None);
         *state.verdict.get_or_init(|| examine().verdict)
@@ -57,7 +57,7 @@ impl<S: System> Interned<S> {
 /// All nodes.
 const ALL: u32 = u32::MAX;
 
-/// A state of the model: numbers, and the tables that say what they mean.
+/// A state of the model: numbers, and the tables that explain them.
 pub struct InternedState<S: System> {
     flat: Flat,
     tables: Arc<Tables<S>>,
@@ -66,7 +66,7 @@ pub struct InternedState<S: System> {
 }
 
 impl<S: System> InternedState<S> {
-    /// What tells it from other states; the same in every process of one version.
+    /// Returns the fingerprint of the state. It is the same in every process of one version.
     pub fn fingerprint(&self) -> u64 {
         self.flat.fingerprint
     }

@@ -1,4 +1,4 @@
-//! The frontier of a search, and what its threads share.
+//! The frontier of a search, and the shared data of its threads.
 
 use super::visited::Visited;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ pub(super) struct Block {
     pub states: usize,
 }
 
-/// What the threads of a search share.
+/// The shared data of the threads.
 pub(super) struct Shared {
     pub visited: Visited,
     /// The states that fair continuations passed; none when liveness is not checked.

@@ -1,9 +1,9 @@
-//! What may happen to messages, which reductions are on, and what bounds a search.
+//! The network, the reductions and the bounds of a search.
 
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-/// What the network does to a message.
+/// The behaviour of the network.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Network {
     /// Once sent, a message may be delivered any number of times, at any time, or never: loss, duplication,
@@ -20,10 +20,10 @@ pub enum Network {
 /// The rules of the game: network and reductions. They are part of the [`super::Tables`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Rules {
-    /// What the network does to a message.
+    /// The behaviour of the network.
     pub network: Network,
-    /// Whether losing a message is an action. Without effect on `Network::Set`, where a message may stay
-    /// for ever. Eager messages are not lost.
+    /// Whether the loss of a message is a separate action. It has no effect with `Network::Set`, where a
+    /// message can stay forever. Eager messages are never lost.
     pub lossy: bool,
     /// Reduction: dead messages leave the network at once.
     pub drop_dead: bool,
@@ -43,7 +43,7 @@ impl Rules {
     }
 }
 
-/// What bounds a search and how far it goes.
+/// The bounds of a search.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Threads that expand states; 0 for as many as there are processors.

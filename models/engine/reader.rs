@@ -34,7 +34,7 @@ pub(super) enum Jump {
     Drop { post: u32 },
 }
 
-/// What a jump changed: whatever it did not touch need not be looked at again.
+/// The part of a state that a jump changed. The other parts need no second look.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Touched {
     /// The nodes whose state changed, as a bit set.
@@ -108,7 +108,7 @@ impl<'t, S: System> Reader<'t, S> {
         }
     }
 
-    /// The eager message to deliver now, if there is one among what was touched.
+    /// Returns the next eager message in the changed part, if any.
     ///
     /// The one with the lowest stamp: numbers depend on the order in which threads met the messages.
     pub fn eager(&mut self, state: &Flat, touched: Touched) -> Option<Jump> {
@@ -176,7 +176,7 @@ impl<'t, S: System> Reader<'t, S> {
         }
     }
 
-    /// Removes what is dead, among what was touched: what was alive and untouched still is.
+    /// Removes dead messages from the changed part. Unchanged messages are still alive.
     fn bury(&mut self, state: &mut Flat, touched: Touched) {
         if !self.tables.rules.drop_dead {
             return;
@@ -214,7 +214,7 @@ impl<'t, S: System> Reader<'t, S> {
             && state.net.iter().all(|post| self.is_idle_talk(state, *post))
     }
 
-    /// Whether the message, taken by whoever may take it now, leaves everything as it is.
+    /// Returns whether the message changes nothing at any possible receiver.
     fn is_idle_talk(&mut self, state: &Flat, post: u32) -> bool {
         let Post { receivers, kind, stays, .. } = *self.tables.posts.get(post);
         bits(receivers).all(|node| {
@@ -268,7 +268,7 @@ pub(super) fn bits(mut set: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-/// A direct-mapped cache: a new entry replaces whatever was in its slot.
+/// A direct-mapped cache: a new entry replaces the previous one in its slot.
 struct Cache<V> {
     slots: Box<[(u64, V)]>,
     misses: usize,

@@ -1,4 +1,4 @@
-//! What a search says while it runs and when it has ended.
+//! The report of a search, during the search and at its end.
 
 use super::system::{Expectation, PropertyInfo, SILENCE};
 
@@ -40,7 +40,7 @@ pub enum End {
     Stopped,
 }
 
-/// What was found out about one property.
+/// The result for one property.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Finding {
     /// The property.
@@ -59,14 +59,11 @@ impl Finding {
     }
 
     /// The engine's own liveness property.
-    pub(super) const SILENCE: PropertyInfo = PropertyInfo {
-        name: "every fair continuation becomes silent",
-        expectation: Expectation::Finally,
-        bit: SILENCE,
-    };
+    pub(super) const SILENCE: PropertyInfo =
+        PropertyInfo { name: "gossip terminates", expectation: Expectation::Finally, bit: SILENCE };
 }
 
-/// What a search did and found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     /// Why it ended.

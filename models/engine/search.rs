@@ -155,7 +155,7 @@ impl<'a, S: System> Run<'a, S> {
         self.shared.bytes() + self.tables.bytes()
     }
 
-    /// Notes what the level at this depth was the first to show.
+    /// Records the findings that occurred first at this depth.
     fn note_findings(&mut self, workers: &[Worker<'a, S>], depth: usize) {
         let verdict =
             workers.iter().fold(Verdict::NOTHING, |sum, worker| sum.and(worker.counts.verdict));

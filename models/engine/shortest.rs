@@ -91,7 +91,7 @@ impl<S: System> Finder<'_, S> {
         if level.is_empty() { Ok(None) } else { Err(End::Depth) }
     }
 
-    /// Bytes of all tables, with so many of the frontier.
+    /// Returns the size of all tables in bytes, with a frontier of this length.
     fn bytes(&self, frontier: usize) -> u64 {
         let own = self.parents.capacity() * size_of::<(u32, u16)>() + frontier;
         let known = self.known.as_ref().map_or(0, Visited::bytes);

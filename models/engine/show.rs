@@ -50,7 +50,7 @@ impl<S: System> Snapshot<S> {
         Ok(())
     }
 
-    /// What differs in `after`: a line for each node and each message.
+    /// Describes the differences in `after`, with a line for each node and message.
     pub fn difference(&self, after: &Snapshot<S>, system: &S) -> String {
         let mut lines = Vec::new();
         for (node, (old, new)) in self.locals.iter().zip(&after.locals).enumerate() {
@@ -72,7 +72,7 @@ impl<S: System> Snapshot<S> {
 }
 
 impl<S: System> Trace<S> {
-    /// The whole trace: each action on a line, and what it changed, indented.
+    /// Describes the whole trace: each action on a line, followed by its changes.
     pub fn describe(&self, system: &S) -> String {
         let mut text = String::new();
         let mut number = 0;

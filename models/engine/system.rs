@@ -1,4 +1,4 @@
-//! What the engine asks of a system of communicating nodes.
+//! The interface between the engine and a system of communicating nodes.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -7,17 +7,17 @@ use std::ops::Range;
 /// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are judged.
 pub const NODES_MAX: usize = 16;
 
-/// The bit of [`Verdict::violated`] that is the engine's own: "every fair continuation becomes silent".
+/// The bit of [`Verdict::violated`] that is the engine's own: "gossip terminates".
 pub const SILENCE: u32 = 63;
 
-/// A system of communicating nodes: what each one does, and what is claimed of them.
+/// A system of communicating nodes: their behaviour and their properties.
 ///
 /// Every function is a function: same arguments, same result. The engine calls each at most a few times for
 /// the same arguments and remembers the results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The whole state of one node, ghosts and state-dependent budgets ("at most two crashes") included.
     type Local: Clone + Eq + Hash + Debug + Send + Sync + 'static;
-    /// What nodes send each other.
+    /// A message between nodes.
     type Message: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// An internal step of one node: a timer, a retry, a crash.
     type Event: Clone + Eq + Hash + Debug + Send + Sync + 'static;
@@ -28,7 +28,8 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The initial state of a node and the first messages it sends.
     fn start(&self, node: usize) -> Outcome<Self>;
 
-    /// What a node does with a message. `None`: it ignores it, and the message stays where it is.
+    /// Delivers a message to a node. `None` means that the node ignores the message, which then stays in
+    /// the network.
     fn deliver(
         &self,
         node: usize,
@@ -40,7 +41,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The internal steps a node may take now.
     fn events(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
 
-    /// What one of these internal steps does.
+    /// Runs one of these internal steps.
     fn fire(&self, node: usize, local: &Self::Local, event: &Self::Event) -> Outcome<Self>;
 
     /// Whether the node ignores this message in this state and in all its later ones.
@@ -76,8 +77,8 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         false
     }
 
-    /// Whether the sender, in this state and in all its later ones, has no use for what this message brings
-    /// about, and nobody else has: an answered question. Reduction: such a message leaves the network.
+    /// Whether the effect of this message is useless to its sender from now on, and to all others, such as
+    /// the answer to an answered query. Reduction: such a message leaves the network.
     fn is_moot(&self, _src: usize, _local: &Self::Local, _message: &Self::Message) -> bool {
         false
     }
@@ -97,8 +98,8 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The internal steps a fair continuation takes when nothing is in flight; no faults. Empty at every node
     /// means that the system is silent.
     ///
-    /// Every node takes all of its steps before the next message is delivered: what one node repeats for ever
-    /// keeps no other from speaking.
+    /// Every node takes all of its steps before the next message is delivered. So a node that repeats a
+    /// step forever does not block the others.
     fn fair(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
 
     /// Judges one node.
@@ -107,8 +108,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// Judges two nodes, `a < b`.
     fn judge_pair(&self, a: usize, la: &Self::Local, b: usize, lb: &Self::Local) -> Verdict;
 
-    /// Judges a quiescent state: no delivery of what is in flight changes anything, and `fair` is empty
-    /// everywhere.
+    /// Judges an idle state: no message in flight changes anything, and `fair` is empty for every node.
     fn judge_idle(&self, locals: &[&Self::Local]) -> Verdict;
 
     /// Judges the state in which a fair continuation ends.
@@ -127,18 +127,18 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         "fire"
     }
 
-    /// What people call a node.
+    /// Returns the printed name of a node.
     fn node_name(&self, node: usize) -> String {
         format!("node {node}")
     }
 }
 
-/// What a step of one node leads to.
+/// The result of a step.
 #[derive(Debug)]
 pub struct Outcome<S: System> {
     /// The node's next state.
     pub local: S::Local,
-    /// What it sends, in order; the order has no effect.
+    /// The sent messages. Their order has no effect.
     pub sends: Vec<(Destination, S::Message)>,
 }
 
@@ -149,12 +149,12 @@ impl<S: System> Outcome<S> {
     }
 }
 
-/// Who may take a message.
+/// The possible receivers of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Destination {
     /// This node only.
     Node(usize),
-    /// Any one node of a range, whichever takes it: an anycast.
+    /// Any one node of a range (anycast).
     Any {
         /// The first node of the range.
         first: usize,
@@ -176,15 +176,15 @@ impl Destination {
 /// A message with its sender and its destination.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Envelope<M> {
-    /// Who sent it.
+    /// The sender.
     pub src: usize,
-    /// Who may take it.
+    /// The possible receivers.
     pub to: Destination,
-    /// What it says.
+    /// The content.
     pub message: M,
 }
 
-/// What a judgement found.
+/// The result of a judgement.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Verdict {
     /// Bit i is set when the always-property with bit i is false. Bit [`SILENCE`] is the engine's own.
@@ -209,18 +209,18 @@ impl Verdict {
         self
     }
 
-    /// What either found.
+    /// Combines two results.
     pub fn and(self, other: Verdict) -> Self {
         Verdict { violated: self.violated | other.violated, seen: self.seen | other.seen }
     }
 }
 
-/// A property: its name, what is expected of it, and its bit.
+/// A property: its name, its expectation and its bit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PropertyInfo {
     /// A sentence: "an acknowledged update survives".
     pub name: &'static str,
-    /// What is expected.
+    /// The expectation.
     pub expectation: Expectation,
     /// The bit, 0 to 62, of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`.
     pub bit: u32,
@@ -237,7 +237,7 @@ impl PropertyInfo {
     }
 }
 
-/// What is expected of a property.
+/// The expectation for a property.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Expectation {
     /// No state violates it.

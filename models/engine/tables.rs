@@ -58,7 +58,7 @@ pub(super) struct Post<S: System> {
     pub stays: bool,
     /// The sender as a bit set, if the message can become moot.
     pub mooter: u32,
-    /// The same message addressed to one receiver: what stays of it once that one has taken it.
+    /// The remaining part of a message that several nodes can take, after one of them has taken it.
     sticky: Option<Box<[OnceLock<u32>]>>,
 }
 
@@ -68,20 +68,20 @@ impl<S: System> Stamped for Post<S> {
     }
 }
 
-/// What a local step leads to.
+/// The result of a local step.
 pub(super) struct LocalStep {
     pub next: u32,
     pub sends: Box<[u32]>,
 }
 
-/// An enabled internal step and what it leads to.
+/// An enabled internal step and its result.
 pub(super) struct Fired<S: System> {
     pub event: S::Event,
     pub step: u32,
     pub kind: u16,
 }
 
-/// What a node state makes of a message: the number of the local step plus one, and two flags.
+/// The effect of a message on a node state: the number of the local step plus one, and two flags.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Fact(u32);
 
@@ -159,13 +159,13 @@ impl<S: System> Tables<S> {
         self.steps.len()
     }
 
-    /// Bytes of the tables, without what node states and messages own elsewhere.
+    /// Returns the size of the tables in bytes, without data that node states and messages own elsewhere.
     pub fn bytes(&self) -> u64 {
         let facts: usize = self.fact_maps().map(|map| map.capacity() * 8 / 7 * 17).sum();
         (self.places.bytes() + self.posts.bytes() + self.steps.bytes() + facts) as u64
     }
 
-    /// Whether what is in flight may never arrive.
+    /// Returns whether messages can be lost.
     pub(super) fn may_lose(&self) -> bool {
         self.rules.lossy || self.rules.network == Network::Set || self.system.loses()
     }
@@ -175,7 +175,7 @@ impl<S: System> Tables<S> {
         (0..self.system.nodes()).map(|node| self.intern(node, self.system.start(node))).collect()
     }
 
-    /// What a node state makes of a message. The key is `fact_key` of the two.
+    /// Returns the effect of a message on a node state. The key is `fact_key` of both.
     pub(super) fn fact(&self, key: u64) -> Fact {
         let shard = &self.facts[KeyHasher::mix(key) as usize % FACT_SHARDS];
         let lock = || shard.lock().expect("a thread panicked while it stored a fact");
@@ -289,7 +289,7 @@ impl<S: System> Tables<S> {
         )
     }
 
-    /// What stays of a message that stays, once a node has taken it.
+    /// Returns the remaining part of a permanent message, after a node has taken it.
     pub(super) fn left_over(&self, post: u32, node: usize) -> u32 {
         let entry = self.posts.get(post);
         let Some(sticky) = &entry.sticky else { return post };

@@ -1,21 +1,21 @@
-//! The local steps that a search computed, one by one: for whoever wants to look at all of them.
+//! Access to all local steps that a search computed.
 
 use super::system::{Envelope, System};
 use super::tables::{Fact, Place, Tables};
 
-/// A local step: what one node made of one thing.
+/// A local step of a node.
 pub struct Taken<'a, S: System> {
     /// The node.
     pub node: usize,
     /// Its state.
     pub before: &'a S::Local,
-    /// What happened.
+    /// The cause.
     pub cause: Cause<'a, S>,
     /// Its state afterwards; nothing if a message was ignored.
     pub after: Option<&'a S::Local>,
 }
 
-/// What makes a node take a step.
+/// The cause of a step.
 pub enum Cause<'a, S: System> {
     /// A message arrives.
     Message(&'a Envelope<S::Message>),
@@ -24,8 +24,8 @@ pub enum Cause<'a, S: System> {
 }
 
 impl<S: System> Tables<S> {
-    /// Shows every local step that was computed: what each node state met made of each message that reached
-    /// it, whether or not it changed anything, and of each internal step.
+    /// Calls `show` for every computed local step: each combination of a node state with a message or an
+    /// internal step, also if it changed nothing.
     pub fn each_step(&self, mut show: impl FnMut(Taken<'_, S>)) {
         for map in self.fact_maps() {
             for (key, fact) in map.iter() {

@@ -1,4 +1,4 @@
-//! Takes given steps and tells what happens: replays, and the telling of what a search found.
+//! Takes given steps and describes them, for replays and for found violations.
 
 use super::fair::{FAIR_STEPS_MAX, FairStep, Walker, fair_steps, lose_all, take_fair_step};
 use super::flat::Flat;
@@ -53,7 +53,7 @@ pub(super) fn tell<S: System>(tables: &Tables<S>, choices: &[u16], target: Targe
     teller.finish()
 }
 
-/// Takes steps and tells what happens.
+/// Takes steps and describes them.
 struct Teller<'t, S: System> {
     tables: &'t Tables<S>,
     examiner: Examiner<'t, S>,
@@ -96,7 +96,7 @@ impl<'t, S: System> Teller<'t, S> {
         Ok(())
     }
 
-    /// Takes a step and what is eager after it.
+    /// Takes a step and all eager deliveries after it.
     fn choose(&mut self, jump: Jump) {
         let action = action_in(self.tables, &self.state, jump);
         self.examiner.reader.take(&mut self.state, jump);

@@ -38,7 +38,7 @@ fn systems() -> Vec<(Toy, Rules)> {
     systems
 }
 
-/// What the naive search would have counted, as far as a report says it.
+/// Returns the counts of the naive search, as far as a report contains them.
 fn counted(report: &Report) -> Counted {
     let (mut violated, mut seen) = (BTreeMap::new(), BTreeMap::new());
     for finding in report.findings.iter().filter(|finding| finding.checked) {

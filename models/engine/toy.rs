@@ -7,7 +7,7 @@ const NUMBERS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Local {
-    /// A server: what it knows, what it believes each peer knows, how often it crashed.
+    /// A server: its updates, its knowledge of each peer, and its number of crashes.
     Server { known: u32, peers: [u32; 3], crashes: u8 },
     /// A client: how many of its numbers were acknowledged.
     Client { acked: u8 },
@@ -37,7 +37,7 @@ pub enum Bug {
     Chatters,
     /// A fair client does not ask again.
     GivesUp,
-    /// An answer to gossip that says nothing new is called dead; but a crash forgets what was heard.
+    /// An answer to gossip without news is called dead, although a crash makes it useful again.
     BuriesAnswers,
     /// A gossip message is called dead, always.
     BuriesGossip,
@@ -49,7 +49,7 @@ pub struct Toy {
     /// How many numbers each client has.
     pub clients: Vec<u8>,
     pub crashes: u8,
-    /// Whether gossip is answered; if not, a server believes that what it sends arrives.
+    /// Whether gossip is answered. If not, a server assumes that its messages arrive.
     pub answers: bool,
     /// Whether a client may ask again at any time, not only when nothing else happens.
     pub retries: bool,

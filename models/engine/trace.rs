@@ -7,7 +7,7 @@ use super::tables::Tables;
 use std::fmt;
 use std::sync::Arc;
 
-/// What a trace is to lead to: a property, by its bit.
+/// The goal of a trace: a property, as its bit.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Target {
     /// A state that violates the property with this bit; [`super::SILENCE`] for the engine's own.
@@ -87,7 +87,7 @@ impl<S: System> Eq for Snapshot<S> {}
 /// A step of a trace.
 #[derive(Debug)]
 pub struct Step<S: System> {
-    /// What happens.
+    /// The action.
     pub action: Action<S::Message, S::Event>,
     /// Why.
     pub stage: Stage,
@@ -104,7 +104,7 @@ pub struct Trace<S: System> {
     pub start: Arc<Snapshot<S>>,
     /// The steps, in order.
     pub steps: Vec<Step<S>>,
-    /// What the states of the trace and the end of its fair continuation violate and show.
+    /// The violations and situations in the states of the trace and at the end of its fair continuation.
     pub verdict: Verdict,
     /// Whether the fair continuation comes back to a state it has passed (or is longer than its limit); the
     /// steps show it once round.
@@ -112,7 +112,7 @@ pub struct Trace<S: System> {
 }
 
 impl<S: System> Trace<S> {
-    /// The chosen actions: what [`super::replay`] takes.
+    /// Returns the chosen actions, as [`super::replay`] takes them.
     pub fn actions(&self) -> Vec<Action<S::Message, S::Event>> {
         let chosen = self.steps.iter().filter(|step| step.stage == Stage::Chosen);
         chosen.map(|step| step.action.clone()).collect()

@@ -34,7 +34,7 @@ impl<'a> Watch<'a> {
         is_due
     }
 
-    /// The bound that is met, if one is, by a search whose tables take so many bytes.
+    /// Returns the bound that a search with tables of this size, in bytes, has reached, if any.
     pub fn bound_met(&self, own_bytes: u64) -> Option<End> {
         let over =
             |limit: Option<u64>| limit.is_some_and(|max| own_bytes.max(resident_bytes()) > max);

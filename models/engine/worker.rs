@@ -1,4 +1,4 @@
-//! What one thread of a search does: it expands states and examines the new ones.
+//! One thread of a search. It expands states and examines the new ones.
 
 use super::fair::Walker;
 use super::flat::Flat;
@@ -22,7 +22,7 @@ pub(super) struct Examiner<'t, S: System> {
     may_lose: bool,
 }
 
-/// What an examination found.
+/// The result of an examination.
 pub(super) struct Examined {
     pub verdict: Verdict,
     pub is_idle: bool,
@@ -34,14 +34,14 @@ impl<'t, S: System> Examiner<'t, S> {
         Examiner { reader, walker: Walker::default(), may_lose }
     }
 
-    /// Takes a step and what is eager after it; returns the verdict on the states in between.
+    /// Takes a step and all eager deliveries after it. Returns the verdict on the intermediate states.
     pub fn step(&mut self, state: &mut Flat, jump: Jump, mut count: impl FnMut(Jump)) -> Verdict {
         count(jump);
         let touched = self.reader.take(state, jump);
         self.settle(state, touched, count)
     }
 
-    /// Delivers what is eager, one by one; returns the verdict on the states in between.
+    /// Delivers eager messages one by one. Returns the verdict on the intermediate states.
     ///
     /// These are judged even if the state they lead to is known: it may have been reached another way.
     pub fn settle(
@@ -91,7 +91,7 @@ pub(super) struct Worker<'t, S: System> {
     recent: Box<[u64]>,
 }
 
-/// What a thread counted.
+/// The counters of a thread.
 #[derive(Default)]
 pub(super) struct Counts {
     pub verdict: Verdict,

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 /// refused for causal convergence.
 pub const MUSTS_MAX: usize = 100_000_000;
 
-/// What all reads of all values amount to.
+/// The conflicts that follow from all reads.
 #[derive(Default)]
 pub struct Conflicts {
     /// Sorted.
@@ -34,7 +34,7 @@ impl Conflicts {
     /// For each value read, the last write of the key in each session that one of its readers had in its
     /// past: that must come before, and if causality says that it comes after, the read is stale.
     ///
-    /// Linear in reads x sessions that write the key, but for a logarithm.
+    /// Takes time proportional to the reads and to the sessions that write the key, apart from a logarithm.
     pub fn of(order: &Order<'_>) -> Self {
         let mut by_source: Vec<u32> = (0..order.reads.len() as u32).collect();
         let group = |place: &u32| {
@@ -91,7 +91,7 @@ fn group_is_stale(order: &Order<'_>, readers: &[u32], musts: &mut Vec<Must>) -> 
     stale
 }
 
-/// What breaks causal consistency in a history whose causal order is one.
+/// Finds a violation of causal consistency in a history with a valid causal order.
 pub fn causal(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
     if !conflicts.stale.is_empty() {
         return Some(shortest_stale(order, conflicts));
@@ -127,7 +127,8 @@ fn fewest(source: u32) -> u32 {
     if source == NONE { 1 } else { 2 }
 }
 
-/// The shortest way from what was read over an overwriting to a reader, if it takes at most `far` steps.
+/// Returns the shortest way from a read value over a newer write to a reader, if it takes at most `far`
+/// steps.
 fn shortest_of_group(
     order: &Order<'_>,
     walk: &mut Walk<'_>,
@@ -158,7 +159,7 @@ fn shortest_of_group(
     Some(Stale { source, past, read })
 }
 
-/// What overwrites a value, the nearest first; all writes overwrite the initial one.
+/// Returns the writes after this value, the nearest first. All writes come after the initial value.
 fn overwritings(
     order: &Order<'_>,
     walk: &mut Walk<'_>,
@@ -182,8 +183,8 @@ fn overwritings(
     found
 }
 
-/// A transaction whose reads, each possible, are not possible together: for each of its reads, all other
-/// writes of the key in its past must come before what it read.
+/// Finds a transaction whose reads are possible alone but not together. For each read, all other earlier
+/// writes of the key must come before the write that it returned.
 fn fractured(order: &Order<'_>) -> Option<Violation> {
     for txn in 0..order.history.txns.len() as u32 {
         let reads = &order.reads[order.links.reads_of(txn)];
@@ -223,7 +224,8 @@ fn musts_are_cyclic(order: &Order<'_>, musts: &[Must]) -> bool {
     }
     edges.sort_unstable();
     edges.dedup();
-    // Who stays has one before it that stays: in the end those on cycles do, and those behind them.
+    // A node stays if one of its predecessors stays. In the end, only cycles and the nodes after them
+    // remain.
     loop {
         let before = left.clone();
         left.retain(|txn| {
@@ -242,7 +244,7 @@ fn starts(musts: &[Must]) -> Vec<u32> {
     starts
 }
 
-/// What breaks causal convergence in a causally consistent history: a cycle of causality and musts.
+/// Finds a violation of causal convergence in a causally consistent history: a cycle in the required order.
 pub fn convergence(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
     let musts = &conflicts.musts;
     let core = core(order, musts);
@@ -281,7 +283,7 @@ enum Direction {
     Backward,
 }
 
-/// Takes away, again and again, what nothing leads to.
+/// Repeatedly removes all nodes without predecessors.
 fn trim(order: &Order<'_>, musts: &[(u32, u32)], is_core: &mut [bool], direction: Direction) {
     let next = |txn: u32, visit: &mut dyn FnMut(u32)| {
         let session = order.links.session(order.history, txn);

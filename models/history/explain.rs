@@ -1,6 +1,7 @@
 //! Puts a cycle into words: names its operations, and finds for each step that is not plain why it is forced.
 
 use super::{
+    names::{key_name, session_name, value_name},
     order::Order,
     reads::{Fault, Read},
     record::{History, NONE, Op},
@@ -136,6 +137,7 @@ impl<'a> Explainer<'a> {
 
     fn plain(&mut self, step: &Step) -> Link {
         let why = match step.hop {
+            Hop::Reads(place) if self.is_session_order(place) => Why::Session,
             Hop::Reads(place) => {
                 let read = self.reads[place as usize];
                 self.mention_writes(step.from, read.key);
@@ -146,6 +148,10 @@ impl<'a> Explainer<'a> {
         };
         let (from, to) = (self.node(step.from), self.node(step.to));
         Link { from, to, why }
+    }
+
+    fn is_session_order(&self, place: u32) -> bool {
+        Some(self.reads[place as usize].key) == self.history.session_order()
     }
 
     fn node(&mut self, txn: u32) -> usize {
@@ -176,14 +182,14 @@ impl<'a> Explainer<'a> {
     }
 
     fn key(&self, key: u32) -> String {
-        self.history.keys[key as usize].to_string()
+        key_name(&self.history.keys[key as usize])
     }
 
     fn said(&self, op: Op) -> String {
-        let key = &self.history.keys[op.key as usize];
+        let key = self.key(op.key);
         match op.value {
             NONE => format!("{key} initial"),
-            value => format!("{key}={}", self.history.values[value as usize]),
+            value => format!("{key}={}", value_name(&self.history.values[value as usize])),
         }
     }
 
@@ -207,6 +213,8 @@ impl<'a> Explainer<'a> {
                 *node = renamed[*node];
             }
         }
+        // A way along a session may have one step too many if it ends at a transaction that is kept apart.
+        let is_shortest = is_shortest && self.history.session_order().is_none();
         Violation { pattern, operations, cycle, reasons, is_shortest }
     }
 
@@ -230,7 +238,7 @@ impl<'a> Explainer<'a> {
         if unsaid > 0 {
             what += &format!(", and {unsaid} more");
         }
-        let session = Some(self.history.sessions[told.session as usize].to_string());
+        let session = Some(session_name(&self.history.sessions[told.session as usize]));
         Operation { session, number: told.number, line: told.line, what }
     }
 }
@@ -243,7 +251,7 @@ fn earlier<'a>(derived: Derived<'a>, step: &Step, run: u32, order: &Order<'_>) -
     Derived { musts: &derived.musts[..known], session: derived.session }
 }
 
-/// How the first of a must came into the past of someone who read from the second.
+/// Explains how the first event of a contradiction became a dependency of the reader.
 fn way_to_reader(
     order: &Order<'_>,
     must: &Step,

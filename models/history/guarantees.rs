@@ -1,17 +1,19 @@
 //! The session guarantees, as seen by reads of registers.
 //!
-//! Terry et al. (PDIS 1994) say which writes the database of a read holds. What a register shows is one
-//! of them, so a guarantee is broken when a read returns an older value than one that the guarantee puts
-//! there. Older is what comes before in the causal order; the initial value is older than all. What each
-//! guarantee puts into the database of a read, of the same key:
+//! Terry et al. (PDIS 1994) define the guarantees by the set of writes that a read must reflect. A read
+//! violates a guarantee if it returns an older value than a write in this set. "Older" refers to the causal
+//! order, and the initial value is the oldest. Each guarantee requires these writes of the same key:
 //!
-//! - read your writes: what its session wrote before;
-//! - monotonic reads: what its session read before;
-//! - monotonic writes: what another session wrote before something that this session has read;
-//! - writes follow reads: what another session had read when it wrote something that this session has read.
+//! - read your writes: earlier writes of its session;
+//! - monotonic reads: writes that its session has read;
+//! - monotonic writes: writes of another session before a write that this session has read;
+//! - writes follow reads: writes that another session had read before a write that this session has read.
 //!
-//! Causal consistency implies all four. They do not imply it: what reached a session over three others is
-//! beyond them.
+//! A transaction with an unknown outcome comes after the earlier ones of its session, but not before the
+//! later ones ([`Outcome::Unknown`](super::Outcome::Unknown)).
+//!
+//! Causal consistency implies all four guarantees, but is stronger: it also covers information that reached
+//! a session through several others.
 
 use super::{
     causal::Conflicts,
@@ -36,22 +38,28 @@ pub const GUARANTEES: [Question; 4] = [
     Question::WritesFollowReads,
 ];
 
-/// What breaks each guarantee, in the order of [`GUARANTEES`]; and whether all reads were looked at.
+/// Finds a violation of each guarantee, in the order of [`GUARANTEES`]. Also returns whether all reads were
+/// checked.
 ///
-/// Only stale reads can, and of those of one value by one session only the last need be looked at: what a
-/// session must be shown grows.
-pub fn guarantees(order: &Order<'_>, conflicts: &Conflicts) -> ([Option<Violation>; 4], bool) {
+/// Only stale reads can violate a guarantee. For each value and session, the last of them is sufficient,
+/// because the required writes only increase. `impossible` contains reads of the initial value that no
+/// order explains.
+pub fn guarantees(
+    order: &Order<'_>,
+    conflicts: &Conflicts,
+    impossible: &[Read],
+) -> ([Option<Violation>; 4], bool) {
     let mut last: HashMap<(u32, u32, u32), Read> = HashMap::new();
     for range in &conflicts.stale {
         for read in conflicts.group(order, *range) {
             let session = order.history.txns[read.txn as usize].session;
             let known = last.entry((session, read.key, read.source)).or_insert(read);
-            if known.txn < read.txn {
+            if known.op < read.op {
                 *known = read;
             }
         }
     }
-    let mut suspects: Vec<Read> = last.into_values().collect();
+    let mut suspects: Vec<Read> = last.into_values().chain(impossible.iter().copied()).collect();
     suspects.sort_unstable_by_key(|read| (read.txn, read.op));
     let (mut found, mut steps) = ([None, None, None, None], 0);
     let mut observed = Observed { order, session: NONE, looked_at: 0, seen: HashMap::new() };
@@ -74,13 +82,22 @@ pub fn guarantees(order: &Order<'_>, conflicts: &Conflicts) -> ([Option<Violatio
     (found, true)
 }
 
-/// What a session has read from others: of each column the latest transaction, and by which read.
+/// The transactions that a session has read from others, by their sessions.
 struct Observed<'a> {
     order: &'a Order<'a>,
     session: u32,
     /// Up to which transaction.
     looked_at: u32,
-    seen: HashMap<u32, usize>,
+    seen: HashMap<u32, Seen>,
+}
+
+/// How much of another session must be known to a session, and the read that says so.
+#[derive(Clone, Copy)]
+struct Seen {
+    /// The last transaction, and whether its own writes count as well: they do if the read belongs to a later
+    /// transaction that is kept separate.
+    until: (u32, bool),
+    place: usize,
 }
 
 impl Observed<'_> {
@@ -97,9 +114,18 @@ impl Observed<'_> {
                 if source == NONE || session.contains(&source) {
                     continue;
                 }
-                let seen = self.seen.entry(self.order.column(source)).or_insert(place);
-                if self.order.reads[*seen].source < source {
-                    *seen = place;
+                let txns = &self.order.history.txns;
+                let until = match txns[source as usize].after {
+                    NONE => (source, false),
+                    after => (after, true),
+                };
+                if session.contains(&until.0) {
+                    continue;
+                }
+                let new = Seen { until, place };
+                let seen = self.seen.entry(txns[until.0 as usize].session).or_insert(new);
+                if seen.until < until {
+                    *seen = new;
                 }
             }
         }
@@ -115,7 +141,7 @@ struct Asked<'a> {
 }
 
 impl Asked<'_> {
-    /// Is what was read older than this write?
+    /// Returns whether the read value is older than this write.
     fn is_older_than(&self, write: u32) -> bool {
         self.read.source == NONE || self.order.is_before(self.read.source, write)
     }
@@ -143,17 +169,14 @@ impl Asked<'_> {
     }
 
     fn own_read(&self, steps: &mut u64) -> Option<Vec<Step>> {
-        let reader = self.read.txn;
-        let start = self.order.links.session(self.order.history, reader).start;
-        if start == reader {
-            return None;
-        }
-        let mut reads = self.reads_of_key(start, reader - 1).inspect(|_| *steps += 1);
-        let newer = reads.find(|place| self.is_older_than(self.order.reads[*place].source))?;
+        let start = self.order.links.session(self.order.history, self.read.txn).start;
+        let reads = self.reads_of_key(start, self.read.txn).inspect(|_| *steps += 1);
+        let mut earlier = reads.take_while(|place| self.order.reads[*place].op < self.read.op);
+        let newer = earlier.find(|place| self.is_older_than(self.order.reads[*place].source))?;
         Some(self.handed_over(newer))
     }
 
-    /// From what was read to the reader's later read of something else.
+    /// An edge from the read transaction to the reader's later read of another one.
     fn handed_over(&self, place: usize) -> Vec<Step> {
         let read = self.order.reads[place];
         let hop = Hop::Reads(place as u32);
@@ -165,11 +188,11 @@ impl Asked<'_> {
         let order = self.order;
         order.writes.of_key(self.read.key).find_map(|number| {
             let run = order.writes.run(number);
-            let place = *self.observed.seen.get(&run.column)?;
-            let later = order.reads[place].source;
-            let write = order.writes.last(run, order.pos(later) - 1)?;
+            let session = order.history.txns[order.writes.txns(run).next()? as usize].session;
+            let Seen { until: (until, whole), place } = *self.observed.seen.get(&session)?;
+            let write = order.writes.last(run, order.pos(until) - u32::from(!whole))?;
             let way = || {
-                let first = self.session_step(write, later);
+                let first = self.session_step(write, order.reads[place].source);
                 first.into_iter().chain(self.handed_over(place)).collect()
             };
             self.is_older_than(write).then(way)
@@ -177,12 +200,12 @@ impl Asked<'_> {
     }
 
     fn read_before_write(&self, steps: &mut u64) -> Option<Vec<Step>> {
-        let mut seen: Vec<usize> = self.observed.seen.values().copied().collect();
-        seen.sort_unstable();
-        seen.into_iter().find_map(|place| {
+        let mut seen: Vec<Seen> = self.observed.seen.values().copied().collect();
+        seen.sort_unstable_by_key(|seen| seen.place);
+        seen.into_iter().find_map(|Seen { until: (until, _), place }| {
             let written = self.order.reads[place].source;
-            let start = self.order.links.session(self.order.history, written).start;
-            let mut reads = self.reads_of_key(start, written).inspect(|_| *steps += 1);
+            let start = self.order.links.session(self.order.history, until).start;
+            let mut reads = self.reads_of_key(start, until).inspect(|_| *steps += 1);
             let newer = reads.find(|place| self.is_older_than(self.order.reads[*place].source))?;
             let read = self.order.reads[newer];
             let first = Step { from: read.source, to: read.txn, hop: Hop::Reads(newer as u32) };

@@ -6,13 +6,13 @@ use super::{
     guarantees::{GUARANTEES, guarantees},
     memory::{MEMORY_TRANSACTIONS_MAX, Memory, memory},
     order::{CLOCK_BYTES_MAX, Links, Order, clock_bytes},
-    reads::{Read, resolve},
+    reads::{Fault, Read, resolve},
     record::History,
     violation::Violation,
     walk::{Ground, Walk, shortest_cycle},
 };
 
-/// What can be asked of a history.
+/// A question about a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Question {
     /// Causal consistency, CC: each transaction is explained by some order of its causal past.
@@ -22,13 +22,13 @@ pub enum Question {
     /// Causal convergence, CCv: and all transactions of all sessions by the same order. Of transactional
     /// stores others call this transactional causal consistency.
     CausalConvergence,
-    /// A session reads what it wrote, or something newer.
+    /// A session reads its own writes, or newer ones.
     ReadYourWrites,
-    /// A session reads what it has read, or something newer.
+    /// A session never reads older values than before.
     MonotonicReads,
-    /// Who reads a write reads nothing older than the writer's earlier writes.
+    /// A session that has read a write reads no value older than the earlier writes of its writer.
     MonotonicWrites,
-    /// Who reads a write reads nothing older than what the writer had read.
+    /// A session that has read a write reads no value older than those that its writer had read.
     WritesFollowReads,
 }
 
@@ -58,7 +58,7 @@ impl Question {
     }
 }
 
-/// What the answer is.
+/// The answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It holds, which was decided exactly.
@@ -97,11 +97,15 @@ impl Judgement {
 pub fn judge(history: &History, questions: &[Question]) -> Judgement {
     let (reads, faults) = resolve(history);
     let links = Links::of(history, &reads);
-    let fault = faults.first().map(|fault| Explainer::new(history, &reads).fault(*fault));
+    let explain = |fault: &Fault| Explainer::new(history, &reads).fault(*fault);
+    let fault = faults.first().map(explain);
     let answers = match links.sorted(history, &reads) {
         Err(cyclic) => {
             let cycle = causal_cycle(history, &reads, &links, &cyclic);
-            all(questions, |question| if_cyclic(question, fault.as_ref().unwrap_or(&cycle)))
+            let missed = faults.iter().find(|fault| fault.misses_own_write(history, |_, _| false));
+            let missed = missed.map(explain);
+            let cycle = fault.as_ref().unwrap_or(&cycle);
+            all(questions, |question| if_cyclic(question, cycle, missed.as_ref()))
         }
         Ok(_) if clock_bytes(history) > CLOCK_BYTES_MAX => {
             let why = format!(
@@ -115,7 +119,7 @@ pub fn judge(history: &History, questions: &[Question]) -> Judgement {
         Ok(sorted) => {
             let order = Order::new(history, &reads, links, &sorted);
             drop(sorted);
-            ordered(&order, fault, questions)
+            ordered(&order, &faults, questions)
         }
     };
     Judgement { answers }
@@ -128,14 +132,15 @@ fn all(
     questions.iter().map(|question| (*question, answer(*question))).collect()
 }
 
-/// Without an order nothing is older than anything, and guarantees say nothing.
-fn if_cyclic(question: Question, cycle: &Violation) -> Verdict {
-    if GUARANTEES.contains(&question) {
-        return Verdict::Undecided(
-            "causes form a cycle: nothing is older than anything".to_owned(),
-        );
+/// Without an order, only a read of an older value than its own transaction wrote breaks a guarantee.
+fn if_cyclic(question: Question, cycle: &Violation, missed: Option<&Violation>) -> Verdict {
+    match (question, missed) {
+        (Question::ReadYourWrites, Some(missed)) => Verdict::Violated(Box::new(missed.clone())),
+        _ if GUARANTEES.contains(&question) => Verdict::Undecided(
+            "the causal order has a cycle, so no value is older than another".to_owned(),
+        ),
+        _ => Verdict::Violated(Box::new(cycle.clone())),
     }
-    Verdict::Violated(Box::new(cycle.clone()))
 }
 
 fn causal_cycle(history: &History, reads: &[Read], links: &Links, cyclic: &[u32]) -> Violation {
@@ -147,16 +152,22 @@ fn causal_cycle(history: &History, reads: &[Read], links: &Links, cyclic: &[u32]
 
 fn ordered(
     order: &Order<'_>,
-    fault: Option<Violation>,
+    faults: &[Fault],
     questions: &[Question],
 ) -> Vec<(Question, Verdict)> {
+    let explain = |fault: &Fault| Explainer::new(order.history, order.reads).fault(*fault);
     let asked = |wanted: &[Question]| questions.iter().any(|question| wanted.contains(question));
     let conflicts = Conflicts::of(order);
-    let broken = fault.or_else(|| causal(order, &conflicts));
-    let (sessions, complete) = match asked(&GUARANTEES) {
-        true => guarantees(order, &conflicts),
+    let broken = faults.first().map(explain).or_else(|| causal(order, &conflicts));
+    let initial: Vec<Read> = faults.iter().filter_map(|f| f.of_initial(order.history)).collect();
+    let (mut sessions, complete) = match asked(&GUARANTEES) {
+        true => guarantees(order, &conflicts, &initial),
         false => ([None, None, None, None], true),
     };
+    let is_before = |first, second| order.is_before(first, second);
+    let missed = faults.iter().find(|fault| fault.misses_own_write(order.history, is_before));
+    sessions[0] = missed.map(explain).or_else(|| sessions[0].take());
+    let ageless = faults.iter().find(|fault| fault.of_initial(order.history).is_none());
     let mut sessions = GUARANTEES.into_iter().zip(sessions);
     let violated = |violation| Verdict::Violated(Box::new(violation));
     all(questions, |question| match (question, &broken) {
@@ -174,8 +185,13 @@ fn ordered(
         }
         _ => match sessions.find(|(asked, _)| *asked == question).and_then(|(_, found)| found) {
             Some(violation) => violated(violation),
-            None if complete => Verdict::Holds,
-            None => Verdict::Undecided("too many stale reads to look at them all".to_owned()),
+            None if !complete => {
+                Verdict::Undecided("too many stale reads to look at them all".to_owned())
+            }
+            None => ageless.map_or(Verdict::Holds, |fault| {
+                let meaning = fault.pattern.meaning();
+                Verdict::Undecided(format!("{meaning}, so it is unknown how old that value is"))
+            }),
         },
     })
 }

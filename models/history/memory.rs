@@ -1,9 +1,8 @@
 //! Causal memory: for each session one order of the writes explains all that it read (Bouajjani et al.,
 //! POPL 2017: CyclicHB and WriteHBInitRead, for transactions).
 //!
-//! What a session read forces writes into an order, which puts more into the past of what it read, which
-//! may force more. The fixed point of that is computed for each session, with clocks as for the causal
-//! order.
+//! The reads of a session force writes into an order. This adds dependencies, which can force more writes.
+//! The fixed point is computed for each session, with clocks like those of the causal order.
 
 use super::{
     explain::{Derived, Explainer, Stale},
@@ -26,7 +25,7 @@ pub const MEMORY_TRANSACTIONS_MAX: usize = 200_000;
 /// Numbers compared for one history; then it is given up.
 pub const MEMORY_STEPS_MAX: u64 = 20_000_000_000;
 
-/// What causal memory came to.
+/// The result for causal memory.
 pub enum Memory {
     Holds,
     Violated(Box<Violation>),
@@ -34,7 +33,7 @@ pub enum Memory {
     GivenUp,
 }
 
-/// What breaks causal memory in a causally consistent history.
+/// Finds a violation of causal memory in a causally consistent history.
 pub fn memory(order: &Order<'_>) -> Memory {
     let mut view = View::new(order);
     for session in order.links.sessions() {
@@ -50,10 +49,10 @@ pub fn memory(order: &Order<'_>) -> Memory {
     Memory::Holds
 }
 
-/// The order of one session: causality, and what the session's reads force.
+/// The order of one session: causality, and the order that its reads force.
 struct View<'a> {
     order: &'a Order<'a>,
-    /// The last transaction of the session. Only what is in its past matters.
+    /// The last transaction of the session. Only its dependencies matter.
     last: u32,
     /// Rows that differ from the causal clocks, where the number of the session says so.
     clocks: Vec<u32>,
@@ -109,7 +108,7 @@ impl<'a> View<'a> {
         Memory::Holds
     }
 
-    /// The last write of a run in the past of a read must come before what was read.
+    /// The last write of a run before a read must come before the write that the read returned.
     fn look_at(&mut self, read: Read, number: usize) -> Option<Violation> {
         self.steps += 1;
         let order = self.order;

@@ -1,6 +1,6 @@
-//! The causal order: the order of each session, each write before its reads, and what follows. Kept as
-//! clocks, one number for each session that writes; deliberately not as a relation, which would be
-//! quadratic.
+//! The causal order: the order of each session, each write before its reads, and all transitive
+//! consequences. It is stored as clocks with one number for each writing session, because a relation would
+//! need quadratic space.
 
 use super::{
     reads::Read,
@@ -26,7 +26,7 @@ pub struct Order<'h> {
     pub writes: Writes,
 }
 
-/// What keys were written, by whom, in runs: one for each key and session.
+/// The writes of each key, in runs: one run for each key and session.
 pub struct Writes {
     /// By key, column and place.
     all: Vec<Write>,
@@ -107,12 +107,12 @@ impl Links {
         Err((0..n as u32).filter(|txn| waits[*txn as usize] > 0).collect())
     }
 
-    /// The places among the reads of what a transaction read.
+    /// Returns the positions of the reads of a transaction.
     pub fn reads_of(&self, txn: u32) -> Range<usize> {
         range(&self.reads_of, txn)
     }
 
-    /// The places among the reads of who read from it.
+    /// Returns the positions of the reads that return writes of a transaction.
     pub fn readers_of(&self, txn: u32) -> &[u32] {
         &self.readers[range(&self.readers_of, txn)]
     }

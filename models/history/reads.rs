@@ -1,5 +1,5 @@
-//! Where each read comes from, and which reads come from where none can: those break every level,
-//! whatever the order of the rest.
+//! Finds the source of each read. Reads without a possible source violate every level, independent of the
+//! order of the other transactions.
 
 use super::{
     record::{History, NONE, Writer},
@@ -7,7 +7,8 @@ use super::{
 };
 use hashbrown::HashMap;
 
-/// A read of what another transaction wrote, or of the initial value.
+/// A read of a write by another transaction, or of the initial value. With the key
+/// [`History::session_order`], it is the order of two transactions of one session.
 #[derive(Clone, Copy, Debug)]
 pub struct Read {
     pub txn: u32,
@@ -23,8 +24,39 @@ pub struct Fault {
     pub pattern: Pattern,
     pub txn: u32,
     pub op: u32,
-    /// The transaction that wrote the value, if one did.
+    /// The transaction that is shown beside it, if there is one.
     pub writer: Option<u32>,
+}
+
+impl Fault {
+    /// The transaction whose value the read returned: [`NONE`] for the initial value, nothing if no
+    /// transaction that took place wrote it.
+    fn source(self, history: &History) -> Option<(u32, u32)> {
+        let read = history.ops[self.op as usize];
+        match history.writers.get(&(read.key, read.value)) {
+            _ if read.value == NONE => Some((NONE, NONE)),
+            Some(Writer::Of(source, op)) => Some((*source, *op)),
+            Some(Writer::Failed) | None => None,
+        }
+    }
+
+    /// The read, if it returned the initial value. Any other impossible value has no certain age.
+    pub fn of_initial(self, history: &History) -> Option<Read> {
+        let key = history.ops[self.op as usize].key;
+        let is_initial = self.source(history) == Some((NONE, NONE));
+        is_initial.then_some(Read { txn: self.txn, op: self.op, key, source: NONE })
+    }
+
+    /// Did the read return an older value than its own transaction had written before? `is_before` knows the
+    /// order of transactions, as far as there is one.
+    pub fn misses_own_write(self, history: &History, is_before: impl Fn(u32, u32) -> bool) -> bool {
+        self.pattern == Pattern::InternalRead
+            && self.source(history).is_some_and(|(source, op)| match source {
+                NONE => true,
+                source if source == self.txn => op < self.op,
+                source => is_before(source, self.txn),
+            })
+    }
 }
 
 /// Resolves all reads, in the order of their transactions.
@@ -36,6 +68,10 @@ pub fn resolve(history: &History) -> (Vec<Read>, Vec<Fault>) {
     let mut own = HashMap::new();
     for (number, txn) in history.txns.iter().enumerate() {
         own.clear();
+        if txn.after != NONE {
+            let key = history.session_order().expect("a transaction has a session of its own");
+            reads.push(Read { txn: number as u32, op: txn.first, key, source: txn.after });
+        }
         for op in txn.ops() {
             let said = history.ops[op];
             let (txn, op, key) = (number as u32, op as u32, said.key);

@@ -1,8 +1,9 @@
-//! Records a client history: sessions of transactions of reads and writes, by name. Judges nothing; refuses
-//! only what no verdict could be about, such as a value that was written twice.
+//! Records a client history: sessions of transactions of reads and writes, by name. `finish` turns the
+//! recording into a [`History`], and other modules judge it.
 
+use super::names::Names;
 use hashbrown::HashMap;
-use std::{fmt, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
 /// Operations of a history. Numbers are 32 bits wide, and a file of more is no test but an archive.
 pub const OPERATIONS_MAX: usize = 16_000_000;
@@ -10,24 +11,29 @@ pub const OPERATIONS_MAX: usize = 16_000_000;
 /// Stands for no value (the initial one), no transaction (the initial state) and no column.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// What became of a transaction.
+/// The result of a transaction, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It took place, and its reads returned what they say.
+    /// The transaction took place, and its reads returned the recorded values.
     Committed,
-    /// It did not take place; nobody may read what it wrote.
+    /// The transaction did not take place. No read may return a value that it wrote, and its own reads are
+    /// not judged.
     Failed,
-    /// Nobody was told. Its reads say nothing. If someone read what it wrote it took place, otherwise it is
-    /// left out, which is as good: a write that nobody read can always have come later.
+    /// The client got no answer, for example because of a timeout. The reads of the transaction are not
+    /// judged.
+    ///
+    /// If another transaction read one of its writes, it took place. It then comes after the earlier
+    /// transactions of its session, but not before the later ones, because the store may have delayed it.
+    /// Otherwise it is left out, because a write that nobody read may always take place later.
     Unknown,
 }
 
-/// What is wrong with a history, or with a file that should hold one.
+/// The reason why a history, or a file that should contain one, cannot be judged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
     /// The line of the file, counted from 1; 0 if there is no file, or no line to name.
     pub line: usize,
-    /// What, and how to mend it.
+    /// The reason, with the remedy.
     pub what: String,
 }
 
@@ -45,31 +51,41 @@ impl std::error::Error for Mistake {}
 /// A history while it is written down, one transaction after the other.
 ///
 /// ```
-/// use chinwag_models::history::{Outcome, Question, Recorder, judge};
+/// use chinwag_history::{Outcome, Question, Recorder, judge};
 /// let mut recorder = Recorder::new();
 /// recorder.begin("ann", Outcome::Committed, 0).write("x", "1");
 /// recorder.begin("bob", Outcome::Committed, 0).read("x", Some("1"));
 /// recorder.begin("bob", Outcome::Committed, 0).read("x", None);
 /// let history = recorder.finish()?;
 /// assert!(judge(&history, &Question::ALL).is_violated());
-/// # Ok::<(), chinwag_models::history::Mistake>(())
+/// # Ok::<(), chinwag_history::Mistake>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
-    sessions: Names,
-    keys: Names,
-    values: Names,
-    ops: Vec<Op>,
-    begun: Vec<Begun>,
-    initial: Option<&'static str>,
+    pub(super) sessions: Names,
+    pub(super) keys: Names,
+    pub(super) values: Names,
+    pub(super) ops: Vec<Op>,
+    pub(super) begun: Vec<Begun>,
+    pub(super) initial: Option<Initial>,
+    pub(super) ignored: BTreeMap<&'static str, usize>,
+}
+
+/// A value that stands for the initial one.
+#[derive(Clone, Debug)]
+pub(super) struct Initial {
+    pub value: String,
+    /// Writes of it only set up the store. Otherwise a read of a value that was written is a read of that
+    /// write.
+    pub is_certain: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Begun {
-    session: u32,
-    first: u32,
-    line: u32,
-    outcome: Outcome,
+pub(super) struct Begun {
+    pub session: u32,
+    pub first: u32,
+    pub line: u32,
+    pub outcome: Outcome,
 }
 
 /// A history, ready to be judged.
@@ -81,8 +97,11 @@ pub struct History {
     pub(super) ops: Vec<Op>,
     /// The transactions that took place, those of each session together and in order.
     pub(super) txns: Vec<Txn>,
-    /// Who wrote a value of a key.
+    /// The writer of each value of a key.
     pub(super) writers: HashMap<(u32, u32), Writer>,
+    pub(super) notes: Vec<String>,
+    /// How many transactions have a session of their own, see [`Txn::after`].
+    pub(super) loose: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -98,13 +117,17 @@ pub(super) struct Txn {
     pub session: u32,
     /// Its place among the transactions of its session that took place, from 1.
     pub pos: u32,
-    /// Its place among all transactions of its session, from 1: what people count.
+    /// Its position among all transactions of its session, from 1.
     pub number: u32,
     pub line: u32,
-    first: u32,
-    end: u32,
+    pub first: u32,
+    pub end: u32,
     /// Whether its reads say anything.
     pub reads: bool,
+    /// Of a transaction with an unknown outcome whose session went on: the transaction of that session that
+    /// it comes after, or [`NONE`]. Such a transaction is kept as a session of its own, because it does not
+    /// come before the later ones.
+    pub after: u32,
 }
 
 impl Txn {
@@ -121,20 +144,29 @@ pub(super) enum Writer {
     Failed,
 }
 
-/// Who wrote a value of a key: the place among `begun`, and the operation.
-type Sources = HashMap<(u32, u32), (usize, usize)>;
-
 impl Recorder {
     /// Of nothing.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes reads of this value for reads of the initial one, unless somebody writes it: some formats
-    /// have no other way to say it.
-    pub fn initial_is(mut self, value: &'static str) -> Self {
-        self.initial = Some(value);
+    /// Reads of this value are reads of the initial one, unless a transaction writes it. Some formats have no
+    /// other way to say it.
+    pub fn initial_is(mut self, value: &str) -> Self {
+        self.initial = Some(Initial { value: value.to_owned(), is_certain: false });
         self
+    }
+
+    /// Reads of this value are always reads of the initial one. Transactions at the beginning of a session
+    /// may write it, to set up the store; any other write of it is a mistake.
+    pub fn initial_is_certainly(mut self, value: &str) -> Self {
+        self.initial = Some(Initial { value: value.to_owned(), is_certain: true });
+        self
+    }
+
+    /// Counts an event that is not part of the history, with the reason: `events of the nemesis`.
+    pub fn ignore(&mut self, reason: &'static str) {
+        *self.ignored.entry(reason).or_default() += 1;
     }
 
     /// The next transaction of a session. A single operation is a transaction of one.
@@ -167,141 +199,10 @@ impl Recorder {
     pub fn operations(&self) -> usize {
         self.ops.len()
     }
-
-    /// The history.
-    ///
-    /// Fails if it has more than [`OPERATIONS_MAX`] operations, or if a value was written to a key twice:
-    /// then nobody can tell which of the writes was read, and to decide is NP-hard.
-    pub fn finish(mut self) -> Result<History, Mistake> {
-        if self.ops.len() > OPERATIONS_MAX {
-            let what =
-                format!("{} operations; at most {OPERATIONS_MAX} are judged", self.ops.len());
-            return Err(Mistake { line: 0, what });
-        }
-        let mut sources = self.sources()?;
-        self.read_initials(&sources);
-        let is_read = self.took_place(&sources);
-        let (txns, renumbered) = self.transactions(&is_read);
-        sources.retain(|_, (begun, _)| is_read[*begun] || self.has_failed(*begun));
-        let writers = sources.into_iter().map(|(written, (begun, op))| {
-            let failed = self.has_failed(begun);
-            (
-                written,
-                if failed { Writer::Failed } else { Writer::Of(renumbered[begun], op as u32) },
-            )
-        });
-        Ok(History {
-            writers: writers.collect(),
-            sessions: self.sessions.texts,
-            keys: self.keys.texts,
-            values: self.values.texts,
-            ops: self.ops,
-            txns,
-        })
-    }
-
-    fn range(&self, begun: usize) -> Range<usize> {
-        let end = self.begun.get(begun + 1).map_or(self.ops.len(), |next| next.first as usize);
-        self.begun[begun].first as usize..end
-    }
-
-    fn has_failed(&self, begun: usize) -> bool {
-        self.begun[begun].outcome == Outcome::Failed
-    }
-
-    /// Who wrote what: the transaction and the operation. What failed yields to what did not: it was a retry.
-    fn sources(&self) -> Result<Sources, Mistake> {
-        let mut sources: Sources = HashMap::new();
-        for begun in 0..self.begun.len() {
-            for op in self.range(begun).filter(|op| self.ops[*op].is_write) {
-                let Op { key, value, .. } = self.ops[op];
-                let known =
-                    sources.get(&(key, value)).filter(|(other, _)| !self.has_failed(*other));
-                match known {
-                    Some(_) if self.has_failed(begun) => {}
-                    Some((other, _)) => return Err(self.twice(*other, begun, op)),
-                    None => drop(sources.insert((key, value), (begun, op))),
-                }
-            }
-        }
-        Ok(sources)
-    }
-
-    fn twice(&self, first: usize, second: usize, op: usize) -> Mistake {
-        let Op { key, value, .. } = self.ops[op];
-        let (key, value) = (&self.keys.texts[key as usize], &self.values.texts[value as usize]);
-        let (first, second) = (self.begun[first], self.begun[second]);
-        let by = |begun: Begun| match begun.line {
-            0 => format!("by session {}", self.sessions.texts[begun.session as usize]),
-            line => {
-                format!("by session {} in line {line}", self.sessions.texts[begun.session as usize])
-            }
-        };
-        let what = format!(
-            "{key}={value} is written twice, {} and {}: give each write of a key a value of its own",
-            by(first),
-            by(second)
-        );
-        Mistake { line: second.line as usize, what }
-    }
-
-    fn read_initials(&mut self, sources: &Sources) {
-        let Some(initial) = self.initial.and_then(|initial| self.values.ids.get(initial)) else {
-            return;
-        };
-        for op in self.ops.iter_mut().filter(|op| !op.is_write && op.value == *initial) {
-            if !sources.contains_key(&(op.key, op.value)) {
-                op.value = NONE;
-            }
-        }
-    }
-
-    /// Which transactions took place.
-    fn took_place(&self, sources: &Sources) -> Vec<bool> {
-        let is = |outcome| move |begun: &Begun| begun.outcome == outcome;
-        let mut took_place: Vec<bool> = self.begun.iter().map(is(Outcome::Committed)).collect();
-        if !self.begun.iter().any(is(Outcome::Unknown)) {
-            return took_place;
-        }
-        for begun in (0..self.begun.len()).filter(|b| self.begun[*b].outcome == Outcome::Committed)
-        {
-            for op in self.range(begun).filter(|op| !self.ops[*op].is_write) {
-                let source = sources.get(&(self.ops[op].key, self.ops[op].value));
-                if let Some((source, _)) = source.filter(|(source, _)| !self.has_failed(*source)) {
-                    took_place[*source] = true;
-                }
-            }
-        }
-        took_place
-    }
-
-    /// Those that took place, by session, and the new number of each.
-    fn transactions(&self, took_place: &[bool]) -> (Vec<Txn>, Vec<u32>) {
-        let mut order: Vec<usize> = (0..self.begun.len()).collect();
-        order.sort_by_key(|begun| self.begun[*begun].session); // Stable: sessions keep their order.
-        let (mut txns, mut renumbered) = (Vec::new(), vec![NONE; self.begun.len()]);
-        let (mut session, mut pos, mut number) = (NONE, 0, 0);
-        for begun in order {
-            let told = self.begun[begun];
-            if told.session != session {
-                (session, pos, number) = (told.session, 0, 0);
-            }
-            number += 1;
-            let range = self.range(begun);
-            if took_place[begun] && !range.is_empty() {
-                pos += 1;
-                renumbered[begun] = txns.len() as u32;
-                let (first, end) = (range.start as u32, range.end as u32);
-                let reads = told.outcome == Outcome::Committed;
-                txns.push(Txn { session, pos, number, line: told.line, first, end, reads });
-            }
-        }
-        (txns, renumbered)
-    }
 }
 
 impl History {
-    /// How many operations there are in what took place.
+    /// Returns the number of operations that took place.
     pub fn operations(&self) -> usize {
         self.txns.iter().map(|txn| txn.ops().len()).sum()
     }
@@ -313,30 +214,21 @@ impl History {
 
     /// How many sessions there are.
     pub fn sessions(&self) -> usize {
-        self.sessions.len()
+        self.sessions.len() - self.loose
     }
 
     /// How many keys there are.
     pub fn keys(&self) -> usize {
-        self.keys.len()
+        self.keys.len() - usize::from(self.loose > 0)
     }
-}
 
-/// Names and their numbers.
-#[derive(Clone, Debug, Default)]
-struct Names {
-    ids: HashMap<Arc<str>, u32>,
-    texts: Vec<Arc<str>>,
-}
+    /// Evidence that no verdict is about: a number and its kind, such as `3 events of the nemesis`.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
 
-impl Names {
-    fn id(&mut self, text: &str) -> u32 {
-        if let Some(id) = self.ids.get(text) {
-            return *id;
-        }
-        let (id, text) = (self.texts.len() as u32, Arc::<str>::from(text));
-        self.texts.push(Arc::clone(&text));
-        self.ids.insert(text, id);
-        id
+    /// A key that no transaction writes. A read of it stands for the order of a session: [`Txn::after`].
+    pub(super) fn session_order(&self) -> Option<u32> {
+        (self.loose > 0).then(|| self.keys.len() as u32 - 1)
     }
 }

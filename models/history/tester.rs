@@ -26,7 +26,7 @@ impl<K: Ord, V> Default for Store<K, V> {
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub enum Access<K, V> {
-    /// What is it?
+    /// The operation.
     Read(K),
     /// Be this.
     Write(K, V),
@@ -39,7 +39,7 @@ where
 {
     /// A transaction.
     type Op = Vec<Access<K, V>>;
-    /// What its reads returned; none is the initial value.
+    /// The results of its reads. `None` is the initial value.
     type Ret = Vec<Option<V>>;
 
     fn invoke(&mut self, transaction: &Self::Op) -> Self::Ret {
@@ -55,13 +55,13 @@ where
 }
 
 /// Tests histories of a [`Store`], or of stateright's [`Register`], for one [`Question`]; near-linear,
-/// where [`CausalConsistencyTester`](crate::consistency::CausalConsistencyTester) is exponential but
+/// where `chinwag_models::consistency::CausalConsistencyTester` is exponential but
 /// judges any object.
 ///
 /// Each write of a key needs a value of its own, which is not the initial one.
 ///
 /// ```
-/// use chinwag_models::history::{HistoryTester, Question};
+/// use chinwag_history::{HistoryTester, Question};
 /// use stateright::semantics::{ConsistencyTester, register::{Register, RegisterOp::*, RegisterRet::*}};
 /// # fn main() -> Result<(), String> {
 /// let mut tester = HistoryTester::new(Question::Causal, Some('a'));
@@ -78,7 +78,7 @@ pub struct HistoryTester<ThreadId, K, V> {
     is_valid: bool,
 }
 
-/// A transaction, and what its reads returned.
+/// A transaction, and the results of its reads.
 type Returned<K, V> = (Vec<Access<K, V>>, Vec<Option<V>>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -104,7 +104,7 @@ where
         Self { question, initial, sessions: BTreeMap::new(), is_valid: true }
     }
 
-    /// What the history so far is worth; an error if its values are not unique.
+    /// Returns the verdict for the history so far, or an error if its values are not unique.
     pub fn verdict(&self) -> Result<Verdict, super::Mistake> {
         let mut recorder = Recorder::new();
         for (thread, session) in &self.sessions {

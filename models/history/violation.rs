@@ -1,22 +1,22 @@
-//! What is shown of a violation: the operations, the cycle, and why each step of it is forced.
-//! Text and picture.
+//! Describes a violation: the operations, the cycle, and the reason for each step of the cycle, as text and
+//! as a picture.
 
-use crate::render::{Cycle, CycleArrow, CycleBox, cycle_svg};
+use chinwag_render::{Cycle, CycleArrow, CycleBox, cycle_svg};
 use std::fmt;
 
-/// What a history shows that no history of its level can: the bad patterns of Bouajjani et al. (POPL
-/// 2017), for transactions, and the reads that no order of transactions explains.
+/// A pattern that no history of its level can contain: the bad patterns of Bouajjani et al. (POPL 2017),
+/// extended to transactions, and reads that no order of transactions explains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Pattern {
     /// A read of a value that nobody wrote.
     ThinAirRead,
-    /// A read of what a failed transaction wrote.
+    /// A read of a write by a failed transaction.
     AbortedRead,
-    /// A read of what its transaction writes only later.
+    /// A read of a value that its transaction writes later.
     FutureRead,
-    /// A read of something else than what its transaction wrote before.
+    /// A read that does not return the earlier write of its own transaction.
     InternalRead,
-    /// A read of what the writing transaction overwrote itself.
+    /// A read of a value that the writing transaction replaced itself.
     IntermediateRead,
     /// The order of sessions and of reads from writes is cyclic.
     CyclicCO,
@@ -35,27 +35,35 @@ pub enum Pattern {
 }
 
 impl Pattern {
-    /// What it means, as a clause.
+    /// Returns the meaning as a clause.
     pub fn meaning(self) -> &'static str {
         match self {
-            Pattern::ThinAirRead => "a read returned what nobody wrote",
-            Pattern::AbortedRead => "a read returned what a failed transaction wrote",
-            Pattern::FutureRead => "a read returned what its own transaction wrote only later",
-            Pattern::InternalRead => "a read did not return what its own transaction wrote before",
-            Pattern::IntermediateRead => "a read returned what the same transaction overwrote",
-            Pattern::CyclicCO => "causes form a cycle",
-            Pattern::WriteCOInitRead => {
-                "a read returned the initial value, and a write was in its causal past"
+            Pattern::ThinAirRead => "a read returned a value that no transaction wrote",
+            Pattern::AbortedRead => "a read returned a value that a failed transaction wrote",
+            Pattern::FutureRead => {
+                "a read returned a value that its own transaction wrote only later"
             }
-            Pattern::WriteCORead => "a read returned what was overwritten in its causal past",
+            Pattern::InternalRead => {
+                "a read did not return the value that its own transaction had written"
+            }
+            Pattern::IntermediateRead => {
+                "a read returned a value that the writing transaction replaced itself"
+            }
+            Pattern::CyclicCO => "the causal order has a cycle",
+            Pattern::WriteCOInitRead => {
+                "a read returned the initial value, although its causal past has a write of the key"
+            }
+            Pattern::WriteCORead => {
+                "a read returned a value that was overwritten in its causal past"
+            }
             Pattern::FracturedRead => {
-                "no order of its causal past explains all that a transaction read"
+                "no order of its causal past explains all reads of a transaction"
             }
             Pattern::CyclicCF => "no single order of the writes explains all reads",
             Pattern::WriteHBInitRead => {
-                "a session read the initial value after what it must have seen overwritten"
+                "a session read the initial value after it must have seen a write of the key"
             }
-            Pattern::CyclicHB => "no order of the writes explains all that one session read",
+            Pattern::CyclicHB => "no order of the writes explains all reads of one session",
         }
     }
 }
@@ -63,7 +71,7 @@ impl Pattern {
 /// A violation, in names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Of what kind.
+    /// The pattern.
     pub pattern: Pattern,
     /// The operations that it takes; everything below names them by index.
     pub operations: Vec<Operation>,
@@ -106,7 +114,7 @@ pub enum Why {
     Initial,
     /// Their session did them in this order.
     Session,
-    /// The second read what the first wrote: this.
+    /// The second transaction read this write of the first one.
     Reads(String),
     /// That reason.
     Must(usize),
@@ -122,7 +130,7 @@ pub struct Reason {
     pub second: usize,
     /// The key.
     pub key: String,
-    /// Who read it.
+    /// The reader.
     pub reader: usize,
     /// How the first came into the reader's past.
     pub past: Vec<Link>,
@@ -147,13 +155,13 @@ impl Violation {
         self.cycle.is_empty()
     }
 
-    /// Is it the same but for the claim to be the shortest?
+    /// Returns whether both show the same violation. Only one of them may claim to be the shortest.
     pub fn shows_the_same(&self, other: &Violation) -> bool {
         (self.pattern, &self.operations) == (other.pattern, &other.operations)
             && (&self.cycle, &self.reasons) == (&other.cycle, &other.reasons)
     }
 
-    /// As a self-contained SVG file. `title` says what is violated.
+    /// Returns a self-contained SVG file. `title` names the violated guarantee.
     pub fn svg(&self, title: &str) -> String {
         let boxes = self.operations.iter().enumerate().map(|(number, operation)| {
             let at = match operation.line {
@@ -202,7 +210,7 @@ impl Violation {
             Why::Initial => "the initial values come first".to_owned(),
             Why::Session => {
                 let session = self.operations[link.from].session.as_deref().unwrap_or_default();
-                format!("{session} did {from} first")
+                format!("{session} did {from}, then {to}")
             }
             Why::Reads(what) => format!("{to} read {what} from {from}"),
             Why::Must(reason) => {
@@ -217,11 +225,10 @@ impl Violation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(session) = &self.session else { return write!(f, "{}", self.what) };
-        write!(f, "{session}, number {}", self.number)?;
-        if self.line > 0 {
-            write!(f, " (line {})", self.line)?;
+        match self.line {
+            0 => write!(f, "{session}, operation {}: {}", self.number, self.what),
+            line => write!(f, "{session}, line {line}: {}", self.what),
         }
-        write!(f, ": {}", self.what)
     }
 }
 

@@ -15,7 +15,7 @@ pub const WALK_STEPS_MAX: u64 = 30_000_000;
 /// key, and someone read the second's value and had the first in its past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Must {
-    /// Of the first; what earlier transactions of its session wrote to the key must come before as well.
+    /// The run of the first transaction. Earlier writes of its session to this key must come before, too.
     pub run: u32,
     pub pos: u32,
     pub first: u32,
@@ -41,7 +41,7 @@ pub struct Step {
     pub hop: Hop,
 }
 
-/// What there is to walk on.
+/// The graph for the search.
 #[derive(Clone, Copy)]
 pub struct Ground<'a> {
     pub history: &'a History,
@@ -81,7 +81,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// May it go on? If not, what is found is not known to be the shortest.
+    /// Returns whether the search may continue. If not, the result is perhaps not the shortest one.
     pub fn has_breath(&self) -> bool {
         self.steps < WALK_STEPS_MAX
     }
@@ -193,7 +193,7 @@ impl<'a> Walk<'a> {
         for must in new.iter().take_while(|must| must.run == run) {
             let to = must.second;
             self.steps += 1;
-            // What causality orders is no must; of a later transaction of the session it may be one.
+            // Causality already orders these two, unless it is a later transaction of the same session.
             if to == from || order.is_before(from, to) {
                 all = false;
             } else {

@@ -1,21 +1,23 @@
 //! A client of a model: the protocol's front end, its script and its ghosts.
 
-use super::{Sent, broken};
-use crate::application::{Answer, Application, Op, Tag, Tags};
+use super::{Disk, Sent, broken, client_duties::ClientStep};
+use crate::application::{Answer, Application, Operations, Tag, Tags};
 use chinwag::{
     Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Request, RequestId,
     Sender, Timestamp,
 };
 
-/// What a client does next.
+/// The next action of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
     /// Ask for an update.
     Update(Tag),
-    /// Ask for one that does not build on what is still under way.
+    /// Sends an update that does not depend on requests in progress.
     Independent(Tag),
     /// Ask a question, and wait for the answer.
     Query,
+    /// Ask a question, and go on without the answer.
+    Ask,
     /// Tell another client all that this one knows of.
     Tell(u64),
     /// Wait until another client has told something.
@@ -27,39 +29,47 @@ pub enum Line {
 pub struct Client {
     /// The protocol's node.
     pub node: FrontEnd,
-    /// What the client does, in order.
+    /// The actions of the client, in order.
     pub script: Vec<Line>,
     /// Where its requests go, by their numbers; anywhere if it has no route.
     pub route: Option<&'static [u16]>,
     /// How often it may lose patience.
     pub retries: u8,
-    /// What the client claims to have seen at the start: more than nothing for a liar.
+    /// How often it may lose its state and start again, under the next incarnation.
+    pub restarts: u8,
+    /// The updates that the client claims to have seen at the start. This is only non-zero for a malicious
+    /// client.
     pub seen: Timestamp,
-    /// What the service does with each tag.
-    pub op: fn(Tag) -> Op,
+    /// The operation for each tag.
+    pub op: Operations,
     /// Does it keep its whole history, for the testers that judge nothing else?
     pub keeps_history: bool,
-    /// Is it counted how often it asks in vain, so that it gives up in the end? What it saw may be lost.
+    /// Whether the client gives up after some repetitions, because the updates that it has seen may be
+    /// lost.
     pub gives_up: bool,
+    /// Which requests of the protocol the driver ignores.
+    pub driver: Disk,
+    /// Is each step judged by itself?
+    pub duties: bool,
 }
 
-/// What an update followed, in its client's eyes.
+/// The dependencies of an update from the client's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cause {
     /// The update.
     pub tag: Tag,
     /// The client's own earlier updates that it builds on.
     pub own: Tags,
-    /// What the client had read.
+    /// The updates that the client had read.
     pub read: Tags,
-    /// What others had told the client of.
+    /// The updates that other clients had mentioned.
     pub told: Tags,
 }
 
 /// An answer as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
-    /// What it was said to reflect.
+    /// The timestamp of the answer.
     pub ts: Timestamp,
     /// The answer.
     pub answer: Answer,
@@ -83,12 +93,16 @@ pub enum Happening {
 /// All that a client of a model is at a moment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClientLocal {
-    /// What the protocol knows.
+    /// The state of the protocol.
     pub state: FrontEndState<Application>,
     /// The next line of the script.
     pub at: usize,
     /// Retries left.
     pub retries: u8,
+    /// Restarts so far.
+    pub restarts: u8,
+    /// Ghost: updates that were in progress at a restart. They may be lost, because nobody repeats them.
+    pub abandoned: Tags,
     /// How often it asked again since the last answer, if it gives up.
     pub in_vain: u8,
     /// Ghost: updates asked for.
@@ -99,19 +113,22 @@ pub struct ClientLocal {
     pub read: Tags,
     /// Ghost: updates that others told of.
     pub told: Tags,
-    /// Ghost: who has told something.
+    /// Ghost state: the clients that have sent a message.
     pub heard: u32,
-    /// Ghost: what each update followed.
+    /// Ghost state: the dependencies of each update.
     pub causes: Vec<Cause>,
-    /// Ghost: what the question under way must see.
+    /// Ghost state: the updates that the answer in progress must contain.
     pub must: Option<Cause>,
     /// Ghost: the last answer.
     pub last: Option<Seen>,
     /// Ghost: everything, if the model asks for it.
     pub history: Vec<Happening>,
     /// Ghost: promises broken in a step.
-    pub broken: u16,
+    pub broken: u32,
 }
+
+/// Handles a request of a client, and updates its state.
+type Ask<'a> = &'a mut dyn FnMut(&mut ClientLocal, Request<Application>);
 
 impl Client {
     /// The first state, and the first requests.
@@ -120,6 +137,8 @@ impl Client {
             state: self.node.start(self.seen.clone()),
             at: 0,
             retries: self.retries,
+            restarts: 0,
+            abandoned: Tags::default(),
             in_vain: 0,
             own: Tags::default(),
             stamped: Tags::default(),
@@ -132,12 +151,13 @@ impl Client {
             history: Vec::new(),
             broken: 0,
         };
-        let mut fx = Effects::default();
-        self.go_on(&mut local, &mut fx);
-        (local, self.routed(fx.sends))
+        if self.duties && local.state.ts != self.seen {
+            local.broken |= broken::SEEN;
+        }
+        self.begin(local)
     }
 
-    /// One handler, and what the client does upon it.
+    /// Runs one handler and the reaction of the client.
     pub fn step(&self, local: &ClientLocal, input: Input<Application>) -> (ClientLocal, Vec<Sent>) {
         let mut next = local.clone();
         let mut fx = Effects::default();
@@ -148,23 +168,94 @@ impl Client {
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.hear(&mut next, from.0, body);
         }
-        self.node.handle(&mut next.state, input, &mut fx);
-        for event in std::mem::take(&mut fx.events) {
-            self.observe(local, &mut next, event);
+        self.handle(&mut next, input, &mut fx);
+        let events = std::mem::take(&mut fx.events);
+        self.react(local, &mut next, events, &mut |next, request| {
+            self.handle(next, Input::Request(request), &mut fx);
+        });
+        (next, self.routed(fx.sends))
+    }
+
+    /// The client takes in the events of a step, and does all that it can do without waiting. `next` has the
+    /// state after the step. `ask` handles a request, with the protocol's front end or a deployed session.
+    pub fn react(
+        &self,
+        before: &ClientLocal,
+        next: &mut ClientLocal,
+        events: Vec<Event<Application>>,
+        ask: Ask<'_>,
+    ) {
+        for event in events {
+            self.observe(before, next, event);
         }
-        if !next.state.ts.covers(&local.state.ts) {
+        if !next.state.ts.covers(&before.state.ts) {
             next.broken |= broken::MONOTONE;
         }
-        self.go_on(&mut next, &mut fx);
-        (next, self.routed(fx.sends))
+        self.go_on(next, ask);
+    }
+
+    /// One handler of the front end, judged by itself.
+    fn handle(
+        &self,
+        local: &mut ClientLocal,
+        input: Input<Application>,
+        fx: &mut Effects<Application>,
+    ) {
+        let (before, mut own) = (local.state.clone(), Effects::default());
+        let node = self.node_of(local);
+        node.handle(&mut local.state, input.clone(), &mut own);
+        if let Disk::Drops(asked) = self.driver {
+            asked.drop_from(&input, &mut own);
+        }
+        let (node, before, after) = (&node, &before, &local.state);
+        if self.duties {
+            local.broken |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
+        }
+        fx.sends.append(&mut own.sends);
+        fx.events.append(&mut own.events);
+    }
+
+    /// The front end in its present incarnation.
+    fn node_of(&self, local: &ClientLocal) -> FrontEnd {
+        let mut node = self.node.clone();
+        node.incarnation += u32::from(local.restarts);
+        node
+    }
+
+    /// The client loses its state and continues its script in a new session. It sends unsent requests
+    /// again.
+    pub fn restart(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
+        let unsent: Tags = local.state.outbox.iter().filter_map(tag).collect();
+        let open = local.state.in_flight.values().filter_map(|sent| tag(&sent.request));
+        let mut next = ClientLocal {
+            state: self.node.start(Timestamp::zero(self.seen.len())),
+            at: local.at - local.state.outbox.len(),
+            restarts: local.restarts + 1,
+            abandoned: open.fold(local.abandoned, Tags::with),
+            own: Tags::default(),
+            stamped: Tags::default(),
+            read: Tags::default(),
+            told: Tags::default(),
+            must: None,
+            last: None,
+            ..local.clone()
+        };
+        next.causes.retain(|cause| !unsent.has(cause.tag));
+        self.begin(next)
     }
 
     /// The script has grown: the client goes on with it.
     pub fn resume(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
-        let mut next = local.clone();
+        self.begin(local.clone())
+    }
+
+    /// Sends the first requests.
+    fn begin(&self, mut local: ClientLocal) -> (ClientLocal, Vec<Sent>) {
         let mut fx = Effects::default();
-        self.go_on(&mut next, &mut fx);
-        (next, self.routed(fx.sends))
+        self.go_on(&mut local, &mut |local, request| {
+            self.handle(local, Input::Request(request), &mut fx);
+        });
+        (local, self.routed(fx.sends))
     }
 
     /// Replaces "any" by the manager that the client's route names.
@@ -181,7 +272,8 @@ impl Client {
         sends.into_iter().map(along).collect()
     }
 
-    fn hear(&self, next: &mut ClientLocal, from: u64, body: &[u8]) {
+    /// Another client has told all that it knows of.
+    pub fn hear(&self, next: &mut ClientLocal, from: u64, body: &[u8]) {
         let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
         next.told = next.told.or(Tags(u32::from_le_bytes(word)));
         if next.heard >> from & 1 == 0 {
@@ -212,7 +304,7 @@ impl Client {
                     next.broken |= if holds { 0 } else { promise };
                 }
                 next.read = next.read.or(order);
-                // Where it was asked: what was heard since then need not be in the answer (C21c).
+                // The answer must contain only the updates that the client knew when it sent the query.
                 if let Some(asked) = next.history.iter_mut().rfind(|h| **h == Happening::Asked) {
                     *asked = Happening::Read(answer.order.clone());
                 }
@@ -223,15 +315,19 @@ impl Client {
     }
 
     /// The client does all that it can do without waiting.
-    fn go_on(&self, local: &mut ClientLocal, fx: &mut Effects<Application>) {
+    fn go_on(&self, local: &mut ClientLocal, ask: Ask<'_>) {
         while let Some(line) = self.script.get(local.at) {
             let unheard = local.heard.count_ones() < self.waits_before(local.at + 1);
-            if local.must.is_some() || *line == Line::Wait && unheard {
+            let asks = |line: &Line| matches!(line, Line::Query | Line::Ask);
+            let waits =
+                || self.script[..local.at].iter().rfind(|line| asks(line)) != Some(&Line::Ask);
+            let unanswered = local.must.is_some() && (asks(line) || waits());
+            if unanswered || *line == Line::Wait && unheard {
                 return;
             }
             local.at += 1;
             if let Some(request) = self.request(local, *line) {
-                self.node.on_request(&mut local.state, request, fx);
+                ask(local, request);
             }
         }
     }
@@ -247,15 +343,15 @@ impl Client {
                 local.causes.push(cause(tag, local.own));
                 local.own = local.own.with(tag);
                 self.record(local, Happening::Updated(tag));
-                Some(Request::Update((self.op)(tag)))
+                Some(Request::Update(self.op.get(tag)))
             }
             Line::Independent(tag) => {
                 local.causes.push(cause(tag, local.stamped));
                 local.own = local.own.with(tag);
                 self.record(local, Happening::Updated(tag));
-                Some(Request::Independent((self.op)(tag)))
+                Some(Request::Independent(self.op.get(tag)))
             }
-            Line::Query => {
+            Line::Query | Line::Ask => {
                 local.must = Some(cause(0, local.own));
                 self.record(local, Happening::Asked);
                 Some(Request::Query(()))
@@ -274,6 +370,14 @@ impl Client {
         if self.keeps_history {
             local.history.push(happening);
         }
+    }
+}
+
+/// The update that a request asks for.
+fn tag(request: &Request<Application>) -> Option<Tag> {
+    match request {
+        Request::Update(op) | Request::Independent(op) => Some(op.tag),
+        Request::Query(()) | Request::Tell { .. } => None,
     }
 }
 

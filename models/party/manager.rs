@@ -1,17 +1,20 @@
-//! A replica manager of a model: the protocol's node, its disk and its ghosts.
+//! A replica of a model: the protocol's node, its disk and its ghosts.
 
-use super::{Disk, Life, Part, Sent, broken};
+use super::{
+    Asked, Disk, Life, Part, Sent, broken,
+    manager_duties::{ManagerStep, starts_its_timers},
+};
 use crate::application::Application;
 use chinwag::{
-    Change, Destination, Effects, Event, Input, LogRecord, ManagerState, Message, RecordKey,
-    Replica, ReplicaManager, RequestId,
+    Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState, Message, Order,
+    RecordKey, Replica, ReplicaManager, RequestId, Service, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-/// A replica manager of a model.
+/// A replica of a model.
 #[derive(Clone, Debug)]
 pub struct Manager {
     /// The protocol's node.
@@ -22,23 +25,25 @@ pub struct Manager {
     pub records_per_gossip_max: usize,
     /// Is it noted when an update that was forgotten is requested once more?
     pub watches_late: bool,
-    /// What it writes to.
+    /// The disk.
     pub disk: Disk,
-    /// What it is to a replacement.
+    /// The role in a replacement.
     pub part: Part,
+    /// Is each step judged by itself?
+    pub duties: bool,
 }
 
 /// A budget that is never used up.
 pub const FOREVER: u8 = u8::MAX;
 
-/// All that a replica manager of a model is at a moment.
+/// All that a replica of a model is at a moment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ManagerLocal {
-    /// What the protocol knows.
+    /// The state of the protocol.
     pub state: ManagerState<Application>,
-    /// What is on its disk: the journal, folded.
+    /// The replica on the disk, recovered from the journal.
     pub disk: Replica<Application>,
-    /// What its driver has yet to journal (only a hasty one has).
+    /// Changes that are not in the journal yet. Only a faulty driver has any.
     pub unwritten: Vec<Change<Application>>,
     /// Crashes left.
     pub crashes: u8,
@@ -46,8 +51,8 @@ pub struct ManagerLocal {
     pub life: Life,
     /// A copy of its disk that may come back.
     pub backup: Option<Box<Replica<Application>>>,
-    /// Ghost: peers to which it has sent all that it would send them now. Where nothing is lost, or what is
-    /// sent stays under way, saying it again adds nothing.
+    /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
+    /// model where messages stay in the network.
     pub said: u16,
     /// Ghost: every record that it ever logged.
     pub received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
@@ -56,7 +61,7 @@ pub struct ManagerLocal {
     /// Ghost: an update that it had forgotten was requested once more, and refused.
     pub late: bool,
     /// Ghost: promises broken in a step.
-    pub broken: u16,
+    pub broken: u32,
 }
 
 impl ManagerLocal {
@@ -80,7 +85,7 @@ impl ManagerLocal {
         let (was, is) = (&before.state.replica, &self.state.replica);
         let forgotten = was.executed().keys().filter(|id| !is.executed().contains_key(id));
         self.forgotten.extend(forgotten.copied());
-        let rows = before.state.table.iter().zip(&self.state.table);
+        let rows = before.state.known_by_peer.iter().zip(&self.state.known_by_peer);
         let monotone = is.replica_ts().covers(was.replica_ts())
             && is.value_ts().covers(was.value_ts())
             && rows.into_iter().all(|(was, is)| is.covers(was));
@@ -94,13 +99,15 @@ impl Manager {
     /// The first state.
     pub fn start(&self) -> ManagerLocal {
         let empty = Replica::empty(self.node.group.updatable.into());
+        let (state, broken) = self.boot(&self.node, empty.clone());
         ManagerLocal {
-            state: self.node.start(empty.clone(), &mut Effects::default()),
+            state,
             disk: empty,
             unwritten: Vec::new(),
             crashes: self.crashes,
             life: match self.part {
                 Part::New => Life::Waits { confirmed: 0, asked: false },
+                Part::Gone => Life::Lost,
                 Part::None | Part::Old | Part::Stays(_) => Life::Up,
             },
             backup: None,
@@ -108,7 +115,7 @@ impl Manager {
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
             late: false,
-            broken: 0,
+            broken,
         }
     }
 
@@ -124,7 +131,15 @@ impl Manager {
         let mut next = local.clone();
         let mut fx = Effects::default();
         next.late |= self.watches_late && is_late(local, &input);
-        self.node_of(local).handle(&mut next.state, input.clone(), &mut fx);
+        let node = self.node_of(local);
+        node.handle(&mut next.state, input.clone(), &mut fx);
+        if let Disk::Drops(asked) = self.disk {
+            asked.drop_from(&input, &mut fx);
+        }
+        let (before, after) = (&local.state, &next.state);
+        if self.duties {
+            next.broken |= ManagerStep { node, before, input: &input, after, fx: &fx }.judge();
+        }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         if local.life == Life::Restored && found_out {
             next.life = Life::Lost;
@@ -133,21 +148,37 @@ impl Manager {
         if local.life == Life::Restored {
             fx.sends.retain(|(_, message)| !matches!(message, Message::Gossip(_)));
         }
-        let sends = self.cut(fx.sends);
+        let sends = self.cut(fx.sends, &mut next.broken);
         next.observe(local, &fx.journal);
         next.broken |= self.judge_sends(local, &next, &input, &sends);
         next.said = self.said(local, &next, &input, &sends);
         (next, sends)
     }
 
-    /// The node stops at any point between two steps and starts again with what its disk holds.
+    /// Starts the replica from its disk. Returns the violated duties, too.
+    pub(super) fn boot(
+        &self,
+        node: &ReplicaManager,
+        saved: Replica<Application>,
+    ) -> (ManagerState<Application>, u32) {
+        let mut fx = Effects::default();
+        let state = node.start(saved, &mut fx);
+        if self.disk == Disk::Drops(Asked::Timers) {
+            fx.start_timers.clear();
+        }
+        (state, if self.duties { starts_its_timers(node, &fx) } else { 0 })
+    }
+
+    /// Stops the replica between two steps, and starts it again from its disk.
     ///
     /// How long it is down does not matter: messages wait, or never come.
     pub fn crash(&self, local: &ManagerLocal) -> ManagerLocal {
         let mut next = local.clone();
         next.unwritten.clear();
         next.said = 0;
-        next.state = self.node.start(local.disk.clone(), &mut Effects::default());
+        let (state, broken) = self.boot(self.node_of(local), local.disk.clone());
+        next.state = state;
+        next.broken |= broken;
         if local.crashes != FOREVER {
             next.crashes -= 1;
         }
@@ -171,9 +202,9 @@ impl Manager {
         let pulled = matches!(input, Input::Message(_, Message::Pull { .. }));
         let same = |to: usize| {
             was.replica.replica_ts() == is.replica.replica_ts()
-                && was.table[to] == is.table[to]
-                && (!self.node.relays || was.table == is.table)
-                && was.owed[to] >= is.owed[to]
+                && was.known_by_peer[to] == is.known_by_peer[to]
+                && (!self.node.relays || was.known_by_peer == is.known_by_peer)
+                && was.pending_acks[to] >= is.pending_acks[to]
         };
         let peers = self.node.group.places();
         peers.fold(0, |said, to| {
@@ -183,7 +214,7 @@ impl Manager {
         })
     }
 
-    /// Folds the journal into the disk: what the handler wrote, not what memory holds.
+    /// Applies the journal to the disk, as the handler wrote it.
     fn journal(&self, next: &mut ManagerLocal, journal: &[Change<Application>]) {
         let rules = self.node.rules();
         for change in std::mem::take(&mut next.unwritten) {
@@ -204,15 +235,21 @@ impl Manager {
         }
     }
 
-    fn cut(&self, sends: Vec<Sent>) -> Vec<Sent> {
-        let whole = |(to, message)| match message {
+    fn cut(&self, sends: Vec<Sent>, broken: &mut u32) -> Vec<Sent> {
+        let mut whole = |(to, message)| match message {
             Message::Gossip(gossip) => {
-                let cut = gossip.fragments(self.records_per_gossip_max, |_| 1);
+                let mut cut = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
+                if self.disk == Disk::Drops(Asked::Fragments) {
+                    cut.truncate(1);
+                }
+                if self.duties {
+                    *broken |= fragments_are_faithful(&gossip, &cut);
+                }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
             }
             other => vec![(to, other)],
         };
-        sends.into_iter().flat_map(whole).collect()
+        sends.into_iter().flat_map(&mut whole).collect()
     }
 
     fn judge_sends(
@@ -221,12 +258,12 @@ impl Manager {
         next: &ManagerLocal,
         input: &Input<Application>,
         sends: &[Sent],
-    ) -> u16 {
+    ) -> u32 {
         let mut found = 0;
         let durable = next.disk.replica_ts();
         for (_, message) in sends {
             match message {
-                Message::UpdateReply { id, ts } => {
+                Message::UpdateReply { id, ts, .. } => {
                     let mut records = next.received.values().filter(|r| r.update.id == *id);
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= broken::REPLY;
@@ -252,13 +289,16 @@ impl Manager {
         found
     }
 
-    /// Does it do what it can do alone? (S44, P23)
+    /// Returns whether the replica serves all requests that it can serve alone.
     fn serves(&self, before: &ManagerLocal, input: &Input<Application>, sends: &[Sent]) -> bool {
         let replica = &before.state.replica;
         match input {
             Input::Message(_, Message::Update(update)) => {
                 let finished = replica.known(update.id).finished;
+                // An ordered update needs a majority.
+                let is_ordered = Application::order(&update.op) != Order::Causal;
                 finished
+                    || is_ordered
                     || sends.iter().any(|(_, m)| {
                         matches!(m, Message::UpdateReply { .. } | Message::Refused { .. })
                     })
@@ -276,4 +316,25 @@ fn is_late(local: &ManagerLocal, input: &Input<Application>) -> bool {
         Input::Message(_, Message::Update(update)) => local.forgotten.contains(&update.id),
         _ => false,
     }
+}
+
+/// Returns whether the fragments have the same content as their message, and none claims more than it
+/// carries.
+fn fragments_are_faithful(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> u32 {
+    let Some((last, others)) = cut.split_last() else { return broken::FRAGMENTS };
+    let carries = |g: &Gossip<Application>| {
+        let mut ts = Timestamp::zero(whole.ts.len());
+        g.log.iter().for_each(|r| ts.set(r.origin, r.key().seq));
+        ts
+    };
+    let is_part = |g: &Gossip<Application>| {
+        (g.complete, g.asks, g.epoch) == (false, whole.asks, whole.epoch)
+            && g.table.is_empty()
+            && g.ts == carries(g)
+            && !g.log.is_empty()
+    };
+    let rest = Gossip { log: last.log.clone(), ..whole.clone() };
+    let all = cut.iter().flat_map(|g| &g.log);
+    let holds = others.iter().all(is_part) && *last == rest && all.eq(&whole.log);
+    if holds { 0 } else { broken::FRAGMENTS }
 }

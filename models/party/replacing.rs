@@ -1,14 +1,14 @@
-//! A replica manager that loses its state, and the one that takes its place.
+//! A replica that loses its state, and the one that takes its place.
 //!
-//! Words between managers stand for the datagrams of the runtime's own (`src/runtime/joining.rs`, `copy.rs`):
-//! that a member has recorded the replacement, that the newcomer wants a copy, and the copy, whole. That it
-//! comes in pieces which cannot be mixed is the runtime's business, and is tested there.
+//! Words between managers stand for the datagrams of the runtime's own (`src/core/runtime/host/joining.rs`,
+//! `copy.rs`): that a member has recorded the replacement, that the newcomer wants a copy, and the copy,
+//! whole. That it comes in pieces which cannot be mixed is the runtime's business, and is tested there.
 
-use super::{Manager, ManagerLocal, Sent};
+use super::{Manager, ManagerLocal, Sent, broken};
 use crate::application::Application;
 use chinwag::{
-    Destination, Effects, Input, LogRecord, Message, RecordKey, Replica, ReplicaId, ReplicaManager,
-    RequestId, Sender,
+    Destination, Input, LogRecord, Message, RecordKey, Replica, ReplicaId, ReplicaManager,
+    RequestId, Sender, Service,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-/// What a manager is to the replacement of a model.
+/// The role of a replica in a replacement.
 #[derive(Clone, Debug, Default)]
 pub enum Part {
     /// Nobody is replaced.
@@ -28,6 +28,8 @@ pub enum Part {
     Stays(Box<ReplicaManager>),
     /// It takes the old one's place.
     New,
+    /// It was replaced before the start.
+    Gone,
 }
 
 /// Where a manager stands in it.
@@ -38,21 +40,21 @@ pub enum Life {
     Up,
     /// It has recorded the replacement, or is the new one and has its copy.
     Recorded,
-    /// It is the new one, and waits until so many others have recorded it, and for its copy.
+    /// A new replica. It waits until enough members have recorded the replacement, and then for its copy.
     Waits {
-        /// Bits of those who have said that they have.
+        /// The members that have confirmed this, as bits.
         confirmed: u16,
         /// It has asked for a copy.
         asked: bool,
     },
-    /// An old copy of its directory was put back. It takes no updates and gossips nothing: its peers tell it
-    /// what it has lost, and until they have, it waits (`src/runtime/joining.rs`).
+    /// It runs with an old copy of its data. It accepts no updates and sends no gossip until its peers have
+    /// reported the lost updates (`src/core/runtime/host/joining.rs`).
     Restored,
-    /// It is gone for good, or has found out that it has lost state, or was told that it is replaced.
+    /// It has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
     Lost,
 }
 
-/// What becomes of a manager of its own accord, or of the operator's.
+/// An event in the life of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Turn {
     /// A copy of its directory is made.
@@ -61,7 +63,7 @@ pub enum Turn {
     Restored,
     /// It is gone.
     Lost,
-    /// It starts with the configuration that says who is replaced.
+    /// It starts with the configuration that contains the replacement.
     Records,
     /// The new one asks the others once more whether they have recorded it.
     Asks,
@@ -69,7 +71,7 @@ pub enum Turn {
     Copies(ReplicaId),
 }
 
-/// What a newcomer gets: the replica, and the ghosts of whoever gave it.
+/// The copy for a new replica: the data, and the ghost state of its source.
 #[derive(Serialize, Deserialize)]
 struct Copy {
     replica: Replica<Application>,
@@ -90,7 +92,7 @@ impl Manager {
         }
     }
 
-    /// What may become of it.
+    /// Returns the possible events.
     pub fn turns(&self, local: &ManagerLocal) -> Vec<Turn> {
         match (&self.part, local.life) {
             (Part::Old, Life::Up) => {
@@ -103,7 +105,7 @@ impl Manager {
                 let peers = self.node.group.members().filter(|peer| *peer != self.node.id);
                 let peers: Vec<_> = peers.collect();
                 let confirmed = confirmed.count_ones() as usize;
-                match (self.node.rules().may_copy)(confirmed, peers.len()) {
+                match self.node.rules().may_copy(confirmed, peers.len()) {
                     true => peers.into_iter().map(Turn::Copies).collect(),
                     false => Vec::new(),
                 }
@@ -112,8 +114,7 @@ impl Manager {
         }
     }
 
-    /// Of these, what comes about in the end: whoever is to be replaced is stopped, and is replaced. What may
-    /// have been lost is asked for again.
+    /// Returns the events that must happen in the end: the lost replica is stopped and replaced.
     pub fn fair_turns(&self, local: &ManagerLocal) -> Vec<Turn> {
         let mut turns = self.turns(local);
         if let Life::Waits { confirmed, .. } = local.life {
@@ -131,20 +132,23 @@ impl Manager {
     /// It becomes so.
     pub fn turn(&self, local: &ManagerLocal, turn: Turn) -> (ManagerLocal, Vec<Sent>) {
         let mut next = local.clone();
-        let mut fx = Effects::default();
         match turn {
             Turn::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             Turn::Restored => {
                 let empty = || Replica::empty(self.node.group.updatable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
-                next.state = self.node.start(next.disk.clone(), &mut fx);
+                self.reboot(&mut next);
                 (next.life, next.said) = (Life::Restored, 0);
             }
             Turn::Lost => (next.life, next.backup) = (Life::Lost, None),
             Turn::Records => {
                 next.life = Life::Recorded;
                 next.said = 0;
-                next.state = self.node_of(&next).start(local.disk.clone(), &mut fx);
+                let starts_epoch = self.node_of(&next).group.epoch == self.node.group.epoch + 1;
+                if self.duties && !(starts_epoch && widens_faithfully(&local.disk)) {
+                    next.broken |= broken::UNSOUND;
+                }
+                self.reboot(&mut next);
                 let newcomers = self.node_of(&next).group;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
                 return (next, newcomer.map(|to| self.says(to, RECORDED.to_vec())).collect());
@@ -162,8 +166,8 @@ impl Manager {
         (next, Vec::new())
     }
 
-    /// What a manager does that is no member, or not yet, or is asked for a copy; none if it does what all
-    /// do.
+    /// Handles messages of the replacement, and messages to a replica that is not a member. Returns `None`
+    /// for all others.
     pub(super) fn apart(
         &self,
         local: &ManagerLocal,
@@ -207,9 +211,16 @@ impl Manager {
     fn install(&self, next: &mut ManagerLocal, copy: &[u8]) {
         let Copy { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
-        next.state = self.node.start(replica.clone(), &mut Effects::default());
         (next.disk, next.received, next.forgotten) = (replica, received, forgotten);
         next.life = Life::Recorded;
+        self.reboot(next);
+    }
+
+    /// Starts the replica from its disk in its present role.
+    fn reboot(&self, next: &mut ManagerLocal) {
+        let (state, broken) = self.boot(self.node_of(next), next.disk.clone());
+        next.state = state;
+        next.broken |= broken;
     }
 
     fn says(&self, to: ReplicaId, body: Vec<u8>) -> Sent {
@@ -229,13 +240,37 @@ impl ManagerLocal {
         matches!(self.life, Life::Waits { .. })
     }
 
-    /// Does it speak of its own accord?
+    /// Returns whether the replica sends messages without being asked.
     pub fn speaks(&self) -> bool {
         !self.waits_for_copy() && !self.is_lost()
     }
 }
 
-/// What a word between managers is, for people.
+/// Returns whether a further entry in the timestamps of a replica adds only zeros. In the models, the entry
+/// exists from the start. A deployed replica adds it when it records a replacement.
+fn widens_faithfully(replica: &Replica<Application>) -> bool {
+    let entries = replica.replica_ts().len() + 1;
+    let wide = replica.widened(entries);
+    let mut value = replica.value().clone();
+    value.resize_timestamps(entries);
+    let records = replica.log().zip(wide.log()).all(|(was, is)| {
+        let (ts, prev) = (was.ts.widened(entries), was.update.prev.widened(entries));
+        (is.key(), &is.ts, &is.update.prev) == (was.key(), &ts, &prev)
+    });
+    let executed = replica.executed().iter().map(|(id, ts)| (*id, ts.widened(entries)));
+    let waiting = |replica: &Replica<_>| replica.pending().map(|r| r.key()).collect::<Vec<_>>();
+    records
+        && replica.log().len() == wide.log().len()
+        && executed.eq(wide.executed().iter().map(|(id, ts)| (*id, ts.clone())))
+        && waiting(replica) == waiting(&wide)
+        && *wide.value() == value
+        && wide.watermarks() == replica.watermarks()
+        && *wide.value_ts() == replica.value_ts().widened(entries)
+        && *wide.replica_ts() == replica.replica_ts().widened(entries)
+        && *wide.discarded() == replica.discarded().widened(entries)
+}
+
+/// Returns the printed name of a message of the replacement.
 pub fn word(body: &[u8]) -> &'static str {
     match body {
         RECORDED => "the replacement that it has recorded",

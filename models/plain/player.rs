@@ -15,8 +15,8 @@ use std::borrow::Cow;
 #[derive(Clone, Debug)]
 pub struct Player(pub(super) Party);
 
-/// The address of whichever manager takes a request first, and that of whichever updatable one does. No actor
-/// has them, so stateright leaves such envelopes to us.
+/// The addresses for a request to any replica, and to any writable replica. No actor has these addresses,
+/// so stateright leaves the messages to this module.
 ///
 /// The alternative, to choose when the request is sent, has the same behaviours and more states.
 pub(super) const ANY_REPLICA: usize = 1_000;
@@ -50,8 +50,8 @@ impl Player {
         }
     }
 
-    /// The retry timers that run are those of what is under way: the parties keep to themselves which timers
-    /// the handlers ask for. (`chinwag::actor` obeys the handlers.)
+    /// Retry timers follow from the requests in progress, because the parties do not expose the timers.
+    /// (`chinwag::actor` obeys the handlers.)
     fn retime(&self, before: &Local, after: &Local, o: &mut Out<Self>) {
         let (Local::Client(before), Local::Client(after)) = (before, after) else { return };
         for number in before.state.in_flight.keys() {

@@ -1,26 +1,28 @@
 //! Timestamps, logs, tables and the journal.
 
+use super::duties::kept;
 use crate::{
-    party::{ClientLocal, ManagerLocal, broken},
+    party::{ManagerLocal, broken},
     view::View,
 };
 use chinwag::{RecordKey, ReplicaId, Timestamp};
 
-/// Vectors have one entry for each updatable manager, tables a row for each member, and the value reflects
-/// what the executed table would answer.
+/// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
+/// one row for each member, and the value agrees with the deduplication table.
 pub fn is_in_good_shape(view: &View<'_>) -> bool {
     let entries = usize::from(view.setting.group.updatable);
-    view.managers.iter().all(|(_, m)| {
-        let (replica, table) = (&m.state.replica, &m.state.table);
-        replica.value_ts().len() == entries
-            && replica.replica_ts().len() == entries
-            && table.len() == usize::from(view.setting.group.replicas)
-            && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
-            && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
-    })
+    kept(view, broken::UNSOUND)
+        && view.managers.iter().all(|(_, m)| {
+            let (replica, table) = (&m.state.replica, &m.state.known_by_peer);
+            replica.value_ts().len() == entries
+                && replica.replica_ts().len() == entries
+                && table.len() == usize::from(view.setting.group.replicas)
+                && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
+                && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
+        })
 }
 
-/// No entry of any timestamp is beyond what its own manager has issued.
+/// No timestamp counts updates that its replica has not recorded.
 pub fn nothing_from_the_future(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
         !view.setting.group.is_updatable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
@@ -31,26 +33,26 @@ pub fn nothing_from_the_future(view: &View<'_>) -> bool {
         let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
         issued(k, m, replica.replica_ts())
             && (!honest || issued(k, m, replica.value_ts()))
-            && a.state.table.iter().all(|row| issued(k, m, row))
+            && a.state.known_by_peer.iter().all(|row| issued(k, m, row))
             && log
     });
     let clients = view.meetings().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
     managers && clients
 }
 
-/// A record's timestamp is what its client had seen, with the manager's own new count in it. Its past does
-/// not contain the update itself, and claims nothing that the client did not (C4c).
+/// The timestamp of a record contains the updates that its client had seen, and the record itself. It
+/// contains nothing else, except for ordered updates if a barrier was raised.
 pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         m.records().all(|r| {
             let RecordKey { origin, seq } = r.key();
-            r.update.prev.get(origin) < seq && r.ts == r.update.prev.with(origin, seq)
+            r.update.prev.get(origin) < seq && r.is_stamped()
         })
     })
 }
 
 /// One key, one record; one timestamp, one record. Also of those that are lost: a number that a client may
-/// have seen is not given again (C17).
+/// have seen is not given again.
 pub fn stamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
@@ -58,14 +60,15 @@ pub fn stamps_are_unique(view: &View<'_>) -> bool {
     })
 }
 
-/// The value reflects only what is, or was, in the log.
+/// The value contains only updates that are or were in the log.
 pub fn value_within_log(view: &View<'_>) -> bool {
     view.managers
         .iter()
         .all(|(_, m)| m.state.replica.replica_ts().covers(m.state.replica.value_ts()))
 }
 
-/// A manager received exactly what its replica timestamp counts, and its log has what it has not discarded.
+/// A replica has received exactly the updates in its replica timestamp. Its log contains those that are not
+/// discarded.
 pub fn log_has_no_holes(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
@@ -81,21 +84,21 @@ pub fn log_has_no_holes(view: &View<'_>) -> bool {
     })
 }
 
-/// No timestamp of a manager or front end ever goes down, but for what a crash takes.
+/// No timestamp decreases, except after a crash.
 pub fn timestamps_grow(view: &View<'_>) -> bool {
     kept(view, broken::MONOTONE)
 }
 
-/// What the table says of a peer, the peer has; and we have it too (T3).
+/// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
 pub fn knowledge_is_true(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (j, b))| {
-        let known = &a.state.table[j.index()];
+        let known = &a.state.known_by_peer[j.index()];
         b.state.replica.replica_ts().covers(known) && a.state.replica.replica_ts().covers(known)
     })
 }
 
-/// Whoever needs a record has received it when anyone discards it. What a read-only replica keeps matters to
-/// no other read-only one.
+/// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
+/// for each other.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     let group = view.setting.group;
     view.manager_pairs().all(|((i, a), (j, b))| {
@@ -104,7 +107,7 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     })
 }
 
-/// What was discarded ran here, and the value says so.
+/// Discarded records are applied.
 pub fn discarded_has_run(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (ran, replica) = (m.ran(), &m.state.replica);
@@ -125,18 +128,18 @@ pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
     kept(view, broken::READ_ONLY)
 }
 
-/// Whatever a sent message claims was on disk before.
+/// All updates in a sent message are on disk.
 pub fn durable_before_sent(view: &View<'_>) -> bool {
     kept(view, broken::DURABLE)
 }
 
-/// What the journal makes of an empty replica is the replica.
+/// The journal reproduces the replica from an empty one.
 pub fn journal_accounts(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.disk == m.state.replica)
 }
 
-/// It replies to every update and answers every query that its value is new enough for, whoever can be
-/// reached.
+/// The replica replies to every update, and to every query whose dependencies it has applied, without
+/// contact to others.
 pub fn alone_it_serves(view: &View<'_>) -> bool {
     kept(view, broken::AVAILABLE)
 }
@@ -166,9 +169,4 @@ pub fn forgotten_everywhere(view: &View<'_>) -> bool {
         a.forgotten.is_empty()
             || b.records().all(|r| !a.forgotten.contains(&r.update.id) || known(r))
     })
-}
-
-fn kept(view: &View<'_>, promise: u16) -> bool {
-    let managers = view.managers.iter().map(|(_, m)| m.broken);
-    managers.chain(view.clients.iter().map(|c: &&ClientLocal| c.broken)).all(|b| b & promise == 0)
 }

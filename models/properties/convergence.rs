@@ -2,13 +2,16 @@
 //! lost at joins and cycles of the state graph (STATERIGHT, "Traps").
 
 use crate::{application::Tags, party::ManagerLocal, view::View};
-use chinwag::RecordKey;
+use chinwag::{LogRecord, RecordKey};
 
-/// After a step, no update waits whose past is reflected, and no query that could be answered (T2).
+/// After a step, no update waits whose past is reflected, and no query that could be answered.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
-        replica.pending().all(|r| !value_ts.covers(&r.update.prev))
+        let waits = |r: &LogRecord<_>| {
+            !value_ts.covers(&r.update.prev) || r.awaited_barrier(value_ts).is_some()
+        };
+        replica.pending().all(|r| waits(r))
             && m.state.waiting.values().all(|q| !value_ts.covers(&q.prev))
     })
 }
@@ -22,12 +25,17 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     })
 }
 
-/// Two managers that have executed the same updates answer alike, whatever order they ran in.
+/// Two replicas with the same updates give the same answers, independent of the order.
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let show = |m: &ManagerLocal| m.state.replica.value().value.show();
         a.ran() != b.ran() || show(a) == show(b)
     })
+}
+
+/// The value of each replica has the properties that the service itself demands.
+pub fn services_own(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
 /// When no message is under way and nobody has a reason to send one, all hold and reflect the same.
@@ -38,20 +46,20 @@ pub fn idle_is_equal(view: &View<'_>) -> bool {
     })
 }
 
-/// Every update that a client asked for has run at every manager, but for what was lost with a manager and
-/// what builds on that.
+/// Every replica has applied every update, except lost updates and those that depend on them.
 pub fn all_executed_everywhere(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let waiting: Tags = replica.pending().map(|r| r.update.op.tag).collect();
-        let known = m.ran().or(waiting).or(lost_updates(view));
+        let abandoned = view.clients.iter().fold(Tags::default(), |all, c| all.or(c.abandoned));
+        let known = m.ran().or(waiting).or(lost_updates(view)).or(abandoned);
         replica.pending().all(|r| view.waits_for_lost(&r.update.prev))
             && view.setting.asked.within(known)
     })
 }
 
-/// The updates that a lost manager alone had, and those that a client never asks for because it waits for
-/// what it once saw of them (C19).
+/// Returns the updates that only a lost replica had, and the updates that clients never send because they
+/// depend on lost ones.
 fn lost_updates(view: &View<'_>) -> Tags {
     let held = |r: &&crate::view::Record| {
         view.managers.iter().any(|(_, m)| m.received.contains_key(&r.key()))
@@ -65,8 +73,7 @@ fn lost_updates(view: &View<'_>) -> Tags {
     alone.or(if stuck { unasked } else { Tags::default() })
 }
 
-/// Every client is through with its script, but for one that waits for an update that it saw and that is
-/// lost.
+/// Every client has finished its requests, except clients that wait for a lost update which they have seen.
 pub fn all_answered(view: &View<'_>) -> bool {
     view.clients.iter().all(|c| {
         c.must.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
@@ -74,7 +81,7 @@ pub fn all_answered(view: &View<'_>) -> bool {
     })
 }
 
-/// No log holds anything, but from what waits for a lost update onwards.
+/// All logs are empty, except for records that depend on a lost update.
 pub fn logs_drain(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
@@ -86,8 +93,8 @@ pub fn logs_drain(view: &View<'_>) -> bool {
     })
 }
 
-/// Only updates that no later one of their front end has acknowledged are still in the executed table, unless
-/// what acknowledges them cannot leave a log.
+/// The deduplication table contains only updates without a later acknowledgement, unless the acknowledging
+/// record cannot leave a log.
 pub fn executed_table_drains(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;

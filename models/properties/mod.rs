@@ -1,11 +1,12 @@
-//! What is promised: one line a property, each with its source, its scope and its predicate.
+//! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
+//! them.
 //!
-//! `Pn` is PROTOCOL section 3. A property is judged by the checker, the simulator and the trace checker
-//! alike.
+//! The checker, the simulator and the trace checker judge the same properties.
 
 mod bookkeeping;
 mod causality;
 mod convergence;
+mod duties;
 mod premises;
 mod sessions;
 mod witnesses;
@@ -14,7 +15,7 @@ pub use premises::{Premise, premise_of};
 
 use crate::view::View;
 
-/// What a property needs to see at once.
+/// The part of a state that a property needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Each node by itself.
@@ -32,7 +33,7 @@ pub enum Scope {
 pub enum Kind {
     /// It holds at every moment (within its scope).
     Always,
-    /// A witness: it holds at some moment, so that what is promised of it is not promised of nothing.
+    /// A reachability check: the situation must occur, so that other properties are not trivially true.
     Sometimes,
 }
 
@@ -41,21 +42,18 @@ pub enum Kind {
 pub struct Property {
     /// The promise in words.
     pub sentence: &'static str,
-    /// Where it comes from.
-    pub source: &'static str,
     /// How it is meant.
     pub kind: Kind,
-    /// What it needs to see.
+    /// The necessary part of the state.
     pub scope: Scope,
     /// Does it hold of this view?
     pub holds: fn(&View<'_>) -> bool,
 }
 
 macro_rules! properties {
-    ($($kind:ident $scope:ident $source:literal $sentence:literal => $holds:path;)*) => {
+    ($($kind:ident $scope:ident $sentence:literal => $holds:path;)*) => {
         &[$(Property {
             sentence: $sentence,
-            source: $source,
             kind: Kind::$kind,
             scope: Scope::$scope,
             holds: $holds,
@@ -66,87 +64,116 @@ macro_rules! properties {
 /// Everything that is promised, and every witness.
 #[rustfmt::skip]
 pub const PROPERTIES: &[Property] = properties! {
-    Always Node "P1"        "the replica is in good shape"                               => bookkeeping::is_in_good_shape;
-    Always Pair "P2"        "no timestamp speaks of updates that do not exist"           => bookkeeping::nothing_from_the_future;
-    Always Node "P3"        "a timestamp is the past with one new update in it"          => bookkeeping::stamps_are_the_past_plus_one;
-    Always Pair "P3"        "a timestamp names one update"                               => bookkeeping::stamps_are_unique;
-    Always Node "P4"        "the value never runs ahead of the log"                      => bookkeeping::value_within_log;
-    Always Node "P5"        "the log has no holes"                                       => bookkeeping::log_has_no_holes;
-    Always Node "P6"        "the value reflects exactly what its timestamp covers"       => causality::value_is_what_its_timestamp_covers;
-    Always Pair "P7"        "a timestamp covers the past of what it covers"              => causality::timestamps_are_closed;
-    Always Pair "P8"        "execution respects causality"                               => causality::execution_respects_causality;
-    Always Pair "P8"        "execution respects what clients had seen"                   => causality::execution_respects_what_clients_saw;
-    Always Node "P9"        "an update is executed at most once"                         => causality::at_most_once;
-    Always Node "P9b"       "no update is taken for another"                             => causality::no_false_duplicate;
-    Always Node "P9 S27"    "a manager makes one record of an update"                    => bookkeeping::one_record_each;
-    Always Node "P10"       "a client reads its own writes"                              => sessions::reads_own_writes;
-    Always Node "P10"       "a client never sees less than it has seen"                  => sessions::reads_are_monotonic;
-    Always Node "P8 S48"    "a client sees what it was told of"                          => sessions::sees_what_it_was_told;
-    Always Pair "P10b"      "a client's writes run in its order"                         => sessions::writes_are_monotonic;
-    Always Pair "P10c"      "a write runs after what its client had read"                => sessions::writes_follow_reads;
-    Always Node "P11"       "an answer is as new as was asked for"                       => sessions::answers_are_fresh;
-    Always Pair "P11 S21"   "an answer reflects what its timestamp covers"               => sessions::answers_reflect_their_timestamp;
-    Always Node "P12"       "no timestamp goes down"                                     => bookkeeping::timestamps_grow;
-    Always Pair "P12 C7"    "knowledge of a peer is never overestimated"                 => bookkeeping::knowledge_is_true;
-    Always Pair "P13 C13"   "a record leaves a log only when everyone has it"            => bookkeeping::discarded_is_everywhere;
-    Always Node "P14"       "a record leaves a log only when it has run there"           => bookkeeping::discarded_has_run;
-    Always Node "P17"       "nothing waits that need not wait"                           => convergence::nothing_ready_waits;
-    Always Pair "P19"       "equal timestamps mean equal values"                         => convergence::equal_timestamps_equal_values;
-    Always Pair "P19"       "equal updates mean equal answers"                           => convergence::equal_updates_equal_answers;
-    Always Node "P20"       "a reply covers every record of its update"                  => bookkeeping::replies_cover;
-    Always Node "P21"       "a read-only replica makes no record"                        => bookkeeping::read_only_makes_no_record;
-    Always Node "P22"       "nothing is sent before it is durable"                       => bookkeeping::durable_before_sent;
-    Always Node "P22"       "the journal accounts for the replica"                       => bookkeeping::journal_accounts;
-    Always Node "P23"       "a replica manager alone takes updates and answers"          => bookkeeping::alone_it_serves;
-    Always Node "P25 C16"   "a record is journalled once"                                => bookkeeping::journalled_once;
-    Always Node "P26"       "what was forgotten never comes back"                        => bookkeeping::forgotten_stays_away;
-    Always Pair "P26"       "what was forgotten is recorded nowhere again"               => bookkeeping::forgotten_everywhere;
-    Always Idle "P16"       "when all is quiet, all are equal"                           => convergence::idle_is_equal;
-    Always End  "P16"       "every update ends up executed everywhere"                   => convergence::all_executed_everywhere;
-    Always End  "P8 P10"    "what clients saw is causally consistent"                    => crate::histories::histories_are_causal;
-    Always End  "P17"       "every query ends up answered"                               => convergence::all_answered;
-    Always End  "P15 C14"   "the logs end up empty"                                      => convergence::logs_drain;
-    Always End  "P15 P25"   "the executed table ends up with what is not acknowledged"   => convergence::executed_table_drains;
+    Always Node "replica state is well-formed"                                                   => bookkeeping::is_in_good_shape;
+    Always Pair "timestamps refer only to existing updates"                                      => bookkeeping::nothing_from_the_future;
+    Always Node "an update's timestamp is its dependencies plus itself"                          => bookkeeping::stamps_are_the_past_plus_one;
+    Always Pair "timestamps are unique"                                                          => bookkeeping::stamps_are_unique;
+    Always Node "the value contains only received updates"                                       => bookkeeping::value_within_log;
+    Always Node "the log has no gaps"                                                            => bookkeeping::log_has_no_holes;
+    Always Node "the value contains exactly the updates that its timestamp covers"               => causality::value_is_what_its_timestamp_covers;
+    Always Pair "timestamps are causally closed"                                                 => causality::timestamps_are_closed;
+    Always Pair "updates are applied in causal order"                                            => causality::execution_respects_causality;
+    Always Pair "updates are applied after everything their clients had seen"                    => causality::execution_respects_what_clients_saw;
+    Always Pair "ordered updates have one order"                                                 => causality::ordered_updates_agree;
+    Always Pair "an immediate update has one place among all updates"                            => causality::immediate_updates_have_one_place;
+    Always Node "an update is applied at most once"                                              => causality::at_most_once;
+    Always Node "no update is mistaken for another"                                              => causality::no_false_duplicate;
+    Always Node "a replica records an update once"                                               => bookkeeping::one_record_each;
+    Always Node "read your writes"                                                               => sessions::reads_own_writes;
+    Always Node "monotonic reads"                                                                => sessions::reads_are_monotonic;
+    Always Node "a client sees updates that other clients told it about"                         => sessions::sees_what_it_was_told;
+    Always Pair "monotonic writes"                                                               => sessions::writes_are_monotonic;
+    Always Pair "writes follow reads"                                                            => sessions::writes_follow_reads;
+    Always Node "a read reflects everything its session has seen"                                => sessions::answers_are_fresh;
+    Always Pair "an answer contains the updates that its timestamp covers"                       => sessions::answers_reflect_their_timestamp;
+    Always Node "timestamps never decrease"                                                      => bookkeeping::timestamps_grow;
+    Always Pair "a replica never overestimates the data of a peer"                               => bookkeeping::knowledge_is_true;
+    Always Pair "a log record is discarded only after every replica has it"                      => bookkeeping::discarded_is_everywhere;
+    Always Node "a log record is discarded only after it is applied"                             => bookkeeping::discarded_has_run;
+    Always Node "nothing stays blocked once its dependencies are met"                            => convergence::nothing_ready_waits;
+    Always Pair "replicas with equal timestamps have equal values"                               => convergence::equal_timestamps_equal_values;
+    Always Pair "replicas with equal updates give equal answers"                                 => convergence::equal_updates_equal_answers;
+    Always Node "values have the properties of their service"                                    => convergence::services_own;
+    Always Node "a reply covers every record of its update"                                      => bookkeeping::replies_cover;
+    Always Node "a read-only replica records no updates"                                         => bookkeeping::read_only_makes_no_record;
+    Always Node "nothing is sent before it is durable"                                           => bookkeeping::durable_before_sent;
+    Always Node "the journal reproduces the replica"                                             => bookkeeping::journal_accounts;
+    Always Node "an isolated replica still serves clients"                                       => bookkeeping::alone_it_serves;
+    Always Node "a record is journalled once"                                                    => bookkeeping::journalled_once;
+    Always Node "a late duplicate is never applied again"                                        => bookkeeping::forgotten_stays_away;
+    Always Pair "a late duplicate is never recorded again"                                       => bookkeeping::forgotten_everywhere;
+    Always Node "an update acknowledges exactly the finished requests"                           => duties::acknowledges_exactly;
+    Always Node "a request stays the same until it is answered"                                  => duties::requests_stay_the_same;
+    Always Node "an open request goes to the next replica"                                       => duties::requests_go_where_they_should;
+    Always Node "a client gets each reply once"                                                  => duties::replies_are_reported_once;
+    Always Node "a request waits only for the replies that it depends on"                        => duties::requests_wait_for_replies_only;
+    Always Node "a session's timestamp covers exactly its replies"                               => duties::sessions_cover_their_replies;
+    Always Node "client requests never exceed a limit"                                           => duties::limits_are_kept;
+    Always Node "a timer runs for each peer and each open request"                               => duties::timers_run;
+    Always Node "gossip carries exactly the records that a peer may lack"                        => duties::gossip_is_exact;
+    Always Node "fragments have the same content as their message"                               => duties::fragments_are_faithful;
+    Always Node "a replica accepts gossip up to the first gap"                                   => duties::gossip_is_heard;
+    Always Node "a replica that lost updates reports it"                                         => duties::loss_is_reported;
+    Always Node "a replica requests missing updates at once"                                     => duties::missing_updates_are_fetched;
+    Always Node "a full batch goes to every partner at once"                                     => duties::batches_are_sent;
+    Always Node "a log record is discarded once every replica is known to have it"               => duties::logs_are_collected;
+    Always Node "discarding a record removes the identifiers that it acknowledges"               => duties::acknowledged_ids_are_forgotten;
+    Always Node "each request gets the correct reply"                                            => duties::replies_are_due;
+    Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
+    Always End  "every update is eventually applied everywhere"                                  => convergence::all_executed_everywhere;
+    Always End  "client histories are causally consistent"                                       => crate::histories::histories_are_causal;
+    Always End  "every query is eventually answered"                                             => convergence::all_answered;
+    Always End  "logs are eventually empty"                                                      => convergence::logs_drain;
+    Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::executed_table_drains;
 
-    Sometimes Node "S25"    "an update has run"                                          => witnesses::an_update_ran;
-    Sometimes Pair "S43"    "an update has run at two managers"                          => witnesses::an_update_ran_at_two;
-    Sometimes Pair "S36"    "a manager knows that a peer holds an update"                => witnesses::a_peer_is_known_to_hold;
-    Sometimes Node "P10"    "a client reads what it wrote"                               => witnesses::reads_what_it_wrote;
-    Sometimes Node "P10"    "a client that has read asks again"                          => witnesses::reads_again;
-    Sometimes Node "P10"    "a client asks that was told of an update"                   => witnesses::asks_after_hearsay;
-    Sometimes Node "P10b"   "a client writes twice"                                      => witnesses::writes_twice;
-    Sometimes Node "P10c"   "a client writes after it has read"                          => witnesses::writes_after_it_read;
-    Sometimes Node "S21"    "an answer shows an update"                                  => witnesses::an_answer_shows_an_update;
-    Sometimes Node "S19"    "an update waits for its past"                               => witnesses::an_update_waits;
-    Sometimes Node "S16"    "a query waits"                                              => witnesses::a_query_waits;
-    Sometimes Pair "S11"    "concurrent updates run in different orders"                 => witnesses::orders_differ;
-    Sometimes Pair "C10"    "one update is recorded twice"                               => witnesses::recorded_twice;
-    Sometimes Node "S41"    "a record is discarded"                                      => witnesses::a_record_is_discarded;
-    Sometimes Node "S42"    "an identifier is forgotten"                                 => witnesses::an_identifier_is_forgotten;
-    Sometimes Node "C11"    "a forgotten update is requested once more"                  => witnesses::a_late_duplicate;
-    Sometimes Node "S14"    "a client is told of an update before it has seen it"        => witnesses::told_before_read;
-    Sometimes Pair "C1"     "a timestamp covers a count that has not all run"            => witnesses::covered_out_of_order;
-    Sometimes Idle "P16"    "two updates are everywhere"                                 => witnesses::two_updates_are_everywhere;
+    Sometimes Node "an update is applied"                                                           => witnesses::an_update_ran;
+    Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_ran_at_two;
+    Sometimes Pair "an ordered update is applied at two replicas"                                   => witnesses::an_ordered_update_ran_at_two;
+    Sometimes Pair "an immediate update is applied at two replicas"                                 => witnesses::an_immediate_update_ran_at_two;
+    Sometimes Pair "a replica knows that a peer has an update"                                      => witnesses::a_peer_is_known_to_hold;
+    Sometimes Node "a client reads its own write"                                                   => witnesses::reads_what_it_wrote;
+    Sometimes Node "a client reads twice"                                                           => witnesses::reads_again;
+    Sometimes Node "a client reads after it was told about an update"                               => witnesses::asks_after_hearsay;
+    Sometimes Node "a client writes twice"                                                          => witnesses::writes_twice;
+    Sometimes Node "a client writes after a read"                                                   => witnesses::writes_after_it_read;
+    Sometimes Node "an answer contains an update"                                                   => witnesses::an_answer_shows_an_update;
+    Sometimes Node "an update waits for its dependencies"                                           => witnesses::an_update_waits;
+    Sometimes Node "a query waits"                                                                  => witnesses::a_query_waits;
+    Sometimes Pair "replicas apply concurrent updates in different orders"                          => witnesses::orders_differ;
+    Sometimes Pair "one update is recorded twice"                                                   => witnesses::recorded_twice;
+    Sometimes Node "a log record is discarded"                                                      => witnesses::a_record_is_discarded;
+    Sometimes Node "an identifier leaves the deduplication table"                                   => witnesses::an_identifier_is_forgotten;
+    Sometimes Node "a late duplicate arrives"                                                       => witnesses::a_late_duplicate;
+    Sometimes Node "a client is told about an update before it has read it"                         => witnesses::told_before_read;
+    Sometimes Pair "a value timestamp covers an update that is not applied yet"                     => witnesses::covered_out_of_order;
+    Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
 /// The promise that is judged by the engine and not of a view: there is no end without it.
-pub const SILENCE: Promise =
-    Promise { sentence: "every fair continuation becomes silent", source: "-" };
+pub const SILENCE: Promise = Promise { sentence: "gossip terminates" };
 
-/// What is promised, and where that comes from.
+/// The property that judges the `always(..)` of users' models.
+pub const OF_THE_SERVICE: &str = "values have the properties of their service";
+
+/// A property and its explanation.
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
     /// The promise in words.
     pub sentence: &'static str,
-    /// Where it comes from.
-    pub source: &'static str,
 }
 
 /// Everything that is promised, [`SILENCE`] last.
 pub fn promises() -> impl Iterator<Item = Promise> {
     let table = PROPERTIES.iter().filter(|property| property.kind == Kind::Always);
-    let table = table.map(|p| Promise { sentence: p.sentence, source: p.source });
+    let table = table.map(|p| Promise { sentence: p.sentence });
     table.chain([SILENCE])
+}
+
+/// Is it judged of each step by itself, by the handler's input and effects?
+pub fn is_of_a_step(sentence: &str) -> bool {
+    let first = index_of("an update acknowledges exactly the finished requests");
+    let last = index_of("each request gets the correct reply");
+    index_of(sentence).is_some_and(|at| first <= Some(at) && Some(at) <= last)
 }
 
 /// The place of a property in the table.

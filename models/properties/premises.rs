@@ -1,6 +1,6 @@
-//! What must have happened where a promise was judged, or it was kept for want of a test.
+//! Situations in which a property can be violated. A model without them does not test the property.
 
-/// What puts a promise to the test.
+/// A situation that tests a property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Premise {
     /// This witness.
@@ -16,104 +16,149 @@ pub fn premise_of(promise: &str) -> Option<Premise> {
 
 const PREMISES: &[(Premise, &[&str])] = &[
     (
-        Premise::Seen("an update has run"),
+        Premise::Seen("an update is applied"),
         &[
-            "the replica is in good shape",
-            "a timestamp is the past with one new update in it",
-            "the value never runs ahead of the log",
-            "the value reflects exactly what its timestamp covers",
+            "replica state is well-formed",
+            "an update's timestamp is its dependencies plus itself",
+            "the value contains only received updates",
+            "the value contains exactly the updates that its timestamp covers",
+            "values have the properties of their service",
         ],
     ),
     (
-        Premise::Seen("an update has run at two managers"),
+        Premise::Seen("an update is applied at two replicas"),
         &[
-            "no timestamp speaks of updates that do not exist",
-            "a timestamp names one update",
-            "the log has no holes",
-            "a timestamp covers the past of what it covers",
-            "equal timestamps mean equal values",
+            "timestamps refer only to existing updates",
+            "timestamps are unique",
+            "the log has no gaps",
+            "timestamps are causally closed",
+            "replicas with equal timestamps have equal values",
         ],
     ),
     (
-        Premise::Seen("an update waits for its past"),
-        &["execution respects causality", "nothing waits that need not wait"],
+        Premise::Seen("an ordered update is applied at two replicas"),
+        &["ordered updates have one order"],
+    ),
+    (
+        Premise::Seen("an immediate update is applied at two replicas"),
+        &["an immediate update has one place among all updates"],
+    ),
+    (
+        Premise::Seen("an update waits for its dependencies"),
+        &[
+            "updates are applied in causal order",
+            "nothing stays blocked once its dependencies are met",
+        ],
     ),
     (
         Premise::Seen("one update is recorded twice"),
         &[
-            "an update is executed at most once",
-            "no update is taken for another",
+            "an update is applied at most once",
+            "no update is mistaken for another",
             "a reply covers every record of its update",
         ],
     ),
-    (Premise::Happens("retry"), &["a manager makes one record of an update"]),
     (
-        Premise::Seen("a client reads what it wrote"),
-        &["a client reads its own writes", "what clients saw is causally consistent"],
-    ),
-    (
-        Premise::Seen("a client that has read asks again"),
-        &["a client never sees less than it has seen"],
-    ),
-    (
-        Premise::Seen("a client asks that was told of an update"),
-        &["a client sees what it was told of"],
-    ),
-    (Premise::Seen("a client writes twice"), &["a client's writes run in its order"]),
-    (
-        Premise::Seen("a client writes after it has read"),
+        Premise::Happens("retry"),
         &[
-            "execution respects what clients had seen",
-            "a write runs after what its client had read",
+            "a replica records an update once",
+            "a request stays the same until it is answered",
+            "an open request goes to the next replica",
+            "a timer runs for each peer and each open request",
         ],
+    ),
+    (
+        Premise::Happens("update reply"),
+        &[
+            "a client gets each reply once",
+            "a session's timestamp covers exactly its replies",
+            "each request gets the correct reply",
+        ],
+    ),
+    (
+        Premise::Seen("a client reads its own write"),
+        &["read your writes", "client histories are causally consistent"],
+    ),
+    (Premise::Seen("a client reads twice"), &["monotonic reads"]),
+    (
+        Premise::Seen("a client reads after it was told about an update"),
+        &["a client sees updates that other clients told it about"],
+    ),
+    (
+        Premise::Seen("a client writes twice"),
+        &[
+            "monotonic writes",
+            "an update acknowledges exactly the finished requests",
+            "a request waits only for the replies that it depends on",
+        ],
+    ),
+    (
+        Premise::Seen("a client writes after a read"),
+        &["updates are applied after everything their clients had seen", "writes follow reads"],
     ),
     (
         Premise::Seen("a query waits"),
-        &["an answer is as new as was asked for", "every query ends up answered"],
-    ),
-    (Premise::Seen("an answer shows an update"), &["an answer reflects what its timestamp covers"]),
-    (
-        Premise::Seen("a manager knows that a peer holds an update"),
-        &["knowledge of a peer is never overestimated"],
+        &["a read reflects everything its session has seen", "every query is eventually answered"],
     ),
     (
-        Premise::Seen("a record is discarded"),
+        Premise::Seen("an answer contains an update"),
+        &["an answer contains the updates that its timestamp covers"],
+    ),
+    (
+        Premise::Seen("a replica knows that a peer has an update"),
+        &["a replica never overestimates the data of a peer"],
+    ),
+    (
+        Premise::Seen("a log record is discarded"),
         &[
-            "a record leaves a log only when everyone has it",
-            "a record leaves a log only when it has run there",
-            "the logs end up empty",
+            "a log record is discarded only after every replica has it",
+            "a log record is discarded only after it is applied",
+            "logs are eventually empty",
+            "a log record is discarded once every replica is known to have it",
         ],
     ),
     (
-        Premise::Seen("an identifier is forgotten"),
+        Premise::Seen("an identifier leaves the deduplication table"),
         &[
-            "what was forgotten is recorded nowhere again",
-            "the executed table ends up with what is not acknowledged",
+            "a late duplicate is never recorded again",
+            "discarding a record removes the identifiers that it acknowledges",
+            "the deduplication table eventually holds only unacknowledged updates",
         ],
     ),
+    (Premise::Seen("a late duplicate arrives"), &["a late duplicate is never applied again"]),
     (
-        Premise::Seen("a forgotten update is requested once more"),
-        &["what was forgotten never comes back"],
+        Premise::Seen("replicas apply concurrent updates in different orders"),
+        &["replicas with equal updates give equal answers"],
     ),
     (
-        Premise::Seen("concurrent updates run in different orders"),
-        &["equal updates mean equal answers"],
+        Premise::Seen("two updates are applied everywhere"),
+        &["idle replicas are equal", "every update is eventually applied everywhere"],
     ),
     (
-        Premise::Seen("two updates are everywhere"),
-        &["when all is quiet, all are equal", "every update ends up executed everywhere"],
+        Premise::Happens("refused"),
+        &["a read-only replica records no updates", "client requests never exceed a limit"],
     ),
-    (Premise::Happens("refused"), &["a read-only replica makes no record"]),
+    (Premise::Happens("restored"), &["a replica that lost updates reports it"]),
+    (Premise::Happens("pull"), &["a replica requests missing updates at once"]),
     (
         Premise::Happens("crash"),
         &[
-            "no timestamp goes down",
+            "timestamps never decrease",
             "nothing is sent before it is durable",
-            "the journal accounts for the replica",
+            "the journal reproduces the replica",
         ],
     ),
-    (Premise::Happens("query reply"), &["a replica manager alone takes updates and answers"]),
-    (Premise::Happens("gossip"), &["a record is journalled once"]),
+    (Premise::Happens("query reply"), &["an isolated replica still serves clients"]),
+    (
+        Premise::Happens("gossip"),
+        &[
+            "a record is journalled once",
+            "gossip carries exactly the records that a peer may lack",
+            "a replica accepts gossip up to the first gap",
+            "fragments have the same content as their message",
+            "a full batch goes to every partner at once",
+        ],
+    ),
 ];
 
 #[cfg(test)]

@@ -1,20 +1,20 @@
-//! What one client sees over time. Most are judged when the answer comes, against what the client had done,
-//! read and heard when it asked (C21c); no timestamp is looked at.
+//! The session guarantees. Most are judged when an answer arrives, by the actions of the client and without
+//! timestamps.
 
-use super::causality::ran_after;
+use super::{causality::ran_after, duties::kept};
 use crate::{application::Tags, party::broken, view::View};
 
-/// Every answer shows what the client itself had asked for before.
+/// Every answer contains the client's earlier updates.
 pub fn reads_own_writes(view: &View<'_>) -> bool {
     kept(view, broken::OWN_WRITES)
 }
 
-/// Every answer shows what earlier answers showed.
+/// Every answer contains all updates of earlier answers.
 pub fn reads_are_monotonic(view: &View<'_>) -> bool {
     kept(view, broken::READS)
 }
 
-/// Every answer shows what other clients had told of.
+/// Every answer contains the updates that other clients had mentioned.
 pub fn sees_what_it_was_told(view: &View<'_>) -> bool {
     kept(view, broken::HEARSAY)
 }
@@ -24,17 +24,17 @@ pub fn writes_are_monotonic(view: &View<'_>) -> bool {
     ran_after(view, |cause| cause.own)
 }
 
-/// What a client had read runs before what it then writes, everywhere.
+/// Every replica applies the updates that a client had read before the client's next update.
 pub fn writes_follow_reads(view: &View<'_>) -> bool {
     ran_after(view, |cause| cause.read)
 }
 
-/// The timestamp of an answer covers what was asked for.
+/// The timestamp of an answer covers the dependencies of the query.
 pub fn answers_are_fresh(view: &View<'_>) -> bool {
     kept(view, broken::FRESH)
 }
 
-/// What an answer's timestamp covers is in the answer.
+/// An answer contains all updates in its timestamp.
 pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
     view.meetings().all(|(client, _, manager)| {
         client.last.as_ref().is_none_or(|seen| {
@@ -43,8 +43,4 @@ pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
             covered.into_iter().all(|r| shown.has(r.update.op.tag))
         })
     })
-}
-
-fn kept(view: &View<'_>, promise: u16) -> bool {
-    view.clients.iter().all(|client| client.broken & promise == 0)
 }

@@ -1,6 +1,11 @@
-//! Situations that must occur, or what is promised of them is promised of nothing.
+//! Situations that must occur, because properties would otherwise be trivially true.
 
-use crate::{application::Tags, party::Cause, view::View};
+use super::causality::{immediate, ordered};
+use crate::{
+    application::Tags,
+    party::{Cause, ManagerLocal},
+    view::{Record, View},
+};
 use chinwag::RecordKey;
 
 /// A value reflects something.
@@ -17,7 +22,7 @@ pub fn an_update_ran_at_two(view: &View<'_>) -> bool {
 /// A timestamp table is not empty.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
     let zero = view.setting.group.zero();
-    view.manager_pairs().any(|((_, a), (j, _))| a.state.table[j.index()] != zero)
+    view.manager_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
 }
 
 /// An answer showed a client its own update.
@@ -31,7 +36,7 @@ pub fn reads_again(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| c.must.as_ref().is_some_and(shown))
 }
 
-/// A client waits for an answer that must show what it was told of.
+/// A client waits for an answer that must contain an update which another client mentioned.
 pub fn asks_after_hearsay(view: &View<'_>) -> bool {
     let told = |cause: &Cause| cause.told != Tags::default();
     view.clients.iter().any(|c| c.must.as_ref().is_some_and(told))
@@ -67,6 +72,20 @@ pub fn orders_differ(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| a.ran() == b.ran() && a.order() != b.order())
 }
 
+/// Two managers have applied the update at one position of the total order.
+pub fn an_ordered_update_ran_at_two(view: &View<'_>) -> bool {
+    view.manager_pairs().any(|((_, a), (_, b))| {
+        let has_run = |m: &ManagerLocal, r: &Record| m.ran().has(r.update.op.tag);
+        ordered(a).any(|r| has_run(a, r) && has_run(b, r))
+    })
+}
+
+/// Two replicas have applied an immediate update.
+pub fn an_immediate_update_ran_at_two(view: &View<'_>) -> bool {
+    view.manager_pairs()
+        .any(|((_, a), (_, b))| immediate(a).any(|tag| a.ran().has(tag) && b.ran().has(tag)))
+}
+
 /// Two managers have each made a record of one update.
 pub fn recorded_twice(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
@@ -92,12 +111,12 @@ pub fn a_late_duplicate(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| m.late)
 }
 
-/// A client knows by hearsay what it has not read.
+/// A client was told about an update that it has not read.
 pub fn told_before_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| !c.told.within(c.read.or(c.own)))
 }
 
-/// A value timestamp counts n updates of a manager, and one of the first n has not run (C1).
+/// A value timestamp counts n updates of a manager, and one of the first n has not run.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
         let (value_ts, ran) = (a.state.replica.value_ts(), a.ran());

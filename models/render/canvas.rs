@@ -1,7 +1,7 @@
 //! Draws the lifelines and arrows of a run with box-drawing characters, a few rows a step.
 //!
-//! A message that arrives runs from its sender through a *track*, a column of the gap next to the
-//! sender, down to the row of its receipt: what is drawn is when it was sent and when it arrived.
+//! The line of a message runs from its sender through a *track*, a column beside the sender, down to the
+//! row of its receipt. So the diagram shows when it was sent and when it arrived.
 
 use super::flights::{Flight, flights};
 use super::text::{Ink, Span};
@@ -30,7 +30,7 @@ pub struct Canvas<'a> {
     spacing: usize,
     ascii: bool,
     flights: Vec<Flight>,
-    /// What is under way in each column: an index into `flights`.
+    /// The message in each column, as an index into `flights`.
     tracks: Vec<Option<usize>>,
 }
 
@@ -65,7 +65,8 @@ impl<'a> Canvas<'a> {
         self.spans(&self.background())
     }
 
-    /// The rows of the next step: what it took, then what it sent. Steps must come in order.
+    /// Returns the rows of the next step: first its received message, then its sent ones. Call it for all
+    /// steps in order.
     pub fn step_rows(&mut self, index: usize) -> Vec<Vec<Span>> {
         let step = &self.run.steps[index];
         let mut row = self.background();

@@ -1,10 +1,10 @@
-//! Tells what changed between two states, by path, and nothing else.
+//! Lists the differences between two states, by path.
 
 use serde_json::Value;
 
 use super::Change;
 
-/// What changed from `before` to `after`, in the order of the keys of `after`.
+/// Returns the differences from `before` to `after`, in the order of the keys of `after`.
 ///
 /// Objects are compared by key. Arrays of numbers of one length, such as timestamps, and arrays
 /// that only changed their order, change as a whole. Other arrays whose elements kept their places

@@ -1,11 +1,11 @@
-//! Pairs what was sent with what was received, so that diagrams can draw arrows.
+//! Connects sent messages with received ones, so that diagrams can draw arrows.
 
 use super::{LaneKind, Run, StepKind};
 
 /// One message on its way, as far as the run tells.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Flight {
-    /// What it is.
+    /// The message.
     pub label: String,
     /// The lane that sent it, if known.
     pub from: Option<usize>,
@@ -66,24 +66,26 @@ impl Flight {
         match self.heading(run) {
             Some(to) if to == from => None,
             Some(to) => Some(to > from),
-            // Whoever takes it is at the right, unless nobody is.
+            // The receiver is at the right, unless there is none.
             None if from + 1 < run.lanes.len() => Some(true),
             None => (from > 0).then_some(false),
         }
     }
 
-    /// What became of it, after its name: "taken at step 4", "lost at step 5", "does not arrive".
+    /// Returns the end of the message, as a text after its name: "received at step 4", "lost at step 5",
+    /// "does not arrive".
     pub fn fate(&self, run: &Run) -> String {
         let (lost, taken): (Vec<_>, Vec<_>) =
             self.ends.iter().partition(|end| run.steps[**end].kind == StepKind::Loss);
-        let told = [("taken", taken), ("lost", lost)].into_iter().filter(|(_, at)| !at.is_empty());
+        let told =
+            [("received", taken), ("lost", lost)].into_iter().filter(|(_, at)| !at.is_empty());
         let told: Vec<_> =
             told.map(|(what, at)| format!("{what} at {}", numbers(run, &at))).collect();
-        // Whoever is no party of the protocol does not say what it gets.
+        // Only parties of the protocol describe their received messages.
         let to = self.to.and_then(|to| run.lanes.get(to));
         match to.is_some_and(|lane| lane.kind == LaneKind::Other) {
             _ if !told.is_empty() => told.join(", "),
-            true => "what becomes of it is not recorded".to_owned(),
+            true => "its fate is not recorded".to_owned(),
             false => "does not arrive".to_owned(),
         }
     }

@@ -13,7 +13,7 @@ const ACTION_TAKEN: &str = "mbt::actionTaken";
 /// The run as an ITF trace: the starting state, then one state a step.
 ///
 /// Integers are `{"#bigint": "7"}`; null is the variant `None`; numbers that are not integers are
-/// `#unserializable`. `loop` is present when steps repeat for ever.
+/// `#unserializable`. `loop` is present when steps repeat forever.
 pub fn itf(run: &Run) -> Value {
     let names = words::identifiers(run.lanes.iter().map(|lane| lane.name.as_str()), '_');
     let mut lanes: Vec<Value> = run.lanes.iter().map(|lane| encode(&lane.start)).collect();

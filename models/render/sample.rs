@@ -9,7 +9,8 @@ const RM0: usize = 1;
 const RM1: usize = 2;
 const FE1: usize = 3;
 
-/// The mutant "answers before the past has arrived": a client reads from rm1 what it wrote at rm0.
+/// The seeded bug "answers before the past has arrived": a client cannot read at rm1 the update that it
+/// wrote at rm0.
 pub fn stale_read() -> Run {
     let manager = |name: &str| Lane {
         name: name.to_owned(),
@@ -42,7 +43,7 @@ pub fn stale_read() -> Run {
         lanes,
         repeats_from: None,
         notation: "[1,0] is a timestamp: so many updates that rm0, rm1 recorded.".to_owned(),
-        replay: "cargo run --release --bin check -- replay counterexamples/stale-read.json"
+        replay: "cargo run --release --bin check -- scenario out/stale-read.scenario.txt"
             .to_owned(),
     }
 }
@@ -115,7 +116,7 @@ impl Step {
     }
 }
 
-/// Completes the states from the ones before and tells what changed.
+/// Completes the states from the previous ones, and lists the changes.
 fn with_changes(lanes: &[Lane], mut steps: Vec<Step>) -> Vec<Step> {
     let mut states: Vec<Value> = lanes.iter().map(|lane| lane.start.clone()).collect();
     for step in &mut steps {
@@ -154,8 +155,8 @@ pub fn hostile() -> Run {
     run
 }
 
-/// A long run of arbitrary traffic, the same for the same arguments; the last third repeats for
-/// ever.
+/// A long run of arbitrary messages. It is the same for the same arguments, and the last third repeats
+/// forever.
 pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
     let mut random = seed;
     let mut below = |bound: usize| {

@@ -1,13 +1,13 @@
 //! Writes a run as a log for ShiViz, which draws it and compares it with other runs.
 //!
-//! The clocks are those of the run's own messages: they show what could have influenced what,
-//! whatever timestamps the protocol itself computed.
+//! The clocks follow from the messages of the run, independent of the protocol's own timestamps. They show
+//! possible influences.
 
 use serde_json::{Map, Value, json};
 
 use super::{Run, StepKind, words};
 
-/// What ShiViz parses a line of the log with. It says so itself, on the first line of the file.
+/// The regular expression with which ShiViz parses a line. It is the first line of the file.
 const PARSER: &str = r"(?<host>\S+) (?<clock>\{.*?\}) (?<step>\d+) (?<event>.*)";
 
 /// The events that one participant knows of, counted by participant.

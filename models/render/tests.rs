@@ -3,11 +3,11 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::{
-    Change, Run, TextStyle, diff, formats, itf, sample, shiviz, svg, text, words, write_all,
+    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, shiviz, svg, text, words, write_all,
 };
 
 fn golden_dir() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("render/golden")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
 /// Compares with a golden file; with `UPDATE_EXPECT=1`, writes it.
@@ -31,8 +31,9 @@ fn all_runs() -> Vec<Run> {
 
 #[test]
 fn the_sample_looks_as_it_did() {
-    for (extension, content) in formats(&sample::stale_read()).expect("a run is JSON") {
-        expect(&format!("stale-read.{extension}"), &content);
+    for format in FORMATS {
+        let content = file(&sample::stale_read(), format).expect("each format exists");
+        expect(&format!("stale-read.{format}"), &content);
     }
     let ascii = TextStyle { width: 80, colour: false, ascii: true };
     expect("stale-read.ascii.txt", &text(&sample::stale_read(), &ascii));
@@ -44,7 +45,7 @@ fn the_sample_looks_as_it_did() {
 }
 
 #[test]
-fn the_display_part_of_a_replay_file_reads_back_as_it_was() {
+fn a_run_reads_back_from_json() {
     for run in all_runs() {
         let json = serde_json::to_string(&run).expect("a run is JSON");
 
@@ -56,8 +57,8 @@ fn the_display_part_of_a_replay_file_reads_back_as_it_was() {
 fn an_empty_run_says_that_nothing_happened() {
     let run = Run::default();
 
-    assert_eq!(text(&run, &TextStyle::plain(80)), "Nothing happens in this run.\n\n");
-    assert!(svg(&run).contains("Nothing happens in this run."));
+    assert_eq!(text(&run, &TextStyle::plain(80)), "This run has no steps.\n\n");
+    assert!(svg(&run).contains("This run has no steps."));
     assert_eq!(shiviz(&run).lines().count(), 2);
     assert_eq!(itf(&run)["states"].as_array().map(Vec::len), Some(1));
 }
@@ -66,7 +67,7 @@ fn an_empty_run_says_that_nothing_happened() {
 fn indices_that_point_nowhere_are_harmless() {
     for lanes in 0..3 {
         for seed in 0..20 {
-            // What was six lanes: most steps and addressees do not exist any more.
+            // A run of six lanes with fewer lanes: most steps and receivers are missing.
             let mut run = sample::busy(6, 30, seed);
             run.lanes.truncate(lanes);
             run.repeats_from = Some(99);
@@ -132,8 +133,8 @@ fn the_svg_is_well_formed_whatever_the_labels_are() {
     }
 }
 
-/// Enough of XML for what the renderer writes: elements nest, attributes are quoted and named once,
-/// text has only the five entities.
+/// A parser for the subset of XML that the renderer writes: elements nest, attributes are quoted and named
+/// once, text has only the five entities.
 fn well_formed(xml: &str) -> Result<(), String> {
     let mut open: Vec<&str> = Vec::new();
     let mut rest = xml;
@@ -298,7 +299,7 @@ fn a_shiviz_log_counts_the_events_of_each_host_one_by_one() {
     for run in all_runs() {
         let mut counts = serde_json::Map::new();
         for line in shiviz(&run).lines().skip(2) {
-            // What the parser on the first line says, by hand.
+            // The expected result for the first line.
             let (host, rest) = line.split_once(" {").expect("a host stands before the clock");
             let (clock, _) = rest.split_once("} ").expect("an event stands after the clock");
             let clock: Value =

@@ -1,4 +1,5 @@
-//! Draws a run for the terminal: the sequence diagram at the left, at its right what each step did.
+//! Draws a run for the terminal: the sequence diagram at the left, and the effects of each step at the
+//! right.
 
 use super::canvas::Canvas;
 use super::words::{one_line, shorten, width, wrap};
@@ -57,8 +58,8 @@ const VALUE_WIDTH_MAX: usize = 160;
 
 /// The run as a sequence diagram with notes, one column a lane, top to bottom.
 ///
-/// Under each step stands only what it changed. Ends with the command that replays the run, on a
-/// line of its own that is never broken.
+/// Only changes appear under each step. The last line is the command that replays the run, without line
+/// breaks.
 pub fn text(run: &Run, style: &TextStyle) -> String {
     let style = TextStyle { width: style.width.max(60), ..*style };
     let mut page = Page { style, text: String::new() };
@@ -127,7 +128,7 @@ fn preamble(page: &mut Page, run: &Run) {
         page.line(&[(Ink::Bold, line)]);
     }
     page.field("Model", Ink::Plain, "", &run.model);
-    page.field("Claim", Ink::Plain, "", &run.claim);
+    page.field("Property", Ink::Plain, "", &run.claim);
     let (mark, ink) = match run.outcome {
         Outcome::Violated => (page.symbol("✖ ", "! "), Ink::Bad),
         Outcome::Witnessed => (page.symbol("✔ ", ""), Ink::Good),
@@ -145,7 +146,7 @@ fn preamble(page: &mut Page, run: &Run) {
 
 fn diagram(page: &mut Page, run: &Run) {
     if run.lanes.is_empty() || run.steps.is_empty() {
-        page.line(&[(Ink::Dim, "Nothing happens in this run.".to_owned())]);
+        page.line(&[(Ink::Dim, "This run has no steps.".to_owned())]);
         page.line(&[]);
         return;
     }
@@ -189,7 +190,7 @@ fn heading(run: &Run, canvas: &Canvas, spacing: usize) -> Vec<Span> {
     vec![(Ink::Bold, line)]
 }
 
-/// What stands between two steps: the name of the part that begins, or one empty line.
+/// Returns the lines between two steps: the name of a part that begins, or one empty line.
 fn separator(run: &Run, index: usize, columns: usize) -> Vec<Vec<Span>> {
     match run.part_beginning_at(index) {
         Some(part) => indent(wrap(&format!("{part}:"), columns), Ink::Warn),
@@ -197,7 +198,7 @@ fn separator(run: &Run, index: usize, columns: usize) -> Vec<Vec<Span>> {
     }
 }
 
-/// The lines at the right of a step: what it did, changed, sent and violated.
+/// Returns the lines at the right of a step: its action, changes, messages and violations.
 fn notes_of(
     page: &Page,
     run: &Run,
@@ -207,8 +208,8 @@ fn notes_of(
     columns: usize,
 ) -> Vec<Vec<Span>> {
     let mut notes = action(run, canvas, index, step, columns);
-    let name_width =
-        step.changes.iter().map(|change| width(change.place())).max().unwrap_or(0).min(18);
+    let names = step.changes.iter().map(|change| width(change.place()));
+    let name_width = names.max().unwrap_or(0).min((columns / 2).max(18));
     for change in &step.changes {
         notes.extend(change_lines(page, change, name_width, columns));
     }
@@ -233,7 +234,7 @@ fn action(run: &Run, canvas: &Canvas, index: usize, step: &Step, columns: usize)
         Some(sent) => format!(" (sent at step {})", run.number(sent)),
         None => String::new(),
     };
-    // What the network does is not done by a lane.
+    // Actions of the network belong to no lane.
     let subject = if step.kind == StepKind::Loss { "" } else { run.lane_name(step.lane) };
     let lines = wrap(&format!("{subject} {}{from}", step.action), columns);
     let number = |row: usize| match row {
@@ -267,7 +268,7 @@ fn change_lines(page: &Page, change: &Change, name_width: usize, columns: usize)
 fn sends(run: &Run, canvas: &Canvas, index: usize) -> Vec<String> {
     let mut sends: Vec<(&str, Vec<String>)> = Vec::new();
     for flight in canvas.sent_by(index) {
-        let to = flight.to.map_or("whoever takes it", |lane| run.lane_name(lane));
+        let to = flight.to.map_or("any replica", |lane| run.lane_name(lane));
         let to = format!("{to} ({})", flight.fate(run));
         match sends.iter_mut().find(|(label, _)| *label == flight.label) {
             Some((_, addressees)) => addressees.push(to),

@@ -1,22 +1,26 @@
-//! Deployed hosts that take the steps of a scenario beside the model, whatever carries their datagrams.
+//! Runs deployed hosts beside the model, with the steps of a scenario and any transport.
 
 use crate::{application::Application, party::Sent};
 use chinwag::{
-    Destination, FrontEndId, Input, ManagerState, Message, ReplicaId, Sender, Timer,
+    Destination, FrontEndId, Gossip, Input, ManagerState, Message, ReplicaId, Sender, Timer,
     runtime::{Codec, Host, HostError, Input as HostInput, Output, Packet, Storage},
 };
 use std::{fmt::Display, net::SocketAddr, time::Duration};
 
-/// For so long a host that starts from an old copy waits for what its peers know: longer than a scenario.
+/// How long a host with an old copy waits for its peers. This is longer than any scenario.
 pub const GRACE: Duration = Duration::from_secs(1_000_000);
 
-/// What passes between two steps: more than any interval of the host that no timer of its keeps.
+/// Time between two steps.
 pub const STEP: Duration = Duration::from_secs(1);
 
-/// Hosts, one for each replica manager, and what is between them. Parties have places: replica managers by
-/// their numbers, then clients.
+/// The gossip interval of the hosts. This is longer than any scenario, because a host sends no gossip to a
+/// peer that has been silent for several intervals, and a scenario says itself when gossip is sent.
+pub const GOSSIP_EVERY: Duration = GRACE;
+
+/// One host for each replica, and the network between them. Parties have positions: replicas by their
+/// numbers, then clients.
 pub trait Beside {
-    /// Where the hosts keep what they must not forget.
+    /// The storage of the hosts.
     type Storage: Storage;
 
     /// How datagrams look.
@@ -25,7 +29,7 @@ pub trait Beside {
     /// Lets [`STEP`] pass. Since the start.
     fn pass_time(&mut self) -> Duration;
 
-    /// This replica manager's.
+    /// This replica's.
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
 
     /// Carries a datagram from a party's place to a host. As it comes there, and from where.
@@ -36,7 +40,7 @@ pub trait Beside {
         bytes: Vec<u8>,
     ) -> Result<(Vec<u8>, SocketAddr), String>;
 
-    /// Carries what a host sends. The place of whom it is for, and what comes there.
+    /// Delivers the output of a host. Returns the position of the receiver and the received datagram.
     fn carry_out(
         &mut self,
         from: ReplicaId,
@@ -45,7 +49,7 @@ pub trait Beside {
     ) -> Result<(usize, Vec<u8>), String>;
 }
 
-/// The host takes the input that the model took. Errors: in what it differs.
+/// Gives the host the same input as the model. The error describes a difference.
 pub fn step<B: Beside>(
     hosts: &mut B,
     id: ReplicaId,
@@ -61,13 +65,52 @@ pub fn step<B: Beside>(
             host.gossip(now, *to).map_err(told("gossip"))?;
             host.commit(now).map_err(told("the journal"))?
         }
-        Input::Timer(Timer::Retry { .. }) | Input::Request(_) => Output::default(),
+        Input::Timer(Timer::Retry { .. } | Timer::Order) | Input::Request(_) => Output::default(),
     };
     let sent = sent(hosts, id, output)?;
-    if sent != sends {
+    if !is_allowed(id, &sent, sends, state) {
         return Err(format!("the host of {id:?} sent {sent:?}, and the model {sends:?}"));
     }
     compare(hosts, id, state)
+}
+
+/// Does the model allow the messages of a host, where its own are `expected`?
+///
+/// A host leaves out records that are already on their way to the receiver. In the model, the network can
+/// lose these records. A host also chooses itself when to request missing records, because the network can
+/// lose or repeat each request. All other messages are equal.
+fn is_allowed(
+    id: ReplicaId,
+    sent: &[Sent],
+    expected: &[Sent],
+    state: &ManagerState<Application>,
+) -> bool {
+    let is_pull = |sent: &&Sent| matches!(sent.1, Message::Pull { .. });
+    let is_sound = |(to, pull): &Sent| {
+        let replica_ts = state.replica.replica_ts().clone();
+        *to != Destination::Replica(id) && *pull == Message::Pull { replica_ts }
+    };
+    let others = |all| <[Sent]>::iter(all).filter(|sent| !is_pull(sent));
+    let mut left = others(sent).peekable();
+    let is_there = |expected: &Sent| {
+        // Without its records, a fragment before the last one says nothing.
+        let may_miss = matches!(&expected.1, Message::Gossip(gossip) if !gossip.complete);
+        left.next_if(|sent| is_part(sent, expected)).is_some() || may_miss
+    };
+    others(expected).all(is_there)
+        && left.next().is_none()
+        && sent.iter().filter(is_pull).all(is_sound)
+}
+
+/// Are the messages equal, except that records may be missing in the first one?
+fn is_part((to, part): &Sent, (expected_to, expected): &Sent) -> bool {
+    let (Message::Gossip(part), Message::Gossip(whole)) = (part, expected) else {
+        return (to, part) == (expected_to, expected);
+    };
+    let mut records = whole.log.iter();
+    to == expected_to
+        && part.log.iter().all(|record| records.any(|other| other == record))
+        && *part == Gossip { log: part.log.clone(), ..whole.clone() }
 }
 
 /// Is the host in the state of the model?
@@ -130,7 +173,7 @@ fn carried<B: Beside>(
     hosts.carry_in(id, place, bytes)
 }
 
-/// The messages in what a host sends.
+/// Returns the messages in the output of a host.
 fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<Sent>, String> {
     let codec = hosts.codec();
     let mut sent = Vec::new();
@@ -139,7 +182,7 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
         let decoded = codec.decode(&bytes).map_err(told("a datagram"))?;
         let (from, message) = match decoded {
             (from, Packet::Message(message)) => (from, message),
-            // It asks what its peers know of it: lost, since in the scenario their gossip tells.
+            // The questions after a start are lost, because gossip contains the same information here.
             (_, Packet::Joining { .. }) => continue,
             other => return Err(format!("{id:?} sent no message of the protocol: {other:?}")),
         };
@@ -155,7 +198,7 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
     Ok(sent)
 }
 
-/// Says with what an error came.
+/// Adds a description to an error.
 pub fn told<E: Display>(what: &str) -> impl FnOnce(E) -> String {
     move |error| format!("{what}: {error}")
 }

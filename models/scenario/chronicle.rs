@@ -1,4 +1,4 @@
-//! What a scenario did, step by step, for people who want to look at it.
+//! Records the steps of a scenario for people.
 
 use super::{Follower, flight::Packet, stage::Stage};
 use crate::{
@@ -22,7 +22,7 @@ impl<F: Follower> Stage<F> {
     /// The cluster in one line.
     pub(super) fn in_short(&self) -> String {
         let Model { updatable, read_only, links, batch, pulls, replaces, .. } = &self.model;
-        let mut parts = vec![format!("{updatable} replica managers")];
+        let mut parts = vec![format!("{updatable} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*read_only > 0, format!("{read_only} read-only"));
         also(*links == Links::Ring, "gossip round a ring".into());
@@ -79,7 +79,7 @@ impl<F: Follower> Stage<F> {
         self.note(step, serde_json::Value::Null);
     }
 
-    /// A replica manager stops, which changes nothing of it.
+    /// A replica stops, which changes nothing of it.
     pub(super) fn stops(&mut self, node: usize) {
         let (action, kind) = ("stops".to_owned(), StepKind::Fault);
         self.note(Step { lane: node, action, kind, ..Step::default() }, serde_json::Value::Null);
@@ -103,7 +103,7 @@ impl<F: Follower> Stage<F> {
     }
 }
 
-/// What befalls a replica manager.
+/// Describes an event of a replica.
 pub(super) fn befalls(node: usize, what: &Happens) -> Step {
     Step { lane: node, action: story::does(what), kind: StepKind::Fault, ..Step::default() }
 }

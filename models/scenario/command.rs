@@ -1,9 +1,9 @@
 //! A line of a scenario, read.
 
-use crate::{application::Tag, model::Serves, party::Turn};
+use crate::{application::Tag, model::Serves, party::Turn, user};
 use chinwag::{ReplicaId, Timestamp};
 
-/// Replica managers of a scenario, and copies of an update.
+/// Replicas of a scenario, and copies of an update.
 pub const REPLICAS_MAX: u16 = 8;
 
 /// Clients of a scenario.
@@ -12,13 +12,13 @@ pub const CLIENTS_MAX: usize = 8;
 /// One thing that a scenario says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Replica managers that take updates.
+    /// Replicas that take updates.
     Replicas(u16),
-    /// Replica managers that do not.
+    /// Replicas that do not.
     ReadOnly(u16),
     /// One log record fills a message.
     Fragments,
-    /// Managers ask for what they miss.
+    /// Replicas request missing updates.
     Pulls,
     /// Each manager gossips to the next only.
     Ring,
@@ -32,7 +32,8 @@ pub enum Command {
     Bug(String),
     /// Of the properties, this one alone is judged.
     Claim(String),
-    /// A client, its home, to how many managers its updates go, and what it claims to have seen.
+    /// A client, its preferred replica, the number of copies of its updates, and the updates that it claims
+    /// to have seen.
     Client {
         /// Its name.
         name: String,
@@ -40,14 +41,14 @@ pub enum Command {
         home: Option<u16>,
         /// To how many managers each update goes.
         copies: u16,
-        /// What it claims to have seen: more than nothing for a liar.
+        /// The updates that the client claims to have seen. This is only non-zero for a malicious client.
         claims: Option<Timestamp>,
     },
     /// A client asks for something.
     Ask {
         /// The client.
         client: String,
-        /// For what.
+        /// The request.
         asked: Asked,
         /// Of this manager, from now on.
         via: Option<u16>,
@@ -67,9 +68,9 @@ pub enum Command {
     Restart(String),
     /// It is time for gossip.
     Gossip {
-        /// From whom.
+        /// The sender.
         from: u16,
-        /// To whom.
+        /// The receiver.
         to: u16,
         /// Does it arrive before the next command?
         whole: bool,
@@ -78,7 +79,7 @@ pub enum Command {
     Deliver(Pick),
     /// Messages under way are lost.
     Drop(Pick),
-    /// Everything under way arrives, and what comes of it.
+    /// Delivers all messages, and the replies to them.
     DeliverAll,
     /// Everything under way is lost.
     DropAll,
@@ -88,31 +89,31 @@ pub enum Command {
     Start(u16),
     /// Both at once.
     Crash(u16),
-    /// A copy of what a manager has stored is put away.
+    /// Copies the disk of a replica.
     BackUp(u16),
     /// The manager stops, and starts from that copy.
     Restore(u16),
     /// The first manager may be replaced by the last one, which is no member before.
     Replaces,
-    /// What becomes of a manager in a replacement.
+    /// An event in a replacement.
     Turn(u16, Turn),
-    /// What a manager or a client knows.
+    /// The state of a replica or client.
     Show(String),
-    /// What is under way.
+    /// The messages in flight.
     Flight,
     /// No more faults: all arrives, all timers fire, until nobody has anything left to say.
     Settle {
-        /// Do clients wait for what is unanswered? Otherwise they ask again.
+        /// Whether clients wait for replies instead of repeating requests.
         patiently: bool,
     },
 }
 
-/// What a client asks for.
+/// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// An update.
     Update(Tag),
-    /// An update that does not build on what is still under way.
+    /// An update that does not depend on requests in progress.
     Independent(Tag),
     /// An answer.
     Query,
@@ -125,11 +126,11 @@ pub enum Asked {
 /// A message under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pick {
-    /// What kind.
+    /// The kind.
     pub kind: Kind,
-    /// From whom.
+    /// The sender.
     pub from: String,
-    /// To whom.
+    /// The receiver.
     pub to: String,
     /// Which of those.
     pub which: Which,
@@ -159,19 +160,21 @@ pub enum Kind {
     Update,
     /// A query on its way to a manager.
     Query,
-    /// What a manager answers to a client.
+    /// A reply to a client.
     Reply,
     /// Gossip.
     Gossip,
     /// A request for gossip.
     Pull,
-    /// What a client tells another.
+    /// A message between clients.
     Tell,
+    /// A step of the vote on ordered updates.
+    Vote,
 }
 
 impl Kind {
-    const ALL: [Self; 6] =
-        [Self::Update, Self::Query, Self::Reply, Self::Gossip, Self::Pull, Self::Tell];
+    const ALL: [Self; 7] =
+        [Self::Update, Self::Query, Self::Reply, Self::Gossip, Self::Pull, Self::Tell, Self::Vote];
 
     fn word(self) -> &'static str {
         match self {
@@ -180,6 +183,7 @@ impl Kind {
             Self::Reply => "reply",
             Self::Gossip => "gossip",
             Self::Pull => "pull",
+            Self::Vote => "vote",
             Self::Tell => "tell",
         }
     }
@@ -192,25 +196,26 @@ pub enum Which {
     Oldest,
     /// The one that was sent last.
     Newest,
-    /// The one that was sent after so many others.
+    /// The message after this number of others.
     After(usize),
 }
 
-/// What a line may be, for errors.
-const USAGE: &str = "see tests/scenarios/README.md for the commands";
+/// The syntax of a line, for errors.
+const USAGE: &str = "see models/scenarios/README.md for the commands";
 
 impl Command {
     /// Reads a line.
     pub fn read(line: &str) -> Result<Self, String> {
         let words: Vec<_> = line.split_whitespace().collect();
         let command = match words[..] {
-            ["replicas", n] => Self::Replicas(some(n, "replica manager that takes updates")?),
+            ["replicas", n] => Self::Replicas(some(n, "replica that takes updates")?),
             ["read-only", n] => Self::ReadOnly(number(n)?),
             ["fragments"] => Self::Fragments,
             ["pulls"] => Self::Pulls,
             ["ring"] => Self::Ring,
             ["link", from, "->", to] => Self::Link(number(from)?, number(to)?),
             ["batch", n] => Self::Batch(number(n)?.into()),
+            ["service", "of", ref model @ ..] => Self::Service(service_of(&model.join(" "))?),
             ["service", name] => Self::Service(service(name)?),
             ["bug", ref name @ ..] => Self::Bug(name.join(" ")),
             ["claim", ref sentence @ ..] => Self::Claim(sentence.join(" ")),
@@ -255,7 +260,7 @@ fn number(word: &str) -> Result<u16, String> {
     fits.ok_or(format!("{word:?} is not a number from 0 to {REPLICAS_MAX}"))
 }
 
-/// A number from 1 on: of what there must be one.
+/// Reads a number from 1 on.
 fn some(word: &str, what: &str) -> Result<u16, String> {
     match number(word)? {
         0 => Err(format!("there is at least one {what}")),
@@ -271,8 +276,23 @@ fn service(name: &str) -> Result<Serves, String> {
         "registers" => Serves::Registers,
         "board" => Serves::Board,
         "bank" => Serves::Bank,
-        _ => return Err("there are transcript, counter, set, registers, board, bank".into()),
+        "bank-naive" => Serves::NaiveBank,
+        _ => {
+            return Err(
+                "there are transcript, counter, set, registers, board, bank, bank-naive".into()
+            );
+        }
     })
+}
+
+/// Finds the service of a user by the model that has its updates.
+fn service_of(model: &str) -> Result<Serves, String> {
+    let operations = user::operations(model).ok_or_else(|| {
+        format!(
+            "this program has no model {model:?}; run the scenario with the program of its service"
+        )
+    })?;
+    Ok(Serves::User(operations))
 }
 
 /// All that is unanswered of `c1`, or the one request `c1#0`.

@@ -36,7 +36,7 @@ impl Mismatch {
         changes.map(|change| (whose(change.tag()), change.value())).collect()
     }
 
-    /// What only one of them has, in two columns; `…` for what is left out because both have it.
+    /// Returns the different lines in two columns. `…` stands for equal lines.
     pub fn columns(&self) -> [String; 2] {
         [Whose::Expected, Whose::Printed].map(|own| {
             let mut shown: Vec<&str> = Vec::new();

@@ -1,7 +1,7 @@
 //! A path of a model of the catalogue as the text of a scenario, which takes the same steps.
 //!
-//! Each command is carried out as it is written down, and all parties are compared with the model's. What the
-//! language cannot say is refused in words: there is no text that leads elsewhere.
+//! Each command is executed at once, and all parties are compared with those of the model. Steps that the
+//! language cannot express are an error, so no exported text leads to another state.
 
 use super::{
     Block, Command, PROTOCOL, Pick, Run, Script, Stop, Which,
@@ -16,11 +16,12 @@ use crate::{
     story::{self, Action, Snapshot},
     system::{Happens, System},
 };
-use chinwag::{Message, ReplicaId, Timer, Timestamp};
+use chinwag::{Limits, Message, ReplicaId, Timer, Timestamp};
 
 type Letter = Envelope<Message<Application>>;
 
-/// The path as a scenario's text. Errors say what of it the language cannot say.
+/// Returns the path as the text of a scenario. The error names the first step that the language cannot
+/// express.
 pub fn export(
     system: &System,
     trace: &Trace<System>,
@@ -28,6 +29,9 @@ pub fn export(
     property: Option<&PropertyInfo>,
 ) -> Result<String, String> {
     let model = &system.model;
+    if !is_sayable(model) {
+        return Err("the language cannot describe this cluster or its clients".to_owned());
+    }
     let claim = property.filter(|p| p.expectation != Expectation::Sometimes);
     let mut writer =
         Writer { system, run: Run::new(PROTOCOL, ()), script: Script::default(), stop: None };
@@ -50,7 +54,18 @@ pub fn export(
     writer.finish(about)
 }
 
-/// What the text says about itself.
+/// Can a scenario describe the cluster and the clients of this model?
+pub fn is_sayable(model: &Model) -> bool {
+    let waits = |script: &&str| !script.contains('a');
+    model.gone.is_empty()
+        && model.restarts == 0
+        && model.limits == Limits::STANDARD
+        // The vote on ordered updates has no commands of its own.
+        && !model.serves.has_order()
+        && model.scripts.iter().all(waits)
+}
+
+/// Returns the comment at the beginning of the text.
 fn about(
     model: &Model,
     mutant: Option<&Mutant>,
@@ -82,7 +97,7 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     let mut lines = vec![format!("replicas {}", model.updatable)];
     let mut also = |says: bool, line: String| lines.extend(says.then_some(line));
     also(model.read_only > 0, format!("read-only {}", model.read_only));
-    also(model.serves != Serves::Transcript, format!("service {}", service(model.serves)));
+    also(model.serves != Serves::Transcript, format!("service {}", service(model)));
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
         links.iter().for_each(|(from, to)| also(true, format!("link {from} -> {to}")));
@@ -114,24 +129,27 @@ fn client(model: &Model, index: usize) -> String {
     format!("client fe{index} at {home}{copies}{claims}")
 }
 
-fn service(serves: Serves) -> &'static str {
-    match serves {
+fn service(model: &Model) -> String {
+    let name = match model.serves {
         Serves::Transcript => "transcript",
         Serves::Counter => "counter",
         Serves::Set => "set",
         Serves::Registers => "registers",
         Serves::Board => "board",
-        Serves::Bank => "bank",
-    }
+        Serves::Bank | Serves::Interest => "bank",
+        Serves::NaiveBank => "bank-naive",
+        Serves::User(_) => return format!("of {}", model.name),
+    };
+    name.to_owned()
 }
 
-/// What the clients do, all of it: each goes on as soon as it can.
+/// Returns all requests of the clients. Each client continues as soon as possible.
 fn requests(system: &System) -> Vec<String> {
     let scripts = system.model.lines().into_iter().enumerate();
     let say = |client: usize, line: Line| match line {
         Line::Update(tag) => format!("fe{client} sends update {}", name(tag)),
         Line::Independent(tag) => format!("fe{client} sends independent {}", name(tag)),
-        Line::Query => format!("fe{client} sends query"),
+        Line::Query | Line::Ask => format!("fe{client} sends query"),
         Line::Tell(to) => format!("fe{client} sends tell fe{to}"),
         Line::Wait => format!("fe{client} waits"),
     };
@@ -143,12 +161,12 @@ struct Writer<'a> {
     system: &'a System,
     run: Run<()>,
     script: Script,
-    /// What ended it.
+    /// The reason for the end.
     stop: Option<Stop>,
 }
 
 impl Writer<'_> {
-    /// Commands of one paragraph, and what they print.
+    /// Adds a paragraph with commands and their output.
     fn say(&mut self, lines: Vec<String>) -> Result<(), String> {
         let mut block = block(lines);
         for (_, line) in &block.lines {
@@ -178,7 +196,7 @@ impl Writer<'_> {
         self.compare(&step.after, "it")
     }
 
-    /// What does this step; nothing for what is not under way any more.
+    /// Returns the command for this step, or nothing if its message is no longer in flight.
     fn command(&self, step: &engine::Step<System>) -> Result<Option<String>, String> {
         let node_name = |node: usize| self.run.stage.node_name(node);
         Ok(Some(match &step.action {
@@ -194,6 +212,7 @@ impl Writer<'_> {
             Action::Fire { node, event: Happens::Timer(Timer::Retry { number }) } => {
                 format!("retry {}#{number}", node_name(*node))
             }
+            Action::Fire { node, event: Happens::Timer(Timer::Order) } => format!("vote {node}"),
             Action::Fire { node, event: Happens::Crash } => format!("crash {node}"),
             Action::Fire { node, event: Happens::Turn(turn) } => match turn {
                 Turn::BackedUp => format!("backup {node}"),
@@ -241,8 +260,8 @@ impl Writer<'_> {
 
     /// Are all parties as the model has them, and is the same under way?
     ///
-    /// What is under way beyond that nobody wants any more, or it is lost here: a second copy, which the
-    /// network of the model does not have.
+    /// Other messages here are useless or are lost in this step: second copies, which the network of the
+    /// model does not have.
     fn compare(&mut self, model: &Snapshot, what: &str) -> Result<(), String> {
         let pairs = self.run.stage.locals.iter().zip(&model.locals).enumerate();
         let differs =
@@ -325,7 +344,7 @@ fn count(letter: &Letter, model: &Snapshot) -> usize {
     model.in_flight.iter().filter(is).count()
 }
 
-/// Budgets are of models, and so is what they watch: all else is to be the same.
+/// Budgets and ghost state belong to models. All other parts must be equal.
 fn is_same(here: &Local, there: &Local) -> bool {
     match (here, there) {
         (Local::Manager(here), Local::Manager(there)) => {

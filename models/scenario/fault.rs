@@ -1,4 +1,4 @@
-//! What befalls a replica manager of a scenario: it starts again, or with an old copy of what it had stored.
+//! Faults of a replica in a scenario: a restart, and a restart with an old copy of its data.
 
 use super::{Follower, Stop, chronicle::befalls, stage::Stage};
 use crate::{
@@ -8,10 +8,10 @@ use crate::{
 use chinwag::ReplicaId;
 
 impl<F: Follower> Stage<F> {
-    /// A manager starts again with what its disk holds.
+    /// Restarts a replica from its disk.
     pub fn restart(&mut self, node: usize) -> Result<(), Stop> {
         let (Party::Manager(party), Some(local)) = (&self.parties[node], self.manager(node)) else {
-            return Err(Stop::Unusable("that is no replica manager".into()));
+            return Err(Stop::Unusable("that is no replica".into()));
         };
         self.has_its_own(node)?;
         let local = party.crash(local);
@@ -21,7 +21,7 @@ impl<F: Follower> Stage<F> {
         self.settled(befalls(node, &Happens::Crash), Local::Manager(local), Vec::new()).map(drop)
     }
 
-    /// A copy of what a manager has stored is put away.
+    /// Copies the disk of a replica.
     pub fn back_up(&mut self, node: usize) -> Result<(), Stop> {
         self.has_its_own(node)?;
         let (local, party) = self.turn(node, Turn::BackedUp)?;
@@ -59,7 +59,7 @@ impl<F: Follower> Stage<F> {
     fn turn(&self, node: usize, turn: Turn) -> Result<(ManagerLocal, ReplicaId), Stop> {
         match (&self.parties[node], self.manager(node)) {
             (Party::Manager(party), Some(local)) => Ok((party.turn(local, turn).0, party.node.id)),
-            _ => Err(Stop::Unusable("that is no replica manager".into())),
+            _ => Err(Stop::Unusable("that is no replica".into())),
         }
     }
 
@@ -76,10 +76,10 @@ impl<F: Follower> Stage<F> {
         self.set_up(|s| s.model.replaces = true)
     }
 
-    /// A manager is lost, records who is replaced, asks for confirmations, or for a copy.
+    /// A replica is lost, records a replacement, or asks for confirmations or a copy.
     pub fn takes_turn(&mut self, node: usize, turn: Turn) -> Result<(), Stop> {
         let (Party::Manager(party), Some(local)) = (&self.parties[node], self.manager(node)) else {
-            return Err(Stop::Unusable("that is no replica manager".into()));
+            return Err(Stop::Unusable("that is no replica".into()));
         };
         let can = [party.turns(local), party.fair_turns(local)].concat();
         if !can.contains(&turn) {

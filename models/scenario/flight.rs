@@ -14,9 +14,9 @@ pub(super) struct Packet {
     /// Names it. A copy has the same.
     pub id: u64,
     pub from: usize,
-    /// Who takes it, unless the scenario says who.
+    /// The receiver, unless the scenario names another one.
     pub to: usize,
-    /// Who may take it.
+    /// The possible receivers.
     pub may: Range<usize>,
     pub message: Message<Application>,
 }
@@ -73,13 +73,13 @@ impl<F: Follower> Stage<F> {
         place.map(|place| self.flight.remove(place)).is_some()
     }
 
-    /// Whom a message may reach, as people call it.
+    /// Returns the printed name of the receivers.
     pub fn receiver_name(&self, packet: &Packet) -> String {
         if packet.may.len() > 1 { "any".into() } else { self.node_name(packet.to) }
     }
 }
 
-/// What kind of message it is.
+/// Returns the kind of the message.
 pub(super) fn kind_of(message: &Message<Application>) -> Kind {
     match message {
         Message::Update(_) => Kind::Update,
@@ -89,6 +89,7 @@ pub(super) fn kind_of(message: &Message<Application>) -> Kind {
         }
         Message::Gossip(_) => Kind::Gossip,
         Message::Pull { .. } => Kind::Pull,
+        Message::Sequencing(_) => Kind::Vote,
         Message::Tell { .. } => Kind::Tell,
     }
 }

@@ -1,22 +1,18 @@
 //! The same scenario on hosts with sockets: bytes over UDP on loopback, journal and recovery and all.
 //!
-//! Each replica manager is a [`Host`] with a socket. What it sends goes to doors, one for each party, that
-//! are the scenario's: a datagram comes in at the door of whom it is meant for, and is sent on from the door
-//! of whom it is from, when the scenario says so. So a host cannot tell the doors from its peers, and the
-//! scenario can still reorder, repeat and lose what it likes. Clients are the model's.
+//! Each replica is a [`Host`] with a socket. The scenario has a socket for each party, and the hosts send
+//! to these sockets. So the scenario can reorder, repeat and lose datagrams, and hosts cannot distinguish
+//! it from their peers. Clients are those of the model.
 
 use super::{
     Follower,
-    beside::{self, Beside, GRACE, STEP, told},
+    beside::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
     command::CLIENTS_MAX,
 };
 use crate::{application::Application, party::Sent};
 use chinwag::{
     Input, ManagerState, ReplicaId, ReplicaManager,
-    runtime::{
-        ClusterId, Codec, DATAGRAM_BYTES_MAX, Durability, Host, HostConfig, MemoryStorage,
-        WIRE_VERSION,
-    },
+    runtime::{ClusterId, Codec, DATAGRAM_BYTES_MAX, Durability, Host, HostConfig, MemoryStorage},
 };
 use std::{
     io,
@@ -27,7 +23,7 @@ use std::{
 /// How long a datagram may take on loopback. It is there at once, unless the machine is very busy.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Hosts with sockets, that do what the model does.
+/// Hosts with sockets, which take the same steps as the model.
 #[derive(Debug, Default)]
 pub struct Live {
     hosts: Vec<Member>,
@@ -49,11 +45,10 @@ struct Member {
 impl Follower for &mut Live {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
         let config = HostConfig {
-            paced: false,
             node: node.clone(),
             // All are this very program. (`simulator/src/follow.rs` has the version before.)
-            codec: Codec::new(ClusterId(1), node.group).towards(WIRE_VERSION),
-            gossip_every: STEP,
+            codec: Codec::new(ClusterId(1), node.group),
+            gossip_every: GOSSIP_EVERY,
             grace: Duration::ZERO,
             durability: Durability::default(),
             acknowledged_by: 1,
@@ -102,7 +97,7 @@ impl Follower for &mut Live {
 }
 
 impl Live {
-    /// Its first words, to ask for what it lacks, are lost: its peers have no address for it yet.
+    /// Its first requests for missing updates are lost, because its peers have no address for it yet.
     fn open(
         &mut self,
         id: ReplicaId,
@@ -114,7 +109,7 @@ impl Live {
         let host = Host::open(config, storage, (), now);
         let mut host = host.map_err(told("the start of a host"))?;
         host.commit(now).map_err(told("the journal"))?;
-        for peer in 0..host.state().table.len() {
+        for peer in 0..host.state().known_by_peer.len() {
             let door = self.doors[peer].local_addr().map_err(told("a door"))?;
             host.set_peer(ReplicaId(peer as u16), door);
         }

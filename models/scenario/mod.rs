@@ -1,13 +1,14 @@
-//! Scenarios as text: commands and what they print, judged by every property of safety at each step.
+//! Scenarios as text: commands and their output. Every safety property is judged after each step.
 //!
 //! A scenario runs on the parties of the models. A [`Follower`] may do the same steps elsewhere, for instance
-//! on hosts with sockets ([`Live`]), and must come to the same. `tests/scenarios/README.md` has the language.
-//! Nothing is left to chance: no message moves and no timer fires unless the scenario says so.
+//! on hosts with sockets ([`Live`]), and must come to the same. `models/scenarios/README.md` has the
+//! language. Nothing is left to chance: no message moves and no timer fires unless the scenario says so.
 
 pub mod beside;
 mod chronicle;
 mod command;
 mod diff;
+mod examples;
 mod export;
 mod fault;
 mod flight;
@@ -21,23 +22,24 @@ mod verdict;
 
 pub use command::{Asked, Command, Kind, Pick, Which};
 pub use diff::Whose;
-pub use export::export;
+pub use examples::*;
+pub use export::{export, is_sayable};
 pub use live::Live;
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
 pub use verdict::Played;
 
 use crate::{application::Application, mutants::Mutant, party::Disk, party::Sent};
-use chinwag::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::FAITHFUL};
+use chinwag::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::STANDARD};
 
-/// Does at once whatever replica managers of a scenario do, by other means.
+/// Another implementation that takes the same steps as the replicas of a scenario.
 ///
-/// Errors say in what it differs from the model; the scenario then fails.
+/// An error describes a difference from the model, and the scenario then fails.
 pub trait Follower {
-    /// A replica manager is there, with nothing stored. They come in order.
+    /// A replica is there, with nothing stored. They come in order.
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String>;
 
-    /// A replica manager took an input; the model's then sent this and was in this state.
+    /// A replica took an input; the model's then sent this and was in this state.
     fn step(
         &mut self,
         id: ReplicaId,
@@ -46,17 +48,17 @@ pub trait Follower {
         state: &ManagerState<Application>,
     ) -> Result<(), String>;
 
-    /// A replica manager starts again with what it had stored; the model's was then in this state.
+    /// Restarts a replica from its disk. `state` is the state of the model.
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String>;
 
-    /// A copy of what a replica manager has stored is put away.
+    /// Copies the disk of a replica.
     fn back_up(&mut self, id: ReplicaId) -> Result<(), String>;
 
-    /// That copy is put back in place of what it has stored, and it starts again; the model's was then in
-    /// this state. From then on it takes no update until its peers have told what they know of it.
+    /// Restarts a replica from the copy of its disk. `state` is the state of the model. The replica accepts
+    /// no updates until its peers have answered.
     fn restore(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String>;
 
-    /// A replica manager took an input that tells that it has lost state: it must stop.
+    /// A replica took an input that tells that it has lost state: it must stop.
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String>;
 
     /// Do its messages travel as bytes, so that a record must be large to fill one?
@@ -102,19 +104,19 @@ impl Follower for () {
     }
 }
 
-/// By which rules, and on what disks, the parties of a scenario work.
+/// The rules and disks of the parties in a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct By {
     /// The rules.
     pub rules: &'static Rules,
     /// The disks.
     pub disk: Disk,
-    /// Does one that starts from an old copy wait for what its peers know of it?
+    /// Whether a replica with an old copy waits for its peers.
     pub waits_for_peers: bool,
 }
 
 /// The protocol.
-pub const PROTOCOL: By = By { rules: &FAITHFUL, disk: Disk::Honest, waits_for_peers: true };
+pub const PROTOCOL: By = By { rules: &STANDARD, disk: Disk::Honest, waits_for_peers: true };
 
 /// A seeded bug that is of the host and not of the protocol: [`PROTOCOL`] without the wait for peers. By its
 /// name in the simulator.

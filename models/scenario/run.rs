@@ -1,4 +1,4 @@
-//! Carries out what a scenario says, one command after the other.
+//! Executes the commands of a scenario in order.
 
 use super::{
     Asked, By, Command, Follower, Pick, Stop, chronicle::Chronicle, flight::Packet, show,
@@ -10,9 +10,9 @@ use crate::{
     recording::Recording,
     story,
 };
-use chinwag::{Input, Message, ReplicaId, RequestId, Timer, Timestamp};
+use chinwag::{Input, Message, ReplicaId, RequestId, Sequencing, Timer, Timestamp};
 
-/// What a command prints that finds no such message.
+/// The output of a command for a missing message.
 pub(super) const NOTHING: &str = "nothing such is under way";
 
 /// A scenario that is under way.
@@ -27,7 +27,7 @@ impl<F: Follower> Run<F> {
         Self { stage: Stage::new(by, follower) }
     }
 
-    /// Notes from now on what each step did.
+    /// Records each further step.
     pub(super) fn recorded(mut self) -> Self {
         self.stage.chronicle = Some(Chronicle::default());
         self
@@ -40,7 +40,7 @@ impl<F: Follower> Run<F> {
         }
     }
 
-    /// What was noted.
+    /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
         let (model, updatable) = (self.stage.in_short(), self.stage.model.updatable);
         let mut recording = self.stage.chronicle.unwrap_or_default().recording;
@@ -49,7 +49,7 @@ impl<F: Follower> Run<F> {
         recording
     }
 
-    /// Does what a command says, and adds what there is to print.
+    /// Executes a command, and adds its output.
     pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), Stop> {
         let stage = &mut self.stage;
         match command {
@@ -153,7 +153,7 @@ impl<F: Follower> Run<F> {
         out: &mut Vec<String>,
     ) -> Result<(), Stop> {
         let node = self.stage.node(client)?;
-        // A front end turns to the next one of its own accord.
+        // After a timeout, a client turns to the next replica by itself.
         let before = self.contact(via, self.stage.model.group().replicas - 1)?;
         if let (Some(contact), Local::Client(local)) = (before, &mut self.stage.locals[node]) {
             local.state.contact = contact;
@@ -172,11 +172,11 @@ impl<F: Follower> Run<F> {
         Ok(())
     }
 
-    /// The manager that is so many places after the one named.
+    /// Returns the replica at this distance from the named one.
     fn contact(&self, via: Option<u16>, later: u16) -> Result<Option<ReplicaId>, Stop> {
         let replicas = self.stage.model.group().replicas;
         if via.is_some_and(|via| via >= replicas) {
-            return Err(Stop::Unusable(format!("there are {replicas} replica managers")));
+            return Err(Stop::Unusable(format!("there are {replicas} replicas")));
         }
         Ok(via.map(|via| ReplicaId((via + later) % replicas)))
     }
@@ -197,7 +197,7 @@ impl<F: Follower> Run<F> {
     ) -> Result<(), Stop> {
         let stage = &mut self.stage;
         if from == to {
-            return Err(Stop::Unusable("a replica manager does not gossip to itself".into()));
+            return Err(Stop::Unusable("a replica does not gossip to itself".into()));
         }
         stage.begin()?;
         let (from, to) = (stage.node(&from.to_string())?, stage.node(&to.to_string())?);
@@ -251,7 +251,7 @@ impl<F: Follower> Run<F> {
 
     // ---- messages ----
 
-    /// Delivers these, and what is answered to them; what else is sent stays under way.
+    /// Delivers these messages and the replies to them. Other messages stay in flight.
     fn exchange(&mut self, sent: Vec<Packet>, out: &mut Vec<String>) -> Result<(), Stop> {
         for packet in sent {
             self.stage.take(&packet);
@@ -297,7 +297,7 @@ impl<F: Follower> Run<F> {
     }
 }
 
-/// What a client does that asks for this.
+/// Describes a request of a client.
 fn words(asked: &Asked) -> String {
     match asked {
         Asked::Update(tag) => format!("asks for update {}", name(*tag)),
@@ -331,7 +331,7 @@ fn ask_line(
     (Local::Client(local), sends)
 }
 
-/// The client under its next incarnation, with what it did before and no memory of it.
+/// Returns the client after a restart, without its state.
 fn anew(client: &mut Client, local: &Local) -> (Local, Vec<Sent>) {
     let Local::Client(before) = local else { unreachable!("a party's state has the party's kind") };
     client.node.incarnation += 1;
@@ -350,6 +350,10 @@ fn request(message: &Message<crate::application::Application>) -> Option<Request
         | Message::UpdateReply { id, .. }
         | Message::QueryReply { id, .. }
         | Message::Refused { id, .. } => Some(*id),
-        Message::Gossip(_) | Message::Pull { .. } | Message::Tell { .. } => None,
+        Message::Sequencing(Sequencing::Forward(update)) => Some(update.id),
+        Message::Gossip(_)
+        | Message::Pull { .. }
+        | Message::Tell { .. }
+        | Message::Sequencing(_) => None,
     }
 }

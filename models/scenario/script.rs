@@ -1,4 +1,4 @@
-//! The text of a scenario: paragraphs of commands, each followed by what they print.
+//! The text of a scenario: paragraphs of commands, each followed by its output.
 
 use super::{By, Command, Follower, Run, Stop};
 
@@ -15,12 +15,12 @@ pub struct Script {
     pub mutants: Vec<(String, String)>,
 }
 
-/// A paragraph: commands, and what is expected of them.
+/// A paragraph: commands and their expected output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
     /// Commands and comments as they were written, each with the number of its line.
     pub lines: Vec<(usize, String)>,
-    /// What the commands print.
+    /// The output of the commands.
     pub expected: Vec<String>,
 }
 
@@ -31,20 +31,20 @@ pub struct Mismatch {
     pub line: usize,
     /// That command.
     pub command: String,
-    /// What the text says.
+    /// The expected output.
     pub expected: Vec<String>,
-    /// What is printed.
+    /// The actual output.
     pub printed: Vec<String>,
 }
 
-/// What the comment that names a seeded bug starts with.
+/// The beginning of a comment that names a seeded bug.
 const MUTANT: &str = "# mutant: ";
 
-/// What stands between commands and what they print.
+/// The separator between commands and their output.
 const RULE: &str = "----";
 
 impl Script {
-    /// Reads a scenario. Errors name the line and what would do.
+    /// Reads a scenario. An error names the line and the remedy.
     pub fn read(text: &str) -> Result<Self, String> {
         let mut script = Self::default();
         let (mut block, mut printed) = (Block::default(), false);
@@ -75,8 +75,8 @@ impl Script {
 
     /// Runs it as far as it goes.
     ///
-    /// Returns it with what is printed in place of what is expected, and what stopped it, if anything did: a
-    /// violated property is printed as well, and ends it.
+    /// Returns the script with its actual output, and the reason for an early end, if any. A violated
+    /// property ends the script and is part of the output.
     pub fn run(&self, by: By, follower: impl Follower) -> Result<(Self, Option<Stop>), String> {
         self.play(&mut Run::new(by, follower))
     }
@@ -92,7 +92,7 @@ impl Script {
         lines.any(|(_, line)| line.starts_with("bug "))
     }
 
-    /// What it says about itself before its first command.
+    /// Returns the comment before the first command.
     pub fn about(&self) -> Vec<String> {
         let lines =
             self.blocks.iter().flat_map(|block| &block.lines).map(|(_, line)| line.as_str());
@@ -153,7 +153,7 @@ impl Script {
         differ.map(mismatch).collect()
     }
 
-    /// Does it say at all what is printed?
+    /// Returns whether the text contains any expected output.
     pub fn expects(&self) -> bool {
         self.blocks.iter().any(|block| !block.expected.is_empty())
     }

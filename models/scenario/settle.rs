@@ -8,17 +8,17 @@ use crate::{
 };
 use chinwag::{Input, ReplicaId, Timer};
 
-/// Rounds in which everyone who has something to say says it. The longest scenario needs a few.
+/// Maximum number of rounds in which every party sends its messages. The longest scenario needs a few.
 const ROUNDS_MAX: usize = 50;
 
 /// Messages that arrive without a timer in between.
 const DELIVERIES_MAX: usize = 2_000;
 
-/// The promise that is broken if it goes on for ever; the engine judges it, so no property has it.
+/// The violated property if messages never end. The engine judges it, so it has no predicate.
 pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
 
 impl<F: Follower> Stage<F> {
-    /// All that is under way arrives, oldest first, and what comes of it.
+    /// Delivers all messages, the oldest first, and the replies to them.
     pub(super) fn deliver_all(&mut self, out: &mut Vec<String>) -> Result<(), Stop> {
         for _ in 0..DELIVERIES_MAX {
             if self.flight.is_empty() {
@@ -32,7 +32,7 @@ impl<F: Follower> Stage<F> {
 
     /// All arrives and all timers with a reason fire, until there are no more; then it is judged as an end.
     ///
-    /// Clients ask again for what is unanswered, unless they are patient.
+    /// Clients repeat unanswered requests, unless they are patient.
     pub(super) fn settle(&mut self, patiently: bool) -> Result<usize, Stop> {
         if !self.model.replaces {
             (0..self.managers()).try_for_each(|node| self.has_its_own(node))?;
@@ -77,7 +77,7 @@ impl<F: Follower> Stage<F> {
         due
     }
 
-    /// What is left to be done of a replacement.
+    /// Returns the remaining steps of a replacement.
     fn turns_due(&self) -> Vec<(usize, Turn)> {
         let mut due = Vec::new();
         for (node, (party, local)) in self.parties.iter().zip(&self.locals).enumerate() {

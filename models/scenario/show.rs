@@ -1,4 +1,4 @@
-//! What a scenario prints.
+//! The output of a scenario.
 
 use super::{Follower, flight::Packet, stage::Stage};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag::{Message, ReplicaId, Timestamp, rules::first_beyond};
 
-/// What came of a message that arrived.
+/// Describes the effect of a received message.
 pub(super) fn arrival<F: Follower>(
     stage: &Stage<F>,
     packet: &Packet,
@@ -21,21 +21,23 @@ pub(super) fn arrival<F: Follower>(
         (Local::Manager(before), Message::Gossip(gossip)) if has_lost(stage, packet.to) => {
             let (id, from) = (ReplicaId(packet.to as u16), stage.node_name(packet.from));
             let (known, own) = (gossip.ts.get(id), before.state.replica.count_of(id));
-            format!("{to} stops: {from} knows of {known} of its updates, and it remembers {own}")
+            format!("{to} stops: {from} has seen {known} of its updates, but it has only {own}")
         }
         (Local::Manager(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
             let waits = stage.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
             match waits {
-                true => format!("{to} holds it back until its value covers {prev:?}"),
-                false => format!("{to} says nothing"),
+                true => format!("{to} blocks it until its value covers {prev:?}"),
+                false => format!("{to} does not reply"),
             }
         }
-        (Local::Manager(_), Message::Update(_)) if sent.is_empty() => format!("{to} says nothing"),
+        (Local::Manager(_), Message::Update(_)) if sent.is_empty() => {
+            format!("{to} does not reply")
+        }
         (Local::Manager(_), message) => {
             let sent: Vec<_> = sent.iter().map(|packet| message_line(stage, packet)).collect();
             let comes =
                 if sent.is_empty() { String::new() } else { format!(": {}", sent.join("; ")) };
-            format!("{to} takes {}{comes}", words(stage, message))
+            format!("{to} receives {}{comes}", words(stage, message))
         }
     }
 }
@@ -53,8 +55,8 @@ fn heard<F: Follower>(
     let open = |id: &chinwag::RequestId| before.state.in_flight.contains_key(&id.serial.number);
     match message {
         Message::QueryReply { id, .. } if !open(id) => format!("{to} ignores it"),
-        Message::QueryReply { ts, answer, .. } => format!("{to} sees {answer:?} at {ts:?}"),
-        Message::UpdateReply { id, ts } => {
+        Message::QueryReply { ts, answer, .. } => format!("{to} reads {answer:?} at {ts:?}"),
+        Message::UpdateReply { id, ts, .. } => {
             let again = if open(id) { "" } else { " as well" };
             format!("{to}: {} is recorded at {ts:?}{again}", stage.request_name(*id))
         }
@@ -78,7 +80,7 @@ fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> Strin
         Message::Query { id, prev, .. } => {
             format!("query {} after {prev:?}", stage.request_name(*id))
         }
-        Message::UpdateReply { id, ts } => {
+        Message::UpdateReply { id, ts, .. } => {
             format!("reply {} at {ts:?}", stage.request_name(*id))
         }
         Message::QueryReply { id, ts, answer } => {
@@ -87,8 +89,10 @@ fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> Strin
         Message::Refused { id, reason } => {
             format!("refusal {} {reason:?}", stage.request_name(*id))
         }
-        // The protocol's own words, without what updates do.
-        Message::Gossip(_) | Message::Pull { .. } => format!("{message:?}"),
+        // The printed form of the protocol, without the operations.
+        Message::Gossip(_) | Message::Pull { .. } | Message::Sequencing(_) => {
+            format!("{message:?}")
+        }
         Message::Tell { ts, .. } => format!("tell at {ts:?}"),
     }
 }
@@ -126,13 +130,13 @@ fn manager<F: Follower>(stage: &Stage<F>, local: &ManagerLocal, out: &mut Vec<St
         out.push(log_line(stage, record, awaited));
     }
     for (id, ts) in replica.executed() {
-        out.push(format!("executed {} at {ts:?}", stage.request_name(*id)));
+        out.push(format!("applied {} at {ts:?}", stage.request_name(*id)));
     }
     for (id, query) in &local.state.waiting {
         let id = stage.request_name(*id);
         out.push(format!("query {id} waits until the value covers {:?}", query.prev));
     }
-    let rows: Vec<_> = table(&local.state.table);
+    let rows: Vec<_> = table(&local.state.known_by_peer);
     out.push(format!("table {}", rows.join(" ")));
 }
 
@@ -143,7 +147,7 @@ fn log_line<F: Follower>(
 ) -> String {
     let (key, ts, update) = (record.key(), &record.ts, &record.update);
     let state = match awaited {
-        None => "stable".into(),
+        None => "ready".into(),
         Some(awaited) => format!("waits for {awaited:?}"),
     };
     let (name, id) = (name(update.op.tag), stage.request_name(update.id));
@@ -161,6 +165,6 @@ fn client<F: Follower>(stage: &Stage<F>, node: usize, local: &ClientLocal, out: 
         out.push(format!("{name}#{number} is unanswered, after {:?}", request.prev));
     }
     if !local.state.outbox.is_empty() {
-        out.push(format!("{} more wait their turn", local.state.outbox.len()));
+        out.push(format!("{} more requests are queued", local.state.outbox.len()));
     }
 }

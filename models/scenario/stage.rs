@@ -1,4 +1,4 @@
-//! What a scenario plays on: the parties, what is under way between them, and the judge.
+//! The state of a scenario: the parties, the messages in flight, and the judge.
 
 use super::{
     By, Follower, Stop,
@@ -9,18 +9,18 @@ use super::{
     show,
 };
 use crate::{
-    application::{Act, Application, Op, Tag, Tags, name},
+    application::{Act, Application, Op, Operations, Tag, Tags, name},
     model::{Links, Model, PLAIN, Serves, operation},
     mutants::{MUTANTS, Mutant},
     party::{Client, FOREVER, Life, Local, ManagerLocal, Party, Sent},
-    properties::{Kind as Meant, PROPERTIES, Scope},
+    properties::{Kind as Meant, PROPERTIES, Scope, is_of_a_step},
     render::{MessageRef, Step},
     story,
     system::Happens,
     view::{Setting, View},
 };
 use chinwag::{
-    FrontEnd, FrontEndId, Input, ReplicaId, Routing, Sender, Timer, Timestamp, services::RegisterOp,
+    FrontEnd, FrontEndId, Input, ReplicaId, Routing, Sender, Timer, Timestamp, services::StoreOp,
 };
 
 /// Messages under way at once.
@@ -38,7 +38,7 @@ pub(super) struct Stage<F> {
     pub links: Vec<(u16, u16)>,
     pub parties: Vec<Party>,
     pub locals: Vec<Local>,
-    /// Who took the last step, and how it was before.
+    /// The party of the last step, and its previous state.
     pub previous: Option<(usize, Local)>,
     pub flight: Vec<Packet>,
     /// Managers that have stopped.
@@ -50,7 +50,7 @@ pub(super) struct Stage<F> {
     pub bug: Option<&'static Mutant>,
     /// The property that alone is judged.
     claim: Option<&'static str>,
-    /// What happened, if anybody wants to know.
+    /// The recorded steps, if recording is on.
     pub chronicle: Option<Chronicle>,
     /// Messages so far.
     pub(super) sent: u64,
@@ -60,7 +60,7 @@ pub(super) struct Stage<F> {
 
 impl<F: Follower> Stage<F> {
     pub fn new(by: By, follower: F) -> Self {
-        let model = Model { crashes: &[FOREVER; 16], late: true, ..PLAIN };
+        let model = Model { crashes: &[FOREVER; 16], late: true, duties: false, ..PLAIN };
         Self {
             model,
             fragments: false,
@@ -131,13 +131,26 @@ impl<F: Follower> Stage<F> {
         let seen = claims.unwrap_or(group.zero());
         let is_there = home.is_none_or(|home| home < group.replicas);
         if seen.len() != usize::from(group.updatable) || !is_there {
-            return Err(Stop::Unusable("the cluster has another number of managers".into()));
+            return Err(Stop::Unusable("the cluster has another number of replicas".into()));
         }
         let fills = self.fragments && self.follower.has_datagrams();
-        let op = if fills { filling } else { operation(self.model.serves) };
+        let op = if fills { Operations::Of(filling) } else { operation(self.model.serves) };
         let (script, route) = (Vec::new(), None);
-        let (retries, keeps_history, gives_up) = (0, true, self.model.replaces);
-        let client = Client { node, script, route, retries, seen, op, keeps_history, gives_up };
+        let (retries, restarts, keeps_history, gives_up) = (0, 0, true, self.model.replaces);
+        let (driver, duties) = (self.by.disk, self.model.duties);
+        let client = Client {
+            node,
+            script,
+            route,
+            retries,
+            restarts,
+            seen,
+            op,
+            keeps_history,
+            gives_up,
+            driver,
+            duties,
+        };
         let party = Party::Client(client).with_rules(self.by.rules);
         self.locals.push(party.start().0);
         self.parties.push(party);
@@ -171,7 +184,7 @@ impl<F: Follower> Stage<F> {
 
     // ---- what happens ----
 
-    /// One atomic step of a node. What it sends is under way then, and is returned as well.
+    /// Takes one atomic step of a node. Returns its messages, which are now in flight.
     pub fn step(&mut self, node: usize, input: Input<Application>) -> Result<Vec<Packet>, Stop> {
         self.step_with(node, input, None)
     }
@@ -204,7 +217,7 @@ impl<F: Follower> Stage<F> {
         self.settled(Step { lane: node, action, received, ..Step::default() }, local, sends)
     }
 
-    /// A client does what `act` makes it do.
+    /// Lets a client act.
     pub fn act(
         &mut self,
         node: usize,
@@ -237,7 +250,7 @@ impl<F: Follower> Stage<F> {
         Ok(packets)
     }
 
-    /// A message arrives; what comes of it, in words and as messages.
+    /// Delivers a message. Returns its effect as text and as messages.
     pub fn arrive(&mut self, packet: &Packet, out: &mut Vec<String>) -> Result<Vec<Packet>, Stop> {
         let Packet { from, to, message, .. } = packet;
         if self.halted.get(*to) == Some(&true) {
@@ -249,7 +262,7 @@ impl<F: Follower> Stage<F> {
         let input = Input::Message(self.sender(*from), message.clone());
         let others = self.flight.len();
         let stepped = self.step_with(*to, input, Some(arrives(packet)));
-        // What it sent is under way even if the step breaks a promise.
+        // Its messages are in flight even if the step violates a property.
         let sent = self.flight[others..].to_vec();
         out.push(show::arrival(self, packet, &before, &sent));
         stepped
@@ -317,14 +330,18 @@ impl<F: Follower> Stage<F> {
         self.set_up(|s| (s.by, s.bug) = (By::from(mutant), Some(mutant)))
     }
 
-    /// Of the properties, this one alone is judged. That all falls silent is judged always.
+    /// Judges only this property, and always that gossip terminates. Single steps are judged only for a
+    /// property about them, because a seeded bug violates such a property before its consequences show.
     pub fn claim(&mut self, sentence: &str) -> Result<(), Stop> {
         let promised = PROPERTIES.iter().filter(|p| p.kind == Meant::Always).map(|p| p.sentence);
         let known = promised.chain([SILENCE]).find(|known| *known == sentence);
         let known = known.ok_or_else(|| {
             Stop::Unusable("there is no such property; `check --list` has them".into())
         })?;
-        self.set_up(|s| s.claim = Some(known))
+        self.set_up(|s| {
+            s.claim = Some(known);
+            s.model.duties = is_of_a_step(known);
+        })
     }
 
     pub fn serve(&mut self, serves: Serves) {
@@ -335,5 +352,5 @@ impl<F: Follower> Stage<F> {
 /// An update whose log record fills a datagram.
 fn filling(tag: Tag) -> Op {
     let (key, value) = ("-".repeat(FILLING), name(tag));
-    Op { tag, act: Act::Register(RegisterOp::Put { key, value }) }
+    Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
 }

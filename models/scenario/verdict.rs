@@ -1,5 +1,5 @@
-//! What is to be said of a scenario that was played: which promise it breaks and why, and what it prints
-//! otherwise than its text says.
+//! The verdict for a scenario: the violated property with its reason, and the differences from the expected
+//! output.
 
 use super::{By, Follower, Mismatch, Run, Script, Stop, run::NOTHING};
 use crate::{
@@ -12,21 +12,22 @@ use crate::{
 /// A scenario that was played.
 #[derive(Clone, Debug)]
 pub struct Played {
-    /// What each step did, and what is to be said of it.
+    /// The steps and the verdict.
     pub recording: Recording,
     /// The promises that it broke.
     pub broken: Vec<&'static str>,
-    /// The paragraphs that printed something else than the text says, if it says at all what is printed.
+    /// The paragraphs with different output, if the text contains any expected output.
     pub mismatches: Vec<Mismatch>,
 }
 
 impl Script {
-    /// Plays it on the model alone, as far as it goes, with what each step did: `title` is what it is called.
+    /// Runs the scenario in the model as far as possible, and records each step. `title` is the name of the
+    /// recording.
     pub fn record(&self, by: By, title: &str) -> Result<Recording, String> {
         self.played(by, title).map(|played| played.recording)
     }
 
-    /// The same, with what it printed otherwise.
+    /// The same, with the differences in the output.
     pub fn played(&self, by: By, title: &str) -> Result<Played, String> {
         let mut run = Run::new(by, ()).recorded();
         let (printed, stop) = self.play(&mut run)?;
@@ -36,7 +37,7 @@ impl Script {
             Some(Stop::Differs(why) | Stop::Unusable(why)) => return Err(why),
         };
         let why = broken.iter().enumerate().flat_map(|(number, sentence)| {
-            // The first one is what all is about.
+            // The first one determines the title.
             let of = if number == 0 { String::new() } else { format!("“{sentence}”: ") };
             run.why(sentence).into_iter().map(move |reason| format!("{of}{reason}"))
         });
@@ -47,7 +48,7 @@ impl Script {
         recording.tale = self.about();
         let mut mismatches = self.mismatches(&printed);
         if !self.expects() {
-            // A text may leave out what is printed, but not that a command does nothing.
+            // A text may omit the output, but a command without any effect is an error.
             mismatches.retain(|mismatch| mismatch.printed.iter().any(|line| line == NOTHING));
         }
         let is_whole = self.blocks.len() == printed.blocks.len();
@@ -55,8 +56,8 @@ impl Script {
         if !broken.is_empty() {
             recording.headline = match broken.len() - 1 {
                 0 => format!("Violated: {}", broken[0]),
-                1 => format!("Violated: {}, and one more promise", broken[0]),
-                more => format!("Violated: {}, and {more} more promises", broken[0]),
+                1 => format!("Violated: {}, and one more property", broken[0]),
+                more => format!("Violated: {}, and {more} more properties", broken[0]),
             };
             recording.judged = if is_as_said { Judged::Good } else { Judged::Bad };
             recording.broken(broken.iter().map(|s| (*s).into()).collect(), why);
@@ -85,7 +86,7 @@ impl Recording {
         self.headline = format!("Not as the text says: {lines}");
         self.run.outcome = Outcome::Violated;
         self.run.claim = "It prints what its text says".into();
-        self.run.verdict = format!("{lines} printed something else; no promise is broken");
+        self.run.verdict = format!("{lines} printed something else; no property is broken");
     }
 
     fn is_good(&mut self, expects: bool) {
@@ -94,12 +95,12 @@ impl Recording {
         self.run.outcome = Outcome::Witnessed;
         (self.headline, self.run.claim) = match expects {
             true => (
-                "As the text says, and no promise is broken".into(),
-                "It prints what its text says, and no promise is broken".into(),
+                "As the text says, and no property is broken".into(),
+                "It prints what its text says, and no property is broken".into(),
             ),
             false => (
-                "No promise is broken; the text does not say what is printed".into(),
-                "No promise is broken".into(),
+                "No property is broken; the text does not say what is printed".into(),
+                "No property is broken".into(),
             ),
         };
         self.run.verdict = format!("so it is, in {steps} steps");
@@ -107,7 +108,8 @@ impl Recording {
 }
 
 impl<F: Follower> Run<F> {
-    /// Why the last step violates this: the operations, the parties, what was expected and what was found.
+    /// Explains the violation in the last step: the operations, the parties, the expected and the actual
+    /// result.
     fn why(&self, sentence: &str) -> Vec<String> {
         let stage = &self.stage;
         let mut before = stage.locals.clone();

@@ -1,6 +1,6 @@
 //! States and messages as people read them: one JSON value a node, one line a message.
 //!
-//! What a ghost adds is shown only when it says something; budgets are shown as what is left of them.
+//! Ghost state appears only if it is not empty, and budgets as their remaining part.
 
 use crate::{
     application::{Application, Tags, name, names},
@@ -23,7 +23,8 @@ fn describe_manager(local: &ManagerLocal) -> Value {
     let (state, replica) = (&local.state, &local.state.replica);
     let executed = replica.executed().iter().map(|(id, ts)| format!("{id:?} {ts:?}"));
     let waiting = state.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
-    let rows = state.table.iter().enumerate().map(|(i, ts)| (format!("rm{i}"), entries(ts)));
+    let rows =
+        state.known_by_peer.iter().enumerate().map(|(i, ts)| (format!("rm{i}"), entries(ts)));
     let mut shown = json!({
         "value": replica.value().order.iter().map(|tag| name(*tag)).collect::<Vec<_>>(),
         "value_ts": entries(replica.value_ts()),
@@ -43,7 +44,7 @@ fn describe_manager(local: &ManagerLocal) -> Value {
     also("stands", !standing.is_empty(), json!(standing));
     let answer = replica.value().value.show();
     also("shows", !answer.is_empty(), json!(answer));
-    let owed = state.owed.iter().enumerate().filter(|(_, owed)| **owed);
+    let owed = state.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);
     let owed: Vec<_> = owed.map(|(peer, _)| format!("rm{peer}")).collect();
     also("owes_gossip_to", !owed.is_empty(), json!(owed));
     also("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
@@ -66,19 +67,19 @@ fn standing(life: Life) -> String {
             let who = if recorded.is_empty() { "nobody".to_owned() } else { recorded.join(", ") };
             let copy = if asked { "; it has asked for a copy" } else { "" };
             format!(
-                "is new, and no member yet: {who} told it that the replacement is recorded{copy}"
+                "is new and not a member yet: {who} confirmed that the replacement is recorded{copy}"
             )
         }
         Life::Restored => {
-            "runs on an old copy: it takes no update, and gossips nothing, until its peers \
-                           have told what they know of it"
+            "runs on an old copy: it accepts no updates and sends no gossip until its \
+                           peers have reported its newest known timestamp"
                 .to_owned()
         }
-        Life::Lost => "is lost: it hears nothing and says nothing any more".to_owned(),
+        Life::Lost => "is lost: it sends and receives nothing".to_owned(),
     }
 }
 
-/// A record of a log, with what it waits for.
+/// Describes a log record, and the update on which it is blocked.
 fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> String {
     let (key, update) = (record.key(), &record.update);
     let (id, tag) = (update.id, name(update.op.tag));
@@ -86,7 +87,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> Stri
     let waits = local.state.replica.pending().any(|r| r.key() == key);
     match awaited(&update.prev, value_ts) {
         Some(awaited) if waits => format!("{text} waits for {awaited:?}"),
-        None if waits => format!("{text} waits for nothing"),
+        None if waits => format!("{text} is blocked without a reason"),
         _ => text,
     }
 }
@@ -136,19 +137,37 @@ pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
-fn promises(bits: u16) -> Vec<&'static str> {
+pub(super) fn promises(bits: u32) -> Vec<&'static str> {
     let known = [
         (broken::REPLY, "replied with too small a timestamp"),
-        (broken::MONOTONE, "a timestamp went down"),
+        (broken::MONOTONE, "a timestamp decreased"),
         (broken::DURABLE, "sent before it was durable"),
         (broken::TWICE, "journalled a record twice"),
-        (broken::FORGOTTEN, "took a forgotten update"),
-        (broken::AVAILABLE, "left a request without an answer"),
+        (broken::FORGOTTEN, "accepted a late duplicate as new"),
+        (broken::AVAILABLE, "left a request unanswered"),
         (broken::OWN_WRITES, "did not read its own write"),
-        (broken::READS, "saw less than before"),
-        (broken::HEARSAY, "did not see what it was told of"),
-        (broken::FRESH, "got an answer older than asked for"),
-        (broken::READ_ONLY, "took an update though read-only"),
+        (broken::READS, "read older data than before"),
+        (broken::HEARSAY, "did not see an update that it had heard of"),
+        (broken::FRESH, "got an answer older than its session"),
+        (broken::READ_ONLY, "accepted an update although it is read-only"),
+        (broken::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
+        (broken::SAME_REQUEST, "changed a request that was open, or used its number again"),
+        (broken::RETRIED, "did not send a request that was due, or not where it was due"),
+        (broken::REPORTED, "did not tell its client of a reply exactly once"),
+        (broken::NEEDLESS_WAIT, "held a request back without need, or sent it too early"),
+        (broken::SEEN, "has a timestamp that is not the sum of its replies"),
+        (broken::LIMIT, "went beyond a limit"),
+        (broken::TIMERS, "lacks a timer that it needs, or has one for nothing"),
+        (broken::GOSSIP, "did not gossip exactly the records that its peer may lack"),
+        (broken::FRAGMENTS, "cut a message into fragments that say something else"),
+        (broken::HEARD, "did not take in what gossip brought"),
+        (broken::LOSS, "did not report that it has lost updates, or reported it without reason"),
+        (broken::PULL, "did not ask for a missing update, or did not send one"),
+        (broken::BATCH, "did not send a full batch to every partner"),
+        (broken::COLLECTED, "kept a record that everyone is known to hold"),
+        (broken::UNSOUND, "has a state that no replica can have"),
+        (broken::REPLIED, "did not give a request the reply that it was due"),
+        (broken::FORGOT, "forgot other identifiers than a discarded record acknowledges"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }
@@ -163,6 +182,7 @@ pub fn label(message: &Message<Application>) -> String {
         Message::UpdateReply { .. }
         | Message::QueryReply { .. }
         | Message::Refused { .. }
+        | Message::Sequencing(_)
         | Message::Pull { .. } => format!("{message:?}"),
     }
 }
@@ -175,7 +195,7 @@ pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
     label.replacen("]..", "] (more follows)", 1)
 }
 
-/// What one client tells another, in words.
+/// Describes a message between clients.
 pub(super) fn told(body: &[u8]) -> String {
     let word = <[u8; 4]>::try_from(body).map(u32::from_le_bytes);
     word.map_or_else(|_| crate::party::word(body).to_owned(), |tags| format!("{:?}", Tags(tags)))

@@ -1,7 +1,6 @@
-//! Why a state is wrong, in words: which operation, which node, what was expected and what was found.
+//! Explains violations: the operation, the node, the expected and the actual result.
 //!
-//! One function for each property that needs more than its own sentence; they look at what the property looks
-//! at. A property that has none is explained by its sentence.
+//! Each property with a detailed explanation has one function here. The others are explained by their name.
 
 mod ends;
 mod shape;
@@ -14,8 +13,8 @@ use crate::{
     view::View,
 };
 
-/// The concrete culprits for a violation of this property in the state `view`, into which the last step led
-/// from `was`. `restless`: who will always have a reason to speak.
+/// Returns the reasons for the violation of this property in the state `view`, after a step from `was`.
+/// `restless` lists the parties that never stop sending.
 pub fn culprits(
     sentence: &str,
     was: &View<'_>,
@@ -23,55 +22,64 @@ pub fn culprits(
     restless: impl FnOnce() -> Vec<String>,
 ) -> Vec<String> {
     let mut found = match sentence {
-        "execution respects causality" => against_timestamps(view),
-        "execution respects what clients had seen" => {
-            ran_before(view, |c| c.own.or(c.read).or(c.told), "had asked for, read or been told of")
+        "updates are applied in causal order" => against_timestamps(view),
+        "updates are applied after everything their clients had seen" => {
+            ran_before(view, |c| c.own.or(c.read).or(c.told), "had written, read or heard of")
         }
-        "a client's writes run in its order" => ran_before(view, |c| c.own, "had asked for"),
-        "a write runs after what its client had read" => ran_before(view, |c| c.read, "had read"),
-        "a client reads its own writes" => unseen(was, view, |c| c.own, "had asked for"),
-        "a client never sees less than it has seen" => unseen(was, view, |c| c.read, "had read"),
-        "a client sees what it was told of" => unseen(was, view, |c| c.told, "had been told of"),
-        "an answer is as new as was asked for" => older_than_asked(was, view),
-        "an update is executed at most once" => twice(view),
-        "no update is taken for another" => lost_updates(view),
-        "equal updates mean equal answers" => different_answers(view),
-        "the value reflects exactly what its timestamp covers" => stamps::value_and_ts(view),
-        "equal timestamps mean equal values" => stamps::equal_timestamps(view),
-        "knowledge of a peer is never overestimated" => stamps::overestimates(view),
-        "a record leaves a log only when everyone has it" => stamps::discarded_early(view),
-        "a record leaves a log only when it has run there" => stamps::discarded_unrun(view),
-        "a timestamp names one update" => stamps::namesakes(view),
-        "the journal accounts for the replica" => stamps::journals(view),
+        "monotonic writes" => ran_before(view, |c| c.own, "had written"),
+        "writes follow reads" => ran_before(view, |c| c.read, "had read"),
+        "read your writes" => unseen(was, view, |c| c.own, "had written"),
+        "monotonic reads" => unseen(was, view, |c| c.read, "had read"),
+        "a client sees updates that other clients told it about" => {
+            unseen(was, view, |c| c.told, "had heard of")
+        }
+        "a read reflects everything its session has seen" => older_than_asked(was, view),
+        "an update is applied at most once" => twice(view),
+        "no update is mistaken for another" => lost_updates(view),
+        "replicas with equal updates give equal answers" => different_answers(view),
+        "values have the properties of their service" => own_properties(view),
+        "the value contains exactly the updates that its timestamp covers" => {
+            stamps::value_and_ts(view)
+        }
+        "replicas with equal timestamps have equal values" => stamps::equal_timestamps(view),
+        "a replica never overestimates the data of a peer" => stamps::overestimates(view),
+        "a log record is discarded only after every replica has it" => {
+            stamps::discarded_early(view)
+        }
+        "a log record is discarded only after it is applied" => stamps::discarded_unrun(view),
+        "timestamps are unique" => stamps::namesakes(view),
+        "the journal reproduces the replica" => stamps::journals(view),
         "nothing is sent before it is durable" => stamps::not_durable(view),
-        "what was forgotten never comes back" => stamps::taken_again(was, view),
-        "what was forgotten is recorded nowhere again" => stamps::remembered_elsewhere(view),
-        "the replica is in good shape" => shape::bad_shape(view),
-        "no timestamp speaks of updates that do not exist" => shape::from_the_future(view),
-        "a timestamp is the past with one new update in it" => shape::wrong_stamps(view),
-        "the value never runs ahead of the log" => shape::ahead_of_the_log(view),
-        "the log has no holes" => shape::holes(view),
-        "a timestamp covers the past of what it covers" => shape::not_closed(view),
-        "a manager makes one record of an update" => shape::recorded_again(view),
-        "no timestamp goes down" => shape::gone_down(was, view),
+        "a late duplicate is never applied again" => stamps::taken_again(was, view),
+        "a late duplicate is never recorded again" => stamps::remembered_elsewhere(view),
+        "replica state is well-formed" => shape::bad_shape(view),
+        "timestamps refer only to existing updates" => shape::from_the_future(view),
+        "an update's timestamp is its dependencies plus itself" => shape::wrong_stamps(view),
+        "the value contains only received updates" => shape::ahead_of_the_log(view),
+        "the log has no gaps" => shape::holes(view),
+        "timestamps are causally closed" => shape::not_closed(view),
+        "a replica records an update once" => shape::recorded_again(view),
+        "timestamps never decrease" => shape::gone_down(was, view),
         "a reply covers every record of its update" => shape::replied_too_little(was, view),
-        "a read-only replica makes no record" => shape::took_updates(was, view),
-        "a replica manager alone takes updates and answers" => shape::left_waiting(was, view),
+        "a read-only replica records no updates" => shape::took_updates(was, view),
+        "an isolated replica still serves clients" => shape::left_waiting(was, view),
         "a record is journalled once" => shape::written_again(was, view),
-        "an answer reflects what its timestamp covers" => shape::answers_without(view),
-        "nothing waits that need not wait" => ends::idle_waiters(view),
-        "when all is quiet, all are equal" => ends::unequal(view),
-        "every update ends up executed everywhere" => ends::not_executed(view),
-        "every query ends up answered" => ends::not_answered(view),
-        "the logs end up empty" => ends::leftovers(view),
-        "the executed table ends up with what is not acknowledged" => ends::kept_ids(view),
-        "every fair continuation becomes silent" => ends::restless(&restless()),
-        _ => Vec::new(),
+        "an answer contains the updates that its timestamp covers" => shape::answers_without(view),
+        "nothing stays blocked once its dependencies are met" => ends::idle_waiters(view),
+        "idle replicas are equal" => ends::unequal(view),
+        "every update is eventually applied everywhere" => ends::not_executed(view),
+        "every query is eventually answered" => ends::not_answered(view),
+        "logs are eventually empty" => ends::leftovers(view),
+        "the deduplication table eventually holds only unacknowledged updates" => {
+            ends::kept_ids(view)
+        }
+        "gossip terminates" => ends::restless(&restless()),
+        _ => shape::newly_broken(was, view),
     };
     // Of two pairs the same may be to be said.
     found.dedup();
     match found.is_empty() {
-        true => vec![format!("{}: not so here.", capitalised(sentence))],
+        true => vec![format!("{}: this does not hold here.", capitalised(sentence))],
         false => found,
     }
 }
@@ -86,8 +94,8 @@ fn against_timestamps(view: &View<'_>) -> Vec<String> {
                 let missing = past.filter(|r| record.update.prev.covers(&r.ts));
                 for missing in missing.filter(|r| !ran.has(r.update.op.tag)) {
                     found.push(format!(
-                        "{id:?} ran {} (after {:?}) though its past covers {} ({:?} {:?}), which had \
-                         not run there: its order is {}, {other:?}'s is {}.",
+                        "{id:?} applied {} (after {:?}), whose dependencies include {} ({:?} {:?}), before \
+                         it applied that update. {id:?} has applied {}, {other:?} has applied {}.",
                         name(*tag),
                         record.update.prev,
                         name(missing.update.op.tag),
@@ -113,8 +121,8 @@ fn ran_before(view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<Stri
             let missing = minus(past(cause), before);
             if missing != Tags::default() {
                 found.push(format!(
-                    "{id:?} ran {} before {missing:?} (its order is {}), but the client that asked for \
-                     {} {knew} {missing:?} by then.",
+                    "{id:?} applied {} before {missing:?} (its order is {}), but the client that wrote \
+                     {} {knew} {missing:?} already.",
                     name(cause.tag),
                     order(manager),
                     name(cause.tag),
@@ -125,7 +133,7 @@ fn ran_before(view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<Stri
     first_of(found)
 }
 
-/// The answer that came in the last step, against what the question had to show.
+/// Compares the answer in the last step with the updates that it must contain.
 fn unseen(was: &View<'_>, view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<String> {
     let answer = |(id, before, now): (usize, &ClientLocal, &ClientLocal)| {
         let (must, seen) = (before.must?, now.last.as_ref()?);
@@ -134,7 +142,7 @@ fn unseen(was: &View<'_>, view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str)
             let (missing, shown) = (letters(missing), &seen.answer.order);
             let shown = if shown.is_empty() { "nothing".to_owned() } else { names(shown) };
             format!(
-                "fe{id} {knew} {missing} before this question, and the answer shows {shown}, as of {:?}: \
+                "fe{id} {knew} {missing} before this query, but the answer contains {shown}, at {:?}: \
                  {missing} is missing.",
                 seen.ts,
             )
@@ -149,7 +157,7 @@ fn older_than_asked(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         let mut asked = before.state.in_flight.values();
         let asked = asked.find(|r| !seen.ts.covers(&r.prev))?;
         Some(format!(
-            "fe{id} asked for an answer as new as {:?} and got {} at {:?}.",
+            "fe{id} has seen {:?}, but got the answer {} at {:?}.",
             asked.prev,
             names(&seen.answer.order),
             seen.ts
@@ -173,7 +181,7 @@ fn twice(view: &View<'_>) -> Vec<String> {
         let again = ran.iter().enumerate().find(|(at, tag)| ran[..*at].contains(tag));
         if let Some((_, tag)) = again {
             found.push(format!(
-                "{id:?} ran {} twice: its order is {}; the records of {} are {}.",
+                "{id:?} applied {} twice: its order is {}. The records of {} are {}.",
                 name(*tag),
                 order(manager),
                 name(*tag),
@@ -194,7 +202,7 @@ fn lost_updates(view: &View<'_>) -> Vec<String> {
         });
         if let Some(record) = lost {
             found.push(format!(
-                "{id:?} has had {} as {:?}, does not hold it back, and has not run it: its order is {}.",
+                "{id:?} received {} as {:?}, but has neither applied nor blocked it: its order is {}.",
                 name(record.update.op.tag),
                 record.key(),
                 order(m)
@@ -210,7 +218,7 @@ fn different_answers(view: &View<'_>) -> Vec<String> {
     let pair = pairs.find(|((_, a), (_, b))| a.ran() == b.ran() && show(a) != show(b));
     let told = |((i, a), (j, b)): ((_, &ManagerLocal), (_, &ManagerLocal))| {
         format!(
-            "{i:?} ran {} and answers {}; {j:?} ran {} and answers {}.",
+            "{i:?} applied {} and answers {}, but {j:?} applied {} and answers {}.",
             order(a),
             show(a),
             order(b),
@@ -218,6 +226,19 @@ fn different_answers(view: &View<'_>) -> Vec<String> {
         )
     };
     pair.map(told).into_iter().collect()
+}
+
+fn own_properties(view: &View<'_>) -> Vec<String> {
+    let found = view.managers.iter().filter_map(|(id, m)| {
+        let value = &m.state.replica.value().value;
+        let property = value.violated()?;
+        Some(format!(
+            "{id:?} applied {}, and then \"{property}\" is violated: {}",
+            order(m),
+            value.show()
+        ))
+    });
+    found.collect()
 }
 
 /// The keys of the records of an operation: `rm0:1 fe0#0 [1,0]`.

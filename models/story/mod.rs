@@ -1,4 +1,5 @@
-//! A trace of the engine told to people: who took part, what happened, what it changed, and why it is wrong.
+//! Describes a trace of the engine for people: the parties, the steps, their changes, and the reason for a
+//! violation.
 //!
 //! Knows the protocol's types and the renderer's [`Run`]; searches nothing.
 
@@ -10,8 +11,7 @@ mod steps;
 
 pub use describe::{describe, describe_envelope, label};
 pub(crate) use explain::culprits;
-pub use named::slip_in_words;
-pub(crate) use named::{NUMBERS, cited, named};
+pub(crate) use named::named;
 pub use portrait::portrait;
 pub(crate) use steps::takes;
 pub use steps::{does, happening};
@@ -27,7 +27,7 @@ use crate::{
     system::{Happens, System},
     view::View,
 };
-use chinwag::Message;
+use chinwag::{Limits, Message};
 use steps::Telling;
 
 /// Something that happens in a model.
@@ -36,7 +36,7 @@ pub type Action = engine::Action<Message<crate::application::Application>, Happe
 /// A state of a model.
 pub type Snapshot = engine::Snapshot<System>;
 
-/// What a story is about.
+/// The subject of a story.
 #[derive(Clone, Copy, Debug)]
 pub struct About<'a> {
     /// The seeded bug, if one is in.
@@ -74,7 +74,7 @@ pub fn tell(system: &System, trace: &Trace<System>, about: &About<'_>) -> Run {
     run
 }
 
-/// Says what became of the claim, where, and why.
+/// Adds the verdict, its place and its reason.
 fn judge(
     system: &System,
     trace: &Trace<System>,
@@ -97,8 +97,8 @@ fn judge(
     }
     run.outcome = Outcome::Violated;
     run.verdict = match (trace.is_endless, fair) {
-        (true, _) => "violated: the messages never cease".to_owned(),
-        (_, true) => format!("violated at step {at}, where the fair continuation ends"),
+        (true, _) => "violated: the messages never end".to_owned(),
+        (_, true) => format!("violated at step {at}, after all faults have ended"),
         _ => format!("violated at step {at}"),
     };
     let (before, after) = around(trace, property, system);
@@ -112,13 +112,12 @@ fn judge(
     }
     run.explain = culprits;
     if let Some(mutant) = about.mutant {
-        let slip = slip_in_words(mutant.slip);
-        let (name, thought) = (mutant.name, "comes of this thought");
-        run.explain.push(format!("The seeded bug \"{name}\" {thought}: {slip}."));
+        let Mutant { name, slip, .. } = mutant;
+        run.explain.push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {slip}."));
     }
 }
 
-/// Who has a reason to speak, as in a fair continuation that never ends.
+/// Returns the parties that never stop sending, as in a fair continuation without an end.
 fn restless(system: &System, state: &Snapshot) -> Vec<String> {
     let nodes = state.locals.iter().enumerate();
     let busy = nodes.filter(|(node, local)| !system.fair(*node, local).is_empty());
@@ -141,7 +140,9 @@ fn around<'t>(
 /// Does this state by itself violate the property, or show the witness?
 fn hits(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool {
     let Some(info) = info.filter(|info| info.bit != SILENCE) else { return false };
-    let property = &PROPERTIES[info.bit as usize];
+    let Some(property) = PROPERTIES.iter().find(|property| property.sentence == info.name) else {
+        return false;
+    };
     if matches!(property.scope, Scope::Idle | Scope::End) {
         return false; // Judged only where nothing is left to do: the trace ends there.
     }
@@ -162,7 +163,7 @@ fn title(system: &System, about: &About<'_>) -> String {
     match (about.mutant, about.property) {
         (Some(mutant), _) => format!("Seeded bug \"{}\" in model {name}", mutant.name),
         (None, Some(p)) if p.expectation == Expectation::Sometimes => {
-            format!("How it comes that {} (model {name})", p.name)
+            format!("An example of: {} (model {name})", p.name)
         }
         (None, Some(_)) => format!("A counterexample in model {name}"),
         (None, None) => format!("A run of model {name}: {purpose}"),
@@ -170,17 +171,7 @@ fn title(system: &System, about: &About<'_>) -> String {
 }
 
 fn claim(info: &PropertyInfo) -> String {
-    promise(info.name)
-}
-
-/// A promise as a claim: a sentence, and where it comes from.
-pub(crate) fn promise(sentence: &str) -> String {
-    match PROPERTIES.iter().find(|property| property.sentence == sentence) {
-        Some(property) => {
-            format!("{} ({})", capitalised(property.sentence), cited(property.source))
-        }
-        None => capitalised(sentence),
-    }
+    capitalised(info.name)
 }
 
 pub(crate) fn capitalised(text: &str) -> String {
@@ -203,14 +194,12 @@ fn lanes(names: &[String], starts: &[&Local]) -> Vec<Lane> {
 /// How the short forms of a story are read.
 pub fn notation(updatable: u16) -> String {
     let counts: Vec<_> = (0..updatable).map(|rm| u16::from(rm == 0).to_string()).collect();
-    let managers: Vec<_> = (0..updatable).map(|rm| format!("rm{rm}")).collect();
     format!(
-        "rm0 is a replica manager, fe0 a client with its front end. [{}] is a timestamp: so many updates \
-         that {} recorded. rm0:1 is the first record of rm0, fe0#0 the first request of fe0, <a b> what has \
-         run, in this order. Gossip says up to where its sender holds all, how many records come with it \
-         (+1) and which; (asks) wants gossip in return. {NUMBERS}",
+        "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
+         rm0:1 is the first log record of rm0, fe0#0 the first request of fe0, and <a b> the updates that a \
+         replica has applied, in this order. Gossip shows the timestamp of its sender, and the number and \
+         names of its records, such as +1 [rm0:1]; (asks) requests gossip in return.",
         counts.join(","),
-        managers.join(", "),
     )
 }
 
@@ -221,14 +210,14 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
 
 /// The same without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
-    let mut parts = vec![format!("{} managers", model.updatable)];
+    let mut parts = vec![format!("{} replicas", model.updatable)];
     if model.read_only > 0 {
         parts.push(format!("{} read-only", model.read_only));
     }
     parts.push(match model.asks {
         Asks::Any => {
             let ask = if model.scripts.len() == 1 { "asks" } else { "ask" };
-            format!("{} {ask} any manager", clients_at(model, &[]))
+            format!("{} {ask} any replica", clients_at(model, &[]))
         }
         Asks::Home(homes) => {
             let homes: Vec<_> = homes.iter().map(|home| format!("rm{home}")).collect();
@@ -252,12 +241,13 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     };
     parts.push(net.to_owned());
     let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
-    also(model.copies > 1, format!("each update to {} managers", model.copies));
+    also(model.copies > 1, format!("each update to {} replicas", model.copies));
     let again = match model.retries {
         1 => "once".to_owned(),
         times => format!("{times} times"),
     };
-    also(model.retries > 0, format!("clients ask again {again} at most"));
+    also(model.restarts > 0, "clients lose their state and start again".to_owned());
+    also(model.retries > 0, format!("clients repeat a request at most {again}"));
     let times = model.crashes.iter().map(|times| match *times {
         FOREVER => "any number".to_owned(),
         times => times.to_string(),
@@ -266,24 +256,30 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(crashes > 0, format!("crashes: {times}"));
     match model.links {
         Links::Mesh => {}
-        Links::Ring => also(true, "gossip round a ring".to_owned()),
+        Links::Ring => also(true, "gossip along a ring".to_owned()),
         Links::Only(links) => {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
             also(true, format!("gossip only from {}", links.join(", ")));
         }
     }
     also(model.batch > 0, format!("gossip after {} updates", model.batch));
-    also(model.pulls, "managers ask for what they miss".to_owned());
+    also(model.pulls, "replicas request missing records".to_owned());
     let fragments = model.records_per_gossip_max;
     let records = if fragments == 1 { "one record" } else { "few records" };
     also(fragments < usize::MAX, format!("{records} a message"));
-    also(model.eager, "replies that are waited for arrive at once (a reduction)".to_owned());
-    also(model.liar, "the last client lies about what it has seen".to_owned());
+    also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
+    let gone: Vec<_> = model.gone.iter().map(|old| format!("rm{old}")).collect();
+    also(!gone.is_empty(), format!("{} were replaced before", gone.join(", ")));
+    also(model.limits != Limits::STANDARD, "low limits".to_owned());
+    also(
+        model.liar,
+        "the last client claims to have seen an update that does not exist".to_owned(),
+    );
     also(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
     parts.join("; ")
 }
 
-/// What each client does in turn, and whom it asks.
+/// Describes the requests of each client and the replicas that it uses.
 fn clients_at(model: &Model, whom: &[String]) -> String {
     let each = model.lines().into_iter().enumerate().map(|(i, script)| {
         let at = whom.get(i).map_or_else(String::new, |at| format!(" at {at}"));
@@ -292,19 +288,20 @@ fn clients_at(model: &Model, whom: &[String]) -> String {
     each.collect::<Vec<_>>().join(" and ")
 }
 
-/// What a client's script does, in words: `updates a, queries`.
+/// Describes the script of a client: `updates a, queries`.
 pub fn describe_script(lines: &[Line]) -> String {
     let word = |line: &Line| match line {
         Line::Update(tag) => format!("updates {}", name(*tag)),
         Line::Independent(tag) => format!("updates {} independently", name(*tag)),
         Line::Query => "queries".to_owned(),
+        Line::Ask => "asks and goes on".to_owned(),
         Line::Tell(to) => format!("tells fe{to}"),
-        Line::Wait => "waits to be told".to_owned(),
+        Line::Wait => "waits for a message".to_owned(),
     };
     lines.iter().map(word).collect::<Vec<_>>().join(", ")
 }
 
-/// Completes what the steps of a story changed.
+/// Adds the changes of a step.
 pub(crate) fn with_change(mut step: Step, before: &Local, after: &Local) -> Step {
     if before != after {
         step.state = describe(after);

@@ -1,4 +1,4 @@
-//! Names for people: of the fields of a state, and of the numbers that promises have.
+//! Readable names for the fields of a state.
 
 use crate::render::Change;
 
@@ -7,25 +7,27 @@ const FIELDS: &[(&str, &str)] = &[
     ("value_ts", "value timestamp"),
     ("replica_ts", "replica timestamp"),
     ("discarded", "discarded up to"),
-    ("waiting_queries", "held-back queries"),
-    ("stands", "standing"),
-    ("owes_gossip_to", "owes gossip to"),
+    ("waiting_queries", "blocked queries"),
+    ("stands", "status"),
+    ("owes_gossip_to", "must acknowledge to"),
     ("crashes_left", "crashes left"),
-    ("forgotten", "forgot"),
-    ("broken_promises", "broken promise"),
+    ("forgotten", "removed identifiers"),
+    ("broken_promises", "violated"),
     ("ts", "has seen"),
+    ("executed", "deduplication table"),
+    ("value", "applied"),
     ("in_flight", "unanswered"),
-    ("outbox", "still to ask"),
+    ("outbox", "next requests"),
     ("last_answer", "last answer"),
-    ("was_told_of", "was told of"),
+    ("was_told_of", "heard of"),
     ("retries_left", "retries left"),
 ];
 
 /// Fields of which no reader learns anything that the step does not say.
 const SILENT: &[&str] = &["script_line"];
 
-/// The changes under names that people understand. What stood at a place of a list, and what stands there
-/// now, are two things: one went, and one came.
+/// Replaces the names of fields with readable ones. A changed list element counts as one removed and one
+/// added element.
 pub(crate) fn named(changes: Vec<Change>) -> Vec<Change> {
     let told = changes.into_iter().filter(|change| !SILENT.contains(&change.path.as_str()));
     told.flat_map(|change| {
@@ -46,34 +48,11 @@ pub(crate) fn named(changes: Vec<Change>) -> Vec<Change> {
 
 fn name(path: &str) -> Option<String> {
     if let Some(peer) = path.strip_prefix("table.") {
-        return Some(format!("knows {peer} to hold"));
+        return Some(format!("known about {peer}"));
     }
     let known = FIELDS.iter().find(|(field, _)| *field == path);
     known.map(|(_, name)| (*name).to_owned())
 }
-
-/// Where a promise comes from, in words: `P12 C7` is promise P12, corner case C7.
-pub(crate) fn cited(source: &str) -> String {
-    let word = |number: &str| {
-        let kind = match number.chars().next() {
-            Some('P') => "promise",
-            Some('C') => "corner case",
-            Some('S') => "statement",
-            _ => return number.to_owned(),
-        };
-        format!("{kind} {number}")
-    };
-    source.split(' ').map(word).collect::<Vec<_>>().join(", ")
-}
-
-/// What a seeded bug takes for true, with its numbers in words: `(C3)` is corner case C3.
-pub fn slip_in_words(slip: &str) -> String {
-    slip.replace("(C", "(corner case C").replace("(S", "(statement S")
-}
-
-/// Where the numbers of promises, corner cases and statements are.
-pub(crate) const NUMBERS: &str = "Promises are numbered in `check --list`, corner cases in \
-                                  tests/scenarios/README.md, statements in docs/protocol.md.";
 
 #[cfg(test)]
 mod tests {
@@ -100,12 +79,10 @@ mod tests {
             [
                 (word("unanswered"), true, false),
                 (word("unanswered"), false, true),
-                (word("knows rm0 to hold"), true, true),
+                (word("known about rm0"), true, true),
                 (None, false, true),
             ]
         );
         assert_eq!(changes[0].path, "in_flight");
-        assert_eq!(cited("P9 S27"), "promise P9, statement S27");
-        assert_eq!(slip_in_words("all were found (C3)"), "all were found (corner case C3)");
     }
 }

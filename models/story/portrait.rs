@@ -8,7 +8,7 @@ use crate::{
 use chinwag::runtime::live;
 use serde_json::{Value, json};
 
-/// The state of a node, field by field. Rows of its lists have an `id` that is theirs for ever.
+/// Describes the state of a node, field by field. Rows of its lists have permanent identifiers.
 pub fn portrait(local: &Local) -> Value {
     let mut shown = match local {
         Local::Manager(manager) => manager_portrait(manager),
@@ -40,17 +40,17 @@ fn client_portrait(local: &ClientLocal) -> Value {
     })
 }
 
-/// What is said only when it says something, a line each.
+/// Describes optional parts, one line each.
 fn notes(local: &Local) -> Value {
     let told = [
         ("stands", "it"),
-        ("owes_gossip_to", "owes gossip to"),
-        ("disk", "the disk lags:"),
+        ("owes_gossip_to", "must acknowledge to"),
+        ("disk", "the disk is behind:"),
         ("crashes_left", "crashes left:"),
-        ("forgotten", "forgot"),
-        ("was_told_of", "was told of"),
+        ("forgotten", "removed identifiers:"),
+        ("was_told_of", "heard of"),
         ("retries_left", "retries left:"),
-        ("broken_promises", "broken promise:"),
+        ("broken_promises", "violated:"),
     ];
     let lines = describe(local);
     let line = |(key, words): (&str, &str)| {

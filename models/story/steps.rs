@@ -1,4 +1,5 @@
-//! Each step of a trace in the renderer's terms: who did what, with which message, and what was sent.
+//! Describes each step of a trace for the renderer: the party, its action, the received message and the
+//! sent ones.
 
 use super::{
     Action, Snapshot,
@@ -12,7 +13,7 @@ use crate::{
     render::{MessageRef, SentMessage, Step, StepKind},
     system::{Happens, System},
 };
-use chinwag::{Message, ReplicaId, Timer};
+use chinwag::{Message, ReplicaId, Sequencing, Timer};
 use std::collections::HashMap;
 
 type Letter = Envelope<Message<Application>>;
@@ -32,7 +33,7 @@ pub(super) struct Telling<'a> {
 }
 
 impl<'a> Telling<'a> {
-    /// What every client asks at once.
+    /// Returns the first requests of all clients.
     pub fn begin(system: &'a System, start: &'a Snapshot) -> Self {
         let starts = start.locals.iter().collect();
         let (steps, begins, ids) = (Vec::new(), Vec::new(), HashMap::new());
@@ -49,12 +50,12 @@ impl<'a> Telling<'a> {
         telling
     }
 
-    /// What one step of the trace did.
+    /// Describes one step of the trace.
     pub fn step(&mut self, step: &engine::Step<System>) {
         self.begins.push(self.steps.len());
         match &step.action {
             Action::Deliver { .. } | Action::Fire { .. } => self.act(step),
-            // A fair continuation delivers everything once; what nobody wants is not news.
+            // A fair continuation delivers everything once. Messages without an effect are left out.
             Action::Drop(_) if step.stage == Stage::Fair => {}
             Action::Drop(letter) => self.lose(letter, step.stage),
             Action::LoseAll => {
@@ -118,7 +119,7 @@ fn only(to: Destination) -> Option<usize> {
     }
 }
 
-/// Who acts, what it does in words, and what it sends.
+/// Returns the party, its action as text, and its messages.
 pub fn happening(
     system: &System,
     action: &Action,
@@ -140,41 +141,61 @@ pub fn happening(
             (*node, words, outcome.sends)
         }
         Action::Drop(letter) => {
-            let words = format!("does not get {}", label(&letter.message));
+            let words = format!("does not receive {}", label(&letter.message));
             (letter.to.receivers().start, words, Vec::new())
         }
-        Action::LoseAll => (0, "everything under way is lost".to_owned(), Vec::new()),
+        Action::LoseAll => (0, "all messages in flight are lost".to_owned(), Vec::new()),
     }
 }
 
 pub(crate) fn takes(message: &Message<Application>, from: &str) -> String {
     match message {
-        Message::Update(u) => format!("takes update {:?} {:?}", u.id, u.op),
-        Message::UpdateReply { id, ts } => format!("learns that {id:?} is done at {ts:?}"),
-        Message::Query { id, .. } => format!("takes query {id:?}"),
+        Message::Update(u) => format!("receives update {:?} {:?}", u.id, u.op),
+        Message::UpdateReply { id, ts, .. } => {
+            format!("learns that {id:?} is recorded at {ts:?}")
+        }
+        Message::Sequencing(vote) => sequencing(vote, from),
+        Message::Query { id, .. } => format!("receives query {id:?}"),
         Message::QueryReply { id, answer, .. } => format!("reads {answer:?} ({id:?})"),
         Message::Refused { id, reason } => format!("is refused {id:?}: {reason:?}"),
-        Message::Gossip(gossip) => format!("takes {} from {from}", gossip_label(gossip)),
-        Message::Pull { .. } => format!("is asked by {from} for what it lacks"),
-        Message::Tell { body, .. } => format!("is told of {} by {from}", told(body)),
+        Message::Gossip(gossip) => format!("receives {} from {from}", gossip_label(gossip)),
+        Message::Pull { .. } => format!("is asked by {from} for missing records"),
+        Message::Tell { body, .. } => format!("hears of {} from {from}", told(body)),
+    }
+}
+
+/// A step of the vote on ordered updates.
+fn sequencing(vote: &Sequencing<Application>, from: &str) -> String {
+    match vote {
+        Sequencing::Forward(update) => format!("gets update {:?} from {from}", update.id),
+        Sequencing::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
+        Sequencing::Joined { .. } => format!("has the voice of {from}"),
+        Sequencing::Propose(proposal) => format!("is asked by {from} for a vote on {proposal:?}"),
+        Sequencing::Accepted { .. } => format!("hears that {from} has accepted"),
+        Sequencing::Chosen { .. } => format!("hears from {from} that a majority has accepted"),
+        Sequencing::RaiseBarrier { position } => {
+            format!("is asked by {from} to raise its barrier to {position}")
+        }
+        Sequencing::BarrierRaised { .. } => format!("hears that {from} has raised its barrier"),
     }
 }
 
 /// Of a timer for gossip that is not due.
 pub(crate) fn silent(to: ReplicaId) -> String {
-    format!("has nothing to tell {to:?}")
+    format!("has no news for {to:?}")
 }
 
-/// What a node does of its own accord.
+/// Describes an internal step of a node.
 pub fn does(event: &Happens) -> String {
     match event {
         Happens::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
-        Happens::Timer(Timer::Retry { number }) => format!("loses patience and repeats #{number}"),
-        Happens::Crash => "crashes and starts again from its disk".to_owned(),
-        Happens::Turn(Turn::BackedUp) => "is copied".to_owned(),
-        Happens::Turn(Turn::Restored) => "comes back with an old copy of its disk".to_owned(),
-        Happens::Turn(Turn::Lost) => "is lost for good".to_owned(),
-        Happens::Turn(Turn::Records) => "starts again and records who is replaced".to_owned(),
+        Happens::Timer(Timer::Order) => "repeats its part in the vote, or wants to lead".to_owned(),
+        Happens::Timer(Timer::Retry { number }) => format!("times out and repeats #{number}"),
+        Happens::Crash => "crashes and restarts from its disk".to_owned(),
+        Happens::Turn(Turn::BackedUp) => "is backed up".to_owned(),
+        Happens::Turn(Turn::Restored) => "restarts from an old copy of its disk".to_owned(),
+        Happens::Turn(Turn::Lost) => "is lost permanently".to_owned(),
+        Happens::Turn(Turn::Records) => "restarts and records the replacement".to_owned(),
         Happens::Turn(Turn::Asks) => "asks who has recorded it".to_owned(),
         Happens::Turn(Turn::Copies(from)) => format!("asks {from:?} for a copy"),
     }

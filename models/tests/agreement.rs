@@ -1,19 +1,17 @@
 //! The history checkers against each other, against stateright's and against a correct cluster.
 
-mod support;
-
+use crate::support;
+use chinwag::law::history::{Move, World};
 use chinwag::services::Transcript;
-use chinwag_models::{
-    consistency::{
-        CausalConsistencyTester, Level, ServiceSpec,
-        sessions::{self, Event, History, Violation},
-    },
-    laws::history::{Move, World},
+use chinwag_models::consistency::{
+    CausalConsistencyTester, Level, ServiceSpec,
+    sessions::{self, Event, History, Violation},
 };
 use quickcheck::QuickCheck;
 use stateright::semantics::{
     ConsistencyTester, LinearizabilityTester, SequentialConsistencyTester, SequentialSpec,
 };
+use std::rc::Rc;
 use support::{exact, record};
 
 /// All histories of at most three clients and five events.
@@ -114,16 +112,16 @@ fn with_a_message(history: &History<u8>) -> Vec<History<u8>> {
     histories
 }
 
-/// What the protocol promises is what both checkers accept.
+/// Both checkers accept the histories that the protocol allows.
 #[test]
 fn random_histories_of_a_correct_cluster_are_causal() {
     fn holds(moves: Vec<Move>) -> bool {
-        let mut world = World::<Transcript>::of(3, 3);
+        let mut world = World::<Transcript>::of(3, 3, Rc::new(|_| (0..8).collect()));
         let mut history: History<u8> = vec![Vec::new(); 3];
         for (number, mut step) in (0..8).zip(moves) {
             let mut asked = None;
             if let Move::Update { session, choice, .. } = &mut step {
-                *choice = number;
+                *choice = number.into();
                 asked = Some(usize::from(*session) % 3);
             }
             let shown = world.step(&step);

@@ -67,7 +67,7 @@ fn causal_orders(sessions: &[usize; OPERATIONS]) -> Vec<Pasts> {
     all.filter(is_order).collect()
 }
 
-/// Whether each operation returns what it returned after some execution of its past.
+/// Returns whether the result of each operation follows from some execution of its dependencies.
 fn explains(pasts: &Pasts, sessions: &[usize], history: &[Operation], level: Level) -> bool {
     (0..OPERATIONS).all(|of| {
         let shown =

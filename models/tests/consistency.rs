@@ -1,7 +1,6 @@
 //! The history checkers on histories whose verdict is known.
 
-mod support;
-
+use crate::support;
 use chinwag::{Service, services::*};
 use chinwag_models::consistency::{
     CausalConsistencyTester, Level, OPERATIONS_MAX, ServiceOp, ServiceRet, ServiceSpec, Verdict,
@@ -125,18 +124,18 @@ fn what_cannot_be_is_refused() {
 #[test]
 fn reading_the_initial_value_after_its_overwriting_was_seen_is_inconsistent() -> Result<(), String>
 {
-    // dbcop and AWDIT both accept this one: EXPECTATIONS 2.4.
+    // The checkers dbcop and AWDIT accept this history, too.
     let put = |number, key: &str| {
-        let op = RegisterOp::Put { key: key.into(), value: "1".into() };
+        let op = StoreOp::Put { key: key.into(), value: "1".into() };
         ServiceOp::Update(id(number), op)
     };
-    let get = |key: &str| ServiceOp::Query(RegisterQuery::Get(key.into()));
+    let get = |key: &str| ServiceOp::Query(StoreQuery::Get(key.into()));
     let is = |values: &[&str]| {
-        let values = values.iter().map(|value| value.to_string()).collect();
-        ServiceRet::Answer(RegisterAnswer::Values(values))
+        let values = values.iter().map(|value| StoreValue::from(*value)).collect();
+        ServiceRet::Answer(StoreAnswer::Values(values))
     };
     let history = |last: &[&str]| -> Result<bool, String> {
-        let mut tester = CausalConsistencyTester::new(ServiceSpec::<RegisterMap>::default());
+        let mut tester = CausalConsistencyTester::new(ServiceSpec::<Store>::default());
         tester.on_invret(1, put(1, "x"), ServiceRet::Accepted)?;
         tester.on_invret(2, get("x"), is(&["1"]))?;
         tester.on_invret(2, put(2, "y"), ServiceRet::Accepted)?;
@@ -151,7 +150,7 @@ fn reading_the_initial_value_after_its_overwriting_was_seen_is_inconsistent() ->
 
 #[test]
 fn registers_are_judged_as_in_the_literature() -> Result<(), String> {
-    // Two writers, who each read the other's value after their own: causal memory, not sequential.
+    // Two writers that each read the other's value after their own: causal memory, not sequential.
     let mut tester = CausalConsistencyTester::at(Level::CausalMemory, Register('0'));
     tester.on_invret(0, Write('a'), WriteOk)?.on_invret(0, Read, ReadOk('b'))?;
     tester.on_invret(1, Write('b'), WriteOk)?.on_invret(1, Read, ReadOk('a'))?;
@@ -165,7 +164,7 @@ fn registers_are_judged_as_in_the_literature() -> Result<(), String> {
         assert_eq!(tester.is_consistent(), expected, "{level:?}");
     }
 
-    // What overwrote it was in the past of the reader.
+    // The reader depends on the write that overwrote it.
     let mut tester = CausalConsistencyTester::new(Register('0'));
     tester.on_invret(0, Write('a'), WriteOk)?.on_invret(0, Write('b'), WriteOk)?;
     tester.on_invret(1, Read, ReadOk('b'))?.on_invret(1, Read, ReadOk('a'))?;

@@ -2,11 +2,9 @@
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
 //! they agree on every count, every verdict and every shortest way.
 
-#[path = "support/small.rs"]
-mod small;
-
+use crate::small;
 use chinwag_models::{engine::Interned, model::Model, plain::Plain};
-use small::{Bug, Opinion, SMALL, bug, bugs, complete, explore, tables, verdicts};
+use small::{Bug, Opinion, SHARE, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
@@ -58,7 +56,7 @@ fn engines_agree_on_counts_verdicts_and_shortest_ways() {
 fn engines_agree_on_every_bug() {
     let mut compared = 0;
     for model in SMALL {
-        for bug in bugs() {
+        for bug in some_bugs() {
             let whole = complete(&tables(model, bug, false), false, Some(STATES_MAX));
             if !whole.is_exhaustive() {
                 continue; // Too large, some without end.
@@ -69,7 +67,7 @@ fn engines_agree_on_every_bug() {
         }
     }
     println!("{compared} compared");
-    assert!(compared > 300, "{compared}");
+    assert!(compared > 300 / SHARE, "{compared}");
 }
 
 /// States beyond which a buggy model is left out.

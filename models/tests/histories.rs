@@ -1,9 +1,7 @@
-//! What clients saw, by the judges that look at nothing else: of the protocol all is causal, and what breaks
-//! a session is refuted by each judge.
+//! The history checkers see only the observations of clients: they accept every history of the protocol, and
+//! each of them rejects a violated session guarantee.
 
-#[path = "support/small.rs"]
-mod small;
-
+use crate::small;
 use chinwag_models::{
     application::Tag,
     consistency::sessions::{self, History},
@@ -57,11 +55,11 @@ fn all_that_clients_see_is_causal() {
 fn what_breaks_a_session_is_refuted() {
     for (name, model) in [
         ("does not wait for timestamps", "roams"),
-        ("forgets what a reply said", "roams"),
-        ("forgets what an answer said", "reads"),
-        ("does not hear", "hearsay"),
+        ("forgets update replies", "roams"),
+        ("forgets answers' timestamps", "reads"),
+        ("does not hear timestamps", "hearsay"),
         ("answers too early", "roams"),
-        ("runs all again", "retries"),
+        ("executes duplicates", "retries"),
     ] {
         let model = TOLD.iter().find(|m| m.name == model).expect("it is there");
         let (all, refuted) = judged(model, name);

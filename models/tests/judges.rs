@@ -1,8 +1,6 @@
 //! Judges of the same thing: nodes and pairs one by one, or all at once.
 
-#[path = "support/small.rs"]
-mod small;
-
+use crate::small;
 use chinwag_models::{
     engine::{System as _, Verdict},
     plain::Plain,
@@ -12,9 +10,11 @@ use small::{SMALL, bug, explore};
 
 #[test]
 fn judging_nodes_and_pairs_is_judging_the_whole() {
-    let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank"];
+    let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank-naive"];
     for model in SMALL.iter().filter(|model| names.contains(&model.name)) {
-        for name in ["no bug", "answers too early", "runs all again", "stamps with all it holds"] {
+        for name in
+            ["no bug", "answers too early", "executes duplicates", "stamps with all it holds"]
+        {
             let (_, rules, disk) = bug(name);
             let system = System::new(model, rules, disk);
             let plain = Plain::new(model, rules, disk);

@@ -1,28 +1,27 @@
-//! What a reduction leaves out, nobody misses: with reductions and without, the same properties are violated
-//! and the same witnesses seen, of the protocol and of every seeded bug.
+//! A reduction changes no verdict: with and without reductions, the search finds the same violations and
+//! witnesses, for the protocol and for every seeded bug.
 
-#[path = "support/small.rs"]
-mod small;
-
+use crate::small;
 use chinwag_models::{
     engine::check_dead,
     model::{Model, Net},
 };
-use small::{Bug, SMALL, bug, bugs, complete, tables, verdicts};
+use small::{Bug, SHARE, SMALL, bug, complete, some_bugs, tables, verdicts};
 use std::collections::BTreeSet;
 
 /// States beyond which an unreduced model is left out.
 const STATES_MAX: u64 = 2_000;
 
-/// Bugs with which fair continuations are followed. With others they can go on for ever, through node states
-/// that grow for ever: ten thousand steps of those take gigabytes.
+/// Bugs with which fair continuations are followed. With other bugs they can continue forever, through node
+/// states that grow forever: ten thousand steps of those take gigabytes.
 #[rustfmt::skip]
 const FAIR: &[&str] = &[
-    "no bug", "drops queries", "does not go on", "keeps no second record", "sends only its own", "falls silent",
-    "knows upon sending", "owes nothing", "believes the claim", "leaves gaps", "forgets never",
+    "no bug", "drops queries that must wait", "makes a single pass", "drops a second record",
+    "sends only its own records", "gossips records only", "assumes that sent messages arrive", "gives no receipts",
+    "believes claims without records", "takes records beyond a gap", "never forgets",
 ];
 
-/// What is found with reductions and without; nothing if the whole is too large.
+/// The findings with and without reductions, or nothing if the complete search is too large.
 fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static str>; 2]> {
     let whole = complete(&tables(model, bug, false), false, Some(STATES_MAX));
     if !whole.is_exhaustive() {
@@ -37,14 +36,14 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
     Some([found(model, false), found(&Model { eager, ..model.clone() }, true)])
 }
 
-/// Bugs that take back what a node had seen. That a message is dead for ever rests on nodes not doing that,
-/// so the reduction may show less of them; what it does show is enough to find them out (`check mutants`).
+/// Bugs with which a node forgets state. The reduction of dead messages assumes that nodes do not do this, so
+/// it may find fewer violations of these bugs. It still finds each bug (`check mutants`).
 const WITHOUT_MONOTONICITY: &[&str] = &["overwrites with update replies"];
 
 #[test]
 fn nobody_misses_what_is_dead_or_moot() {
     let mut compared = 0;
-    for (model, bug) in SMALL.iter().flat_map(|m| bugs().into_iter().map(move |b| (m, b))) {
+    for (model, bug) in SMALL.iter().flat_map(|m| some_bugs().map(move |b| (m, b))) {
         if WITHOUT_MONOTONICITY.contains(&bug.0) {
             continue;
         }
@@ -53,7 +52,7 @@ fn nobody_misses_what_is_dead_or_moot() {
         assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
     }
     println!("{compared} compared");
-    assert!(compared > 300, "{compared}");
+    assert!(compared > 300 / SHARE, "{compared}");
 }
 
 /// Where a client waits as long as it takes, no request gets lost and no manager forgets, it makes no
@@ -64,23 +63,23 @@ fn nobody_misses_late_replies_where_nobody_loses_patience() {
     let patient =
         |m: &&Model| m.retries == 0 && m.net == Net::Once && m.crashes.is_empty() && m.copies == 1;
     for model in SMALL.iter().filter(patient) {
-        for bug in bugs() {
+        for bug in some_bugs() {
             let Some([whole, reduced]) = compare(model, bug, true) else { continue };
             compared += 1;
             assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
         }
     }
     println!("{compared} compared");
-    assert!(compared > 200, "{compared}");
+    assert!(compared > 200 / SHARE, "{compared}");
 }
 
-/// Where a client may lose patience, a late reply is what makes it do so: `eager` hides what follows from it,
-/// and no model of the catalogue may have both.
+/// A client times out because of a late reply, and `eager` hides late replies. So no model of the catalogue
+/// may have both timeouts and `eager`.
 #[test]
 fn eager_replies_hide_what_impatience_does() {
     let model = SMALL.iter().find(|model| model.name == "retry").expect("it is there");
-    let [whole, reduced] = compare(model, bug("runs all again"), true).expect("it is small");
-    let hidden = "an update is executed at most once";
+    let [whole, reduced] = compare(model, bug("executes duplicates"), true).expect("it is small");
+    let hidden = "an update is applied at most once";
     assert!(whole.contains(hidden) && !reduced.contains(hidden));
 }
 

@@ -1,4 +1,4 @@
-//! What a trace tells, step by step, for people who want to look at it.
+//! Describes a trace step by step for people.
 
 use super::{Difference, Refused, Summary, Trace, witnessed::Witnessed};
 use crate::{
@@ -16,7 +16,7 @@ use chinwag::{
 use serde_json::{Value, json};
 use std::{collections::HashMap, fmt::Debug};
 
-/// Updates that ran at a replica manager, of which the last so many are shown.
+/// Maximum number of recently applied updates to show.
 const ORDER_MAX: usize = 8;
 
 /// Characters of a message or of a value that are shown.
@@ -27,11 +27,11 @@ pub(super) struct Chronicle {
     pub recording: Recording,
     /// The lane that stands for all clients.
     clients: usize,
-    /// The number of each message that was sent, by its way and what it says.
+    /// The number of each sent message, by its route and content.
     ids: HashMap<(usize, usize, String), u64>,
     /// Messages so far.
     messages: u64,
-    /// Of each replica manager, [`in_lines`].
+    /// Of each replica, [`in_lines`].
     lines: Vec<Value>,
     /// Steps that are left out: timers with nothing to tell, which are most of an idle cluster's.
     idle: u64,
@@ -53,8 +53,9 @@ impl Chronicle {
         Self { recording, clients, ids, messages: 0, lines, idle: 0 }
     }
 
-    /// A replica manager took this step and is in this state. `said`: where the step stands. `lost`: a crash
-    /// took it before it was journalled, so that nothing of it left the process. `value`: what it shows.
+    /// Adds a step of a replica and its new state. `said` is the place in the file. `lost` means that a
+    /// crash lost the step before it was written to the journal, so it had no effect outside the process.
+    /// `value` is the visible value.
     pub fn step<S: Service>(
         &mut self,
         node: usize,
@@ -90,7 +91,7 @@ impl Chronicle {
         self.recording.push(told, Moment { said, portrait, flight: None });
     }
 
-    /// A replica manager recorded this step, which is refused: of what came of it nothing is drawn.
+    /// Adds a refused step of a replica, without its effects.
     fn refused<S: Service>(&mut self, node: usize, step: &TraceStep<Witnessed<S>>, said: String) {
         let received = match &step.input {
             TraceInput::Message { from, message } => Some(self.received(*from, node, message)),
@@ -100,7 +101,7 @@ impl Chronicle {
         self.recording.push(told, Moment { said, ..Moment::default() });
     }
 
-    /// What is to be said of it, now that it has ended so.
+    /// Returns the verdict for the complete trace.
     pub fn end<S: Service>(
         mut self,
         trace: &Trace<Witnessed<S>>,
@@ -123,7 +124,7 @@ impl Chronicle {
                 .notes
                 .push(format!("Timers at which there was nothing to tell: {many}, left out."));
         }
-        recording.run.model = format!("{} replica managers", trace.group().replicas);
+        recording.run.model = format!("{} replicas", trace.group().replicas);
         match ended {
             Ok(summary) => recording.accepted(summary),
             Err(refused) => recording.refused(refused),
@@ -143,7 +144,7 @@ impl Chronicle {
             Sender::FrontEnd(_) => self.clients,
         };
         let known = self.ids.get(&(from, to, format!("{message:?}"))).copied();
-        // A part of what was sent, or of a client: it is drawn as coming from there.
+        // This is a part of a sent message, or a message of a client. It is drawn as coming from there.
         let id = known.unwrap_or_else(|| self.next());
         MessageRef { id, label: words(message), from: Some(from) }
     }

@@ -1,7 +1,8 @@
-//! What is promised of a run with any number of updates, judged after each step.
+//! Judges a run with any number of updates after each step.
 //!
-//! The order of execution is taken from the service itself ([`Witnessed`]), not from the protocol's own
-//! bookkeeping. Costs what a step changes and what some replica manager still lacks, not what was ever there.
+//! The order of application comes from the service itself ([`Witnessed`]), not from the protocol's own
+//! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
+//! on the length of the run.
 
 use super::{play::Player, witnessed::Witnessed};
 use chinwag::{Change, Group, LogRecord, RecordKey, ReplicaId, RequestId, Service, Timestamp};
@@ -12,7 +13,7 @@ use std::{
 
 type Record<S> = Arc<LogRecord<Witnessed<S>>>;
 
-/// What it knows of the run so far.
+/// The knowledge about the run so far.
 pub struct Judge<S: Service> {
     group: Group,
     /// Every record that was ever made.
@@ -20,11 +21,11 @@ pub struct Judge<S: Service> {
     /// Of each update.
     keys: HashMap<RequestId, Vec<RecordKey>>,
     seats: Vec<Seat>,
-    /// Are these values equal? Of the models' application, whatever order they came about in.
+    /// Compares two values. For the application of the models, the order of application does not matter.
     alike: fn(&S, &S) -> bool,
 }
 
-/// What it knows of one replica manager.
+/// The knowledge about one replica.
 #[derive(Clone, Default)]
 struct Seat {
     /// Records that were journalled here.
@@ -57,7 +58,7 @@ impl<S: Service> Judge<S> {
         Self { alike, ..self }
     }
 
-    /// After a step of one replica manager that journalled this.
+    /// After a step of one replica that journalled this.
     pub fn step(
         &mut self,
         players: &[Player<S>],
@@ -71,27 +72,28 @@ impl<S: Service> Judge<S> {
                     records.iter().try_for_each(|record| self.logged(me, record))?;
                 }
                 Change::Discard { upto } => self.discarded(players, me, upto)?,
+                Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
             }
         }
         self.ran(&players[node], me)?;
         self.table_is_true(players, me)
     }
 
-    /// A record came into a log (P3, P9, P25).
+    /// A record came into a log.
     fn logged(&mut self, me: ReplicaId, record: &Record<S>) -> Judged {
         let (key, id) = (record.key(), record.update.id);
-        let past_plus_one = record.update.prev.get(key.origin) < key.seq
-            && record.ts == record.update.prev.with(key.origin, key.seq);
-        promise(past_plus_one, || format!("{key:?} is its past with one new update in it (P3)"))?;
+        let past_plus_one = record.update.prev.get(key.origin) < key.seq && record.is_stamped();
+        promise(past_plus_one, || format!("{key:?} is its past with one new update in it"))?;
         let seat = &mut self.seats[me.index()];
-        promise(seat.received.insert(key), || format!("{key:?} is journalled once (P25)"))?;
+        promise(seat.received.insert(key), || format!("{key:?} is journalled once"))?;
         if let Some(known) = self.records.get(&key) {
-            return promise(known == record, || format!("{key:?} names one record (P3)"));
+            return promise(known == record, || format!("{key:?} names one record"));
         }
-        promise(key.origin == me, || format!("{key:?} is made by its own replica manager (S29)"))?;
+        let is_ordered = key.origin == ReplicaId::SEQUENCER;
+        promise(key.origin == me || is_ordered, || format!("{key:?} is made by its own replica"))?;
         let keys = self.keys.entry(id).or_default();
-        let is_first = keys.iter().all(|other| other.origin != me);
-        promise(is_first, || format!("{me:?} makes one record of {id:?} (P9)"))?;
+        let is_first = keys.iter().all(|other| other.origin != key.origin);
+        promise(is_first, || format!("{me:?} makes one record of {id:?}"))?;
         keys.push(key);
         self.records.insert(key, Arc::clone(record));
         for seat in self.seats.iter_mut().filter(|seat| !seat.ran.contains(&id)) {
@@ -100,7 +102,7 @@ impl<S: Service> Judge<S> {
         Ok(())
     }
 
-    /// Whoever needs a record has it when it is discarded (P13).
+    /// A record is discarded only after every replica that needs it has it.
     fn discarded(&self, players: &[Player<S>], me: ReplicaId, upto: &Timestamp) -> Judged {
         let needs = |peer: ReplicaId| {
             peer != me && (self.group.is_updatable(me) || self.group.is_updatable(peer))
@@ -110,7 +112,7 @@ impl<S: Service> Judge<S> {
             promise(held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
                 format!(
-                    "{me:?} discards what {peer:?} has (P13), but discards up to {upto:?}, and {peer:?} \
+                    "{me:?} discards what {peer:?} has, but discards up to {upto:?}, and {peer:?} \
                      holds {held}"
                 )
             })?;
@@ -118,7 +120,7 @@ impl<S: Service> Judge<S> {
         Ok(())
     }
 
-    /// Updates ran: each for the first time, after its past, and the value's timestamp says so (P6, P8, P9).
+    /// Updates ran: each for the first time, after its past, and the value's timestamp says so.
     fn ran(&mut self, player: &Player<S>, me: ReplicaId) -> Judged {
         let Some(state) = &player.state else { return Ok(()) };
         let order = &state.replica.value().order;
@@ -127,47 +129,47 @@ impl<S: Service> Judge<S> {
         let seat = &mut seats[me.index()];
         for id in &order[seat.judged.min(order.len())..] {
             let own: &[_] = keys.get(id).map_or(&[], Vec::as_slice);
-            promise(!own.is_empty(), || format!("{id:?} has a record when it runs (P4)"))?;
-            promise(seat.ran.insert(*id), || format!("{me:?} runs {id:?} once (P9)"))?;
+            promise(!own.is_empty(), || format!("{id:?} has a record when it runs"))?;
+            promise(seat.ran.insert(*id), || format!("{me:?} runs {id:?} once"))?;
             for key in own {
                 seat.lacks.remove(key);
             }
             let prev = &records[&own[0]].update.prev;
             if let Some(key) = seat.lacks.iter().find(|key| prev.covers(&records[key].ts)) {
-                return Err(format!("{me:?} runs {id:?} after its past, so after {key:?} (P8)"));
+                return Err(format!("{me:?} runs {id:?} after its past, so after {key:?}"));
             }
             let here = own.iter().filter(|key| seat.received.contains(key));
             let reflected = here.into_iter().any(|key| value_ts.covers(&records[key].ts));
-            promise(reflected, || format!("{me:?} reflects {id:?}, which ran (P6)"))?;
+            promise(reflected, || format!("{me:?} reflects {id:?}, which ran"))?;
         }
         seat.judged = order.len();
         let unreflected = seat.lacks.iter().find(|key| value_ts.covers(&records[key].ts));
         promise(unreflected.is_none(), || {
-            format!("{me:?} reflects what its timestamp covers, so {unreflected:?} (P6)")
+            format!("{me:?} reflects what its timestamp covers, so {unreflected:?}")
         })
     }
 
-    /// What a table says of a peer, the peer has (P12).
+    /// A peer has all updates that the timestamp table lists for it.
     fn table_is_true(&self, players: &[Player<S>], me: ReplicaId) -> Judged {
         let Some(state) = &players[me.index()].state else { return Ok(()) };
-        for (peer, row) in self.group.members().zip(&state.table) {
+        for (peer, row) in self.group.members().zip(&state.known_by_peer) {
             let held = replica_ts(&players[peer.index()]);
             let nothing = self.group.zero();
             let is_true = held.unwrap_or(&nothing).covers(row);
             promise(is_true, || {
                 let held = held.unwrap_or(&nothing);
                 format!(
-                    "{me:?} knows of {peer:?} what that has (P12), but takes it to hold {row:?}, and it \
+                    "{me:?} knows of {peer:?} what that has, but takes it to hold {row:?}, and it \
                      holds {held:?}"
                 )
             })?;
         }
         promise(state.replica.replica_ts().covers(state.replica.value_ts()), || {
-            format!("the value of {me:?} never runs ahead of its log (P4)")
+            format!("the value of {me:?} never runs ahead of its log")
         })
     }
 
-    /// At the end: if all hold the same, all have run the same and are equal (P16). Says whether they do.
+    /// At the end: if all hold the same, all have run the same and are equal. Says whether they do.
     pub fn end(&self, players: &[Player<S>]) -> Result<bool, String> {
         let states: Option<Vec<_>> = players.iter().map(|p| p.state.as_ref()).collect();
         let Some(states) = states else { return Ok(false) };
@@ -177,14 +179,14 @@ impl<S: Service> Judge<S> {
         }
         for (me, state) in self.group.members().zip(&states) {
             let none = state.replica.pending_count() == 0;
-            promise(none, || format!("nothing waits at {me:?} when all hold the same (P16)"))?;
+            promise(none, || format!("nothing waits at {me:?} when all hold the same"))?;
             let seat = &self.seats[me.index()];
             promise(seat.lacks.is_empty(), || {
-                format!("every update has run at {me:?} (P16), and so {:?}", seat.lacks)
+                format!("every update has run at {me:?}, and so {:?}", seat.lacks)
             })?;
             let same = state.replica.value_ts() == first.replica.value_ts()
                 && (self.alike)(&state.replica.value().value, &first.replica.value().value);
-            promise(same, || format!("rm0 and {me:?} are equal when all hold the same (P16)"))?;
+            promise(same, || format!("rm0 and {me:?} are equal when all hold the same"))?;
         }
         Ok(true)
     }

@@ -1,8 +1,8 @@
-//! One order of all steps: each replica manager's own, and every message sent before it arrives.
+//! One order of all steps: each replica's own, and every message sent before it arrives.
 //!
-//! Taking a step can only make others possible, so whoever can go on does: if the steps have such an order at
-//! all, this finds one. That nothing can go on means that a message was never sent, or that messages wait for
-//! each other in a circle.
+//! A step never prevents another one, so any possible step is taken. If an order of all steps exists, this
+//! finds one. If no step is possible, a message was never sent, or messages depend on each other in a
+//! cycle.
 
 use super::{
     Boot, End, Refused, Summary, Trace, Verdict, Ways, Witnessed,
@@ -19,24 +19,24 @@ use chinwag::{
 };
 use std::collections::{HashMap, HashSet};
 
-/// What a client asked under one identifier.
+/// The request of a client with one identifier.
 type Asked = (Sender, Vec<u8>);
 
 struct Merge<'a, S: Service> {
     trace: &'a Trace<Witnessed<S>>,
     players: Vec<Player<S>>,
-    /// Of each replica manager: its boots, and where it is.
+    /// Of each replica: its boots, and where it is.
     queues: Vec<Vec<Place>>,
     next: Vec<usize>,
     /// Of which of them the log does not tell all that they sent.
     gave_up: Vec<bool>,
-    /// What was sent between replica managers.
+    /// The messages between replicas.
     sent: Sent<S>,
-    /// Datagrams that arrived: where, and what.
+    /// Received datagrams: the receiver and the content.
     arrived: HashSet<(ReplicaId, Vec<u8>)>,
     asked: HashMap<RequestId, Asked>,
     updates: HashSet<RequestId>,
-    /// How many records each replica manager has made so far.
+    /// How many records each replica has made so far.
     made: Timestamp,
     judge: Judge<S>,
     shadow: Option<Shadow>,
@@ -56,9 +56,9 @@ struct Place {
 /// May a step be taken now?
 enum Turn {
     Now,
-    /// What it needs has not been sent yet.
+    /// Its message has not been sent yet.
     Wait,
-    /// Its client has seen what has not been made yet.
+    /// Its client has seen updates that do not exist yet.
     Ahead,
 }
 
@@ -209,7 +209,7 @@ impl<'a, S: Service> Merge<'a, S> {
         }
     }
 
-    /// One identifier has one content; and what comes from a peer is counted.
+    /// Checks that one identifier has one content, and counts messages from peers.
     fn note_input(&mut self, node: usize, step: &TraceStep<Witnessed<S>>) -> Result<(), Objection> {
         let (TraceInput::Message { from, message } | TraceInput::TurnedAway { from, message }) =
             &step.input
@@ -245,7 +245,7 @@ impl<'a, S: Service> Merge<'a, S> {
         Ok(())
     }
 
-    /// Steps are left over. That is no fault of theirs if they wait for what was not recorded.
+    /// Explains remaining steps. They are valid if they wait for steps that were not recorded.
     fn explain_the_rest(&mut self) -> Result<(), Refused> {
         let left = |node: usize| self.queues[node].get(self.next[node]).copied();
         let some_gave_up = self.gave_up.contains(&true);
@@ -290,7 +290,7 @@ impl<'a, S: Service> Merge<'a, S> {
     }
 
     fn broken(&self, place: Place, promise: &str, because: Vec<String>) -> Refused {
-        let why = format!("after this step a promise is broken: {promise}");
+        let why = format!("after this step a property is violated: {promise}");
         Refused { because: because.into(), ..self.refused(place, Objection::new(why)) }
     }
 
@@ -313,14 +313,14 @@ impl<'a, S: Service> Merge<'a, S> {
     }
 }
 
-/// Does the trace lack steps of this replica manager of which others may know?
+/// Does the trace lack steps of this replica of which others may know?
 fn gave_up<S: Service>(trace: &Trace<S>, id: ReplicaId) -> bool {
     let mut boots = trace.boots.iter().filter(|boot| boot.header.node == id.0).peekable();
     boots.peek().is_none() || boots.any(|boot| matches!(boot.end, End::GaveUp(_)))
 }
 
-/// The steps of one replica manager in order, up to where its recorder gave up. Of a start that ended by
-/// itself, the last batch is lost if the next start recovers what was there before it.
+/// Returns the steps of one replica in order, up to the end of its recording. If a process ended abnormally
+/// and the next start recovers an older state, the last batch was lost.
 fn places<S: Service>(trace: &Trace<S>, id: ReplicaId) -> Vec<Place> {
     let boots = trace.boots.iter().enumerate().filter(|(_, boot)| boot.header.node == id.0);
     let boots: Vec<_> = boots.filter(|(_, boot)| !boot.steps.is_empty()).collect();
@@ -345,7 +345,7 @@ fn places<S: Service>(trace: &Trace<S>, id: ReplicaId) -> Vec<Place> {
     all
 }
 
-/// What can be told of a trace before it is replayed: its starts and ends, and what is missing of it.
+/// Summarises a trace before its replay: its starts and ends, and missing parts.
 fn summary_of<S: Service>(trace: &Trace<S>) -> Summary {
     let mut summary = Summary { boots: trace.boots.len(), ..Summary::default() };
     for id in trace.group().members() {

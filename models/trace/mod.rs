@@ -1,19 +1,19 @@
-//! Checks what really ran: the traces of a cluster's hosts, replayed on the very handlers.
+//! Checks recorded runs of real clusters by replaying them with the same handlers.
 //!
-//! | file | what it does |
+//! | file | task |
 //! |---|---|
-//! | `read.rs` | files into starts and steps; refuses what is no trace |
-//! | `sound.rs` | lets through what the wire lets through |
+//! | `read.rs` | files into starts and steps; rejects invalid traces |
+//! | `sound.rs` | applies the same checks as the decoder |
 //! | `play.rs` | computes each step again, and compares |
-//! | `chronicle.rs` | tells the steps to people |
+//! | `chronicle.rs` | describes the steps in words |
 //! | `merge.rs` | finds an order in which every message is sent before it arrives |
-//! | `sent.rs` | what a message that arrives may come from |
-//! | `judge.rs` | what is promised, over any number of updates |
+//! | `sent.rs` | the possible senders of an arriving message |
+//! | `judge.rs` | the properties, for any number of updates |
 //! | `shadow.rs` | all properties of `models/properties`, if there are few updates |
 //!
-//! An accepted trace is an execution of the model: the same handlers gave the same effects and states, in
-//! an order in which every message between replica managers was sent before it arrived, gossip perhaps in
-//! part. What clients ask is free, but for this: one identifier has one content.
+//! An accepted trace is an execution of the model: the same handlers gave the same effects and states, and
+//! every message between replicas was sent before it arrived, with gossip perhaps in parts. Clients can
+//! send any requests, but one identifier must have one content.
 
 mod chronicle;
 mod judge;
@@ -31,14 +31,14 @@ pub use witnessed::Witnessed;
 use crate::{application::Application, recording::Recording};
 use chinwag::{
     Service,
-    runtime::command::{CliService, WithService, with_service},
+    runtime::command::{Services, Syntax, WithService},
 };
 use std::{fmt, path::Path};
 
-/// What was checked.
+/// The checked parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Starts of replica managers.
+    /// Starts of replicas.
     pub boots: usize,
     /// Of these, how many ended without being stopped.
     pub killed: usize,
@@ -46,18 +46,18 @@ pub struct Summary {
     pub steps: usize,
     /// Of these, how many were in a batch that a crash took before it was journalled.
     pub lost: usize,
-    /// Messages between replica managers that arrived.
+    /// Messages between replicas that arrived.
     pub received: usize,
     /// Of these, how many had arrived before.
     pub repeated: usize,
     /// Updates.
     pub updates: usize,
-    /// Requests that claim to have seen what no replica manager had made: clients that lie.
+    /// Requests with dependencies that no replica had recorded, from malicious clients.
     pub lies: usize,
-    /// Was each step judged by every property? Else there are too many updates for it, and what `judge.rs`
-    /// says was.
+    /// Whether every property was judged after each step. With too many updates, only those in `judge.rs`
+    /// are judged.
     pub all_properties: bool,
-    /// Do all replica managers hold the same at the end? Only then it is judged whether they are equal.
+    /// Do all replicas hold the same at the end? Only then it is judged whether they are equal.
     pub quiescent: bool,
     /// Why the trace does not tell all that happened; nothing if it does.
     pub missing: Vec<String>,
@@ -76,7 +76,7 @@ pub struct Refused {
     pub why: String,
     /// The same at length, a sentence each, if more can be said of it.
     pub because: Box<[String]>,
-    /// What was recorded and what should have been: only what differs.
+    /// The differences between the recorded and the correct step.
     pub differences: Vec<Difference>,
     /// Steps that were accepted before it.
     pub accepted: usize,
@@ -85,11 +85,11 @@ pub struct Refused {
 /// One thing that differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// What.
+    /// The part.
     pub what: String,
-    /// What the trace says.
+    /// The recorded content.
     pub recorded: String,
-    /// What the model says.
+    /// The computed content.
     pub computed: String,
 }
 
@@ -105,7 +105,7 @@ impl fmt::Display for Refused {
     }
 }
 
-/// What became of a trace.
+/// The verdict for a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It is an execution of the model, as far as it goes.
@@ -126,25 +126,26 @@ impl Verdict {
     }
 }
 
-/// Checks all trace files of a directory.
+/// Checks all trace files of a directory. `P` lists the services that are known.
 ///
 /// # Errors
 ///
 /// The files are no traces of one cluster.
-pub fn check_directory(directory: &Path) -> Result<Verdict, TraceError> {
-    match read_directory(directory, false)? {
+pub fn check_directory<P: Services>(directory: &Path) -> Result<Verdict, TraceError> {
+    match read_directory::<P>(directory, false)? {
         Read::Checked(verdict) => Ok(verdict),
         Read::Recorded(_) => unreachable!("nothing was to be recorded"),
     }
 }
 
-/// The run of all trace files of a directory, step by step, as far as it is an execution of the model.
+/// The run of all trace files of a directory, step by step, as far as it is an execution of the model. `P`
+/// lists the services that are known.
 ///
 /// # Errors
 ///
 /// The files are no traces of one cluster.
-pub fn record_directory(directory: &Path) -> Result<Recording, TraceError> {
-    match read_directory(directory, true)? {
+pub fn record_directory<P: Services>(directory: &Path) -> Result<Recording, TraceError> {
+    match read_directory::<P>(directory, true)? {
         Read::Recorded(recording) => Ok(*recording),
         Read::Checked(_) => unreachable!("it was to be recorded"),
     }
@@ -153,9 +154,9 @@ pub fn record_directory(directory: &Path) -> Result<Recording, TraceError> {
 /// The service of traces of simulated hosts: that of the models.
 pub const MODELS_SERVICE: &str = "of the models";
 
-/// What must be known of a service to judge and to tell its values.
+/// The functions for judging and describing the values of a service.
 struct Ways<S> {
-    /// Are they equal? Of the models' application, whatever order they came about in.
+    /// Compares two values. For the application of the models, the order of application does not matter.
     alike: fn(&S, &S) -> bool,
     /// For people.
     shows: fn(&S) -> String,
@@ -172,7 +173,7 @@ enum Read {
     Recorded(Box<Recording>),
 }
 
-fn read_directory(directory: &Path, records: bool) -> Result<Read, TraceError> {
+fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, TraceError> {
     struct ReadIt<'a>(&'a Path, bool);
     impl ReadIt<'_> {
         fn read<S: Service>(self, ways: Ways<S>) -> Result<Read, TraceError> {
@@ -186,7 +187,7 @@ fn read_directory(directory: &Path, records: bool) -> Result<Read, TraceError> {
     }
     impl WithService for ReadIt<'_> {
         type Output = Result<Read, TraceError>;
-        fn run<S: CliService>(self) -> Self::Output {
+        fn run<S: Syntax>(self) -> Self::Output {
             self.read::<S>(Ways::of())
         }
     }
@@ -197,7 +198,7 @@ fn read_directory(directory: &Path, records: bool) -> Result<Read, TraceError> {
         return ReadIt(directory, records).read::<Application>(ways);
     }
     let unknown = || TraceError::of(directory, format!("no service is called {service:?}"));
-    with_service(&service, ReadIt(directory, records)).unwrap_or_else(|| Err(unknown()))
+    P::with(&service, ReadIt(directory, records)).unwrap_or_else(|| Err(unknown()))
 }
 
 /// Checks a trace.

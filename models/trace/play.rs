@@ -1,5 +1,5 @@
-//! One replica manager of a trace: each step is computed by the handlers, and compared with what was
-//! recorded.
+//! Replays one replica of a trace: the handlers compute each step, and the result is compared with the
+//! recorded one.
 
 use super::{Difference, sound, witnessed::Witnessed};
 use chinwag::{
@@ -14,7 +14,7 @@ use std::fmt::Debug;
 pub struct Objection {
     /// In words.
     pub why: String,
-    /// What differs.
+    /// The differences.
     pub differences: Vec<Difference>,
 }
 
@@ -25,12 +25,12 @@ impl Objection {
     }
 }
 
-/// A replica manager as the replay has it.
+/// A replica as the replay has it.
 pub struct Player<S: Service> {
     /// Its constants.
     pub node: ReplicaManager,
     codec: Codec,
-    /// What it knows; none before its first start.
+    /// The state, or `None` before the first start.
     pub state: Option<ManagerState<Witnessed<S>>>,
     /// Of `state`.
     summary: Option<TraceState>,
@@ -80,8 +80,8 @@ impl<S: Service> Player<S> {
         let mut differences = Vec::new();
         compare_lists("journalled", (&step.journal, &fx.journal), journalled, &mut differences);
         compare_lists("sent", (&step.sends, &fx.sends), sent, &mut differences);
-        compare("timers started", &step.start, &fx.start, &mut differences);
-        compare("timers stopped", &step.cancel, &fx.cancel, &mut differences);
+        compare("timers started", &step.start, &fx.start_timers, &mut differences);
+        compare("timers stopped", &step.cancel, &fx.cancel_timers, &mut differences);
         compare_states(&step.after, &summary, &mut differences);
         if !differences.is_empty() {
             let why = "the handlers come to something else from the same state and input".into();
@@ -91,7 +91,7 @@ impl<S: Service> Player<S> {
         Ok(fx)
     }
 
-    /// Recovery: from what was journalled, and nothing else.
+    /// Recovers the state from the journal alone.
     fn start(
         &mut self,
         recovered: Digest,
@@ -119,7 +119,7 @@ impl<S: Service> Player<S> {
         let pull = Message::Pull { replica_ts: replica.replica_ts().clone() };
         let me = self.node.id;
         let peers = self.node.group.members().filter(|peer| *peer != me);
-        // The driver's, not the protocol's: it asks everyone for what it missed.
+        // This is a request of the driver, not of the protocol: it asks all peers for missing updates.
         fx.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));
         self.state = Some(self.node.start(replica, fx));
         Ok(())
@@ -143,11 +143,14 @@ impl<S: Service> Player<S> {
             {
                 self.node.handle(state, Input::Timer(Timer::Gossip { to: *to }), fx);
             }
+            TraceInput::Timer(Timer::Order) => {
+                self.node.handle(state, Input::Timer(Timer::Order), fx);
+            }
             TraceInput::Timer(timer) => {
                 return Err(Objection::new(format!("it has no timer {timer:?}")));
             }
             TraceInput::TurnedAway { message: Message::Update(update), .. } => {
-                let (id, reason) = (update.id, Refusal::NoSpace);
+                let (id, reason) = (update.id, Refusal::DiskFull);
                 let refused = Message::Refused { id, reason };
                 fx.sends.push((Destination::FrontEnd(id.front_end), refused));
             }
@@ -180,10 +183,13 @@ fn compare<T: PartialEq + Debug>(
     }
 }
 
-/// A change of what is stored, for people.
+/// Describes a change in the journal.
 fn journalled<S: Service>(change: &Change<Witnessed<S>>) -> String {
     match change {
         Change::Discard { upto } => format!("discards all up to {upto:?}"),
+        Change::Join { view } => format!("joins {view:?}"),
+        Change::Accept { proposal } => format!("accepts {proposal:?}"),
+        Change::RaiseBarrier { position } => format!("raises its barrier to {position}"),
         Change::Log { replica_ts, records } => format!("holds {replica_ts:?} with {records:?}"),
     }
 }
@@ -198,7 +204,7 @@ fn sent<S: Service>((to, message): &(Destination, Message<Witnessed<S>>)) -> Str
     format!("{message:?} to {to}")
 }
 
-/// Of lists, only what one has and the other has not; all of them if it is the order that differs.
+/// Lists the elements that only one side has, or all elements if only the order differs.
 fn compare_lists<T: PartialEq>(
     what: &str,
     (recorded, computed): (&[T], &[T]),

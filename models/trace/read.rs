@@ -27,14 +27,14 @@ const CUT_HEADER: &str = "empty, or cut within its first line: this start's step
 const MADE_BY: &str = "`chinwag cluster --record DIR` makes one";
 
 /// All that a cluster's hosts recorded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Trace<S: Service> {
-    /// Each start, by replica manager and then by time.
+    /// Each start, by replica and then by time.
     pub boots: Vec<Boot<S>>,
 }
 
-/// What one replica manager recorded from one start to its end.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The records of one replica from a start to its end.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Boot<S: Service> {
     /// The file.
     pub file: String,
@@ -51,7 +51,7 @@ pub struct Boot<S: Service> {
 pub enum End {
     /// The host was stopped.
     Stopped {
-        /// After so many steps.
+        /// The number of previous steps.
         steps: u64,
     },
     /// The process was killed, or the log has lost its tail. Perhaps within a line.
@@ -65,7 +65,7 @@ pub enum End {
 pub struct TraceError {
     /// The file or directory, with the line if there is one.
     pub place: String,
-    /// What is wrong with it.
+    /// The error.
     pub problem: String,
 }
 
@@ -131,7 +131,7 @@ impl<S: Service> Trace<S> {
         Ok(())
     }
 
-    /// Who is in the cluster.
+    /// Returns the members of the cluster.
     pub fn group(&self) -> Group {
         self.boots.first().map_or(Group::of(0), |boot| boot.header.group())
     }
@@ -188,7 +188,7 @@ impl<S: Service> Boot<S> {
             && node < replicas
             && partners.iter().all(|peer| peer.0 < *replicas && peer.0 != *node);
         if !sizes {
-            return wrong("there is no such replica manager in such a cluster".into());
+            return wrong("there is no such replica in such a cluster".into());
         }
         let entries = usize::from(*updatable);
         let mut commit = 0;
@@ -310,7 +310,7 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
     Ok((path.display().to_string(), text))
 }
 
-/// Of which replica manager and which start a file with this name is.
+/// Of which replica and which start a file with this name is.
 fn number_of(name: &str) -> Option<(u16, u32)> {
     let (node, boot) = name.strip_prefix("rm")?.strip_suffix(".jsonl")?.split_once('.')?;
     let number = (node.parse().ok()?, boot.parse().ok()?);

@@ -1,44 +1,52 @@
-//! What replica managers sent, and whether a message that arrives comes from it.
+//! The messages that replicas sent, to check received messages.
 //!
-//! After the step, the driver leaves out of gossip what is on its way already, and cuts it into datagrams
-//! (`src/runtime/host/pacing.rs`): what arrives holds some of the records. It also asks for what it lacks
-//! whenever it sees a gap, which is no step.
+//! After a step, the driver removes records from gossip that are already in flight, and splits it into
+//! datagrams (`src/core/runtime/host/pacing.rs`). So a received message contains some of the records. The
+//! driver also requests missing updates when it notices a gap, which is not a step.
 
 use super::Witnessed;
-use chinwag::{Gossip, Message, ReplicaId, Service, Timestamp};
+use chinwag::{Gossip, Message, ReplicaId, Sequencing, Service, Timestamp};
 use std::collections::{HashMap, HashSet};
 
 type Messages<S> = Vec<Gossip<Witnessed<S>>>;
 
-/// All that was sent so far between replica managers.
+/// All that was sent so far between replicas.
 pub struct Sent<S: Service> {
-    /// Whole messages: from, to, and what they claim.
+    /// Complete messages, by sender, receiver and timestamp.
     gossip: HashMap<(ReplicaId, ReplicaId), HashMap<Timestamp, Messages<S>>>,
-    /// What each held after some step: what it may say when it asks.
+    /// Steps of the vote on ordered updates, by sender and receiver.
+    votes: HashMap<(ReplicaId, ReplicaId), Vec<Sequencing<Witnessed<S>>>>,
+    /// The timestamps of each replica after its steps. Requests for missing updates contain one of them.
     held: HashSet<(ReplicaId, Timestamp)>,
 }
 
 impl<S: Service> Default for Sent<S> {
     fn default() -> Self {
-        Self { gossip: HashMap::new(), held: HashSet::new() }
+        Self { gossip: HashMap::new(), votes: HashMap::new(), held: HashSet::new() }
     }
 }
 
 impl<S: Service> Sent<S> {
     /// A step sends a message.
     pub fn add(&mut self, from: ReplicaId, to: ReplicaId, message: &Message<Witnessed<S>>) {
-        if let Message::Gossip(gossip) = message {
-            let claims = self.gossip.entry((from, to)).or_default();
-            claims.entry(gossip.ts.clone()).or_default().push(gossip.clone());
+        match message {
+            Message::Gossip(gossip) => {
+                let claims = self.gossip.entry((from, to)).or_default();
+                claims.entry(gossip.ts.clone()).or_default().push(gossip.clone());
+            }
+            Message::Sequencing(vote) => {
+                self.votes.entry((from, to)).or_default().push(vote.clone());
+            }
+            _ => {}
         }
     }
 
-    /// After a step, a replica manager holds this.
+    /// After a step, a replica holds this.
     pub fn holds(&mut self, from: ReplicaId, replica_ts: &Timestamp) {
         self.held.insert((from, replica_ts.clone()));
     }
 
-    /// Can this message have come from what was sent?
+    /// Returns whether this message can come from the sent ones.
     pub fn explains(
         &self,
         from: ReplicaId,
@@ -54,13 +62,16 @@ impl<S: Service> Sent<S> {
                     false => claims.values().any(&mut from_any),
                 }
             }
+            Message::Sequencing(vote) => {
+                self.votes.get(&(from, to)).is_some_and(|sent| sent.contains(vote))
+            }
             Message::Pull { replica_ts } => self.held.contains(&(from, replica_ts.clone())),
             _ => false,
         }
     }
 }
 
-/// Is this message the other one, or what can be left of it?
+/// Returns whether this message is the other one or a part of it.
 pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
     match (part, whole) {
         (Message::Gossip(part), Message::Gossip(whole)) => is_part_of(part, whole),
@@ -68,7 +79,8 @@ pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
     }
 }
 
-/// The last fragment claims what the whole does; any other one what it carries.
+/// The last fragment has the timestamp of the complete message. Every other one has the timestamps of its
+/// records.
 fn is_part_of<S: Service>(part: &Gossip<S>, whole: &Gossip<S>) -> bool {
     let mut rest = whole.log.iter();
     let claims = match part.complete {

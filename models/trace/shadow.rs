@@ -1,7 +1,7 @@
 //! The same run with the models' application in the service's place, so that every property can be asked.
 //!
-//! The protocol never looks into an operation: with other operations it takes the same steps. Each update is
-//! a tag here, and there are only so many tags.
+//! The protocol never reads an operation, so it takes the same steps with other operations. Here, each
+//! update is a tag, and the number of tags is limited.
 
 use super::{Trace, witnessed::Witnessed};
 use crate::{
@@ -12,18 +12,18 @@ use crate::{
     view::{Setting, View},
 };
 use chinwag::{
-    Gossip, Group, Input, LogRecord, Message, ReplicaManager, RequestId, Service, Update,
+    Gossip, Group, Input, LogRecord, Message, Order, ReplicaManager, RequestId, Service, Update,
     runtime::TraceInput,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The shadows of all replica managers.
+/// The shadows of all replicas.
 pub struct Shadow {
     setting: Setting,
     tags: BTreeMap<RequestId, Tag>,
     managers: Vec<Manager>,
     locals: Vec<Local>,
-    /// Who took the last step, and how it was before.
+    /// The party of the last step, and its previous state.
     previous: Option<(usize, Local)>,
 }
 
@@ -65,13 +65,14 @@ impl Shadow {
             watches_late: false,
             disk: Disk::Honest,
             part: Part::None,
+            duties: false,
         };
         let managers: Vec<_> = nodes.map(manager).collect();
         let locals = managers.iter().map(|manager| Local::Manager(manager.start())).collect();
         Self { setting, tags, managers, locals, previous: None }
     }
 
-    /// Some client lies: what is promised to honest ones only is not asked any more.
+    /// A client is malicious. Properties for honest clients are no longer judged.
     pub fn distrust(&mut self) {
         self.setting.honest = false;
     }
@@ -106,7 +107,7 @@ impl Shadow {
             .filter(|p| p.kind == Kind::Always && matches!(p.scope, Scope::Node | Scope::Pair));
         match asked.find(|property| !(property.holds)(&view)) {
             Some(broken) => {
-                let promise = format!("{} ({})", broken.sentence, broken.source);
+                let promise = broken.sentence.to_owned();
                 Err((promise, self.why(broken.sentence, &view)))
             }
             None => Ok(()),
@@ -153,9 +154,15 @@ impl Shadow {
             }
             Message::Pull { replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },
             Message::Tell { ts, body } => Message::Tell { ts: ts.clone(), body: body.clone() },
-            Message::UpdateReply { id, ts } => Message::UpdateReply { id: *id, ts: ts.clone() },
+            Message::UpdateReply { id, ts, decided } => {
+                let decided = decided.as_ref().map(|op| self.op::<S>(*id, op));
+                Message::UpdateReply { id: *id, ts: ts.clone(), decided }
+            }
+            Message::Sequencing(vote) => {
+                Message::Sequencing(vote.map(|update| self.op::<S>(update.id, &update.op)))
+            }
             Message::Refused { id, reason } => Message::Refused { id: *id, reason: *reason },
-            // A replica manager ignores it, whatever it answers.
+            // A replica ignores this message, independent of its content.
             Message::QueryReply { id, .. } => {
                 let reason = chinwag::Refusal::Overloaded;
                 Message::Refused { id: *id, reason }
@@ -164,16 +171,20 @@ impl Shadow {
     }
 
     fn update<S: Service>(&self, update: &Update<Witnessed<S>>) -> Update<Application> {
-        let Update { id, acknowledged, prev, .. } = update;
-        let op = Op { tag: self.tags[id], act: Act::Note };
-        Update { id: *id, acknowledged: *acknowledged, prev: prev.clone(), op }
+        update.with_op(self.op::<S>(update.id, &update.op))
+    }
+
+    /// The operation of this crate's application for one of the recorded service.
+    fn op<S: Service>(&self, id: RequestId, op: &<Witnessed<S> as Service>::Op) -> Op {
+        let is_ordered = Witnessed::<S>::order(op) != Order::Causal;
+        Op { tag: self.tags[&id], act: if is_ordered { Act::Ordered } else { Act::Note } }
     }
 }
 
 fn local(local: &Local) -> &ManagerLocal {
     match local {
         Local::Manager(manager) => manager,
-        Local::Client(_) => unreachable!("a trace is of replica managers"),
+        Local::Client(_) => unreachable!("a trace is of replicas"),
     }
 }
 

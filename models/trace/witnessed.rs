@@ -1,11 +1,11 @@
 //! A service that also remembers in which order its updates ran. It is written and read as the service is, so
 //! digests and messages are the same with it.
 
-use chinwag::{Applied, RequestId, Service};
+use chinwag::{AppliedUpdate, Order, RequestId, Service};
 use serde::{Deserialize, Serialize};
 
 /// A value with the order of execution beside it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct Witnessed<S: Service> {
     /// The service's own value.
@@ -20,16 +20,28 @@ impl<S: Service> Service for Witnessed<S> {
     type Query = S::Query;
     type Answer = S::Answer;
 
-    fn apply(&mut self, update: Applied<'_, S::Op>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, S::Op>) {
         self.order.push(update.id);
         self.value.apply(update);
     }
 
-    fn also_stamped(&mut self, update: Applied<'_, S::Op>) {
-        self.value.also_stamped(update);
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, S::Op>) {
+        self.value.merge_duplicate(update);
     }
 
     fn answer(&self, query: &S::Query) -> S::Answer {
         self.value.answer(query)
+    }
+
+    fn order(op: &S::Op) -> Order {
+        S::order(op)
+    }
+
+    fn decide(&self, so_far: &[S::Op], op: &S::Op) -> S::Op {
+        self.value.decide(so_far, op)
+    }
+
+    fn refusal(decided: &S::Op) -> Option<String> {
+        S::refusal(decided)
     }
 }

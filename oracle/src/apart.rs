@@ -1,27 +1,61 @@
-//! What is compared apart from the handlers: how gossip is cut, and when a newcomer asks for a copy.
+//! Comparisons besides the handlers: recovery from a journal, the fragments of gossip, and the condition
+//! under which a new replica asks for a copy.
 
 use crate::{
-    alpha::Names,
+    alpha::{Names, replay},
     error::Mismatch,
-    oracle::{Oracle, same},
-    plain::Gossip,
+    oracle::{Oracle, same, same_replica},
+    plain::{self, Gossip},
     value::Mirror,
 };
-use chinwag::{Group, Input, Message, Replica, ReplicaId, Rules, Sender, Service};
+use chinwag::{
+    Change, Group, Hashable, Input, Message, Replica, ReplicaId, ReplicaManager, Rules, Sender,
+};
 
 impl Oracle {
-    /// Are these the fragments of that message, as they are proved to be cut, wherever that is?
+    /// Recovers a replica from a checkpoint and the journal after it, and compares the result.
     ///
     /// # Errors
     ///
-    /// If they are not, or the oracle cannot say.
-    pub fn is_cut<S: Service>(
+    /// If the two replicas differ, or the proved function cannot be evaluated.
+    pub fn recover<S: Hashable>(
+        &self,
+        manager: &ReplicaManager,
+        checkpoint: Replica<S>,
+        journal: &[Change<S>],
+    ) -> Result<Replica<S>, Mismatch> {
+        let names = Names::of_journal(&checkpoint, journal);
+        let changes: Vec<_> = journal.iter().map(|change| names.change(change)).collect();
+        let me = manager.id.0.into();
+        let before = names.replica(me, &checkpoint, &[]).encode();
+        let arguments = vec![self.params(manager.group), before, changes.encode()];
+        let proved = self.program.call(self.replay_journal, arguments, self.depth_max)?;
+        let mut proved = plain::Replica::decode(&proved)?;
+
+        let mut recovered = checkpoint;
+        let value = recovered.value().clone();
+        journal.iter().for_each(|change| recovered.commit(manager.rules(), change));
+
+        let history = std::mem::take(&mut proved.value);
+        let value = replay(&names, manager.group, value, &history)?;
+        same_replica(&names.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
+        same("value", recovered.value(), &value)?;
+        Ok(recovered)
+    }
+
+    /// Checks that a gossip message was cut into these fragments as the proved function cuts it at the same
+    /// places.
+    ///
+    /// # Errors
+    ///
+    /// If the fragments differ, or the proved function cannot be evaluated.
+    pub fn is_cut<S: Hashable>(
         &self,
         group: Group,
         whole: &chinwag::Gossip<S>,
         pieces: &[chinwag::Gossip<S>],
     ) -> Result<(), Mismatch> {
-        // Who sends it to whom says nothing about where it is cut.
+        // The fragments do not depend on the sender and the receiver.
         let (from, to) = (0, 1);
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
@@ -38,11 +72,12 @@ impl Oracle {
         same("number of replacements", &epochs, &vec![whole.epoch; pieces.len()])
     }
 
-    /// May a newcomer ask for a copy, when so many of the others have recorded the replacement?
+    /// Returns whether a new replica may ask for a copy if this many other replicas have recorded the
+    /// replacement.
     ///
     /// # Errors
     ///
-    /// If these rules say something else than what was proved, or the oracle cannot say.
+    /// If the Rust rules and the proved function disagree, or the function cannot be evaluated.
     pub fn may_copy(
         &self,
         rules: &Rules,
@@ -51,7 +86,7 @@ impl Oracle {
     ) -> Result<bool, Mismatch> {
         let arguments = vec![(confirmed as u64).encode(), (others as u64).encode()];
         let proved = bool::decode(&self.program.call(self.may_ask, arguments, self.depth_max)?)?;
-        let rust = (rules.may_copy)(confirmed, others);
+        let rust = rules.may_copy(confirmed, others);
         same("may ask for a copy", &rust, &proved)?;
         Ok(rust)
     }

@@ -1,31 +1,31 @@
-//! What can go wrong here, and what can be found out.
+//! Errors of the oracle, and differences that it finds.
 
 use std::fmt;
 
-/// The oracle could not say anything.
+/// The reason why a proved function could not be evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The file is not JSON, or too large.
     File(String),
     /// The file is JSON, but not a program that this evaluator knows how to run.
     Program {
-        /// In which declaration.
+        /// The name of the declaration.
         declaration: String,
-        /// What is wrong.
+        /// The error.
         what: String,
     },
-    /// A limit was met: the evaluation is too long or too deep.
+    /// The evaluation reached a limit, because it is too long or too deep.
     Limit {
-        /// Of what.
+        /// The limited quantity, such as steps.
         what: &'static str,
-        /// How much there may be.
+        /// The largest allowed number.
         max: u64,
     },
-    /// A value has not the shape that was expected of it.
+    /// A value does not have the expected shape.
     Shape {
-        /// What was expected.
+        /// The expected term.
         expected: &'static str,
-        /// What was there.
+        /// The actual term.
         found: String,
     },
 }
@@ -48,19 +48,19 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Why a comparison did not succeed.
+/// The reason why a comparison failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
     /// The two handlers do different things.
     Differs {
-        /// What differs: a part of the state, or what is sent.
+        /// The part that differs: a field of the state, or the messages.
         part: &'static str,
-        /// What Rust makes of it.
+        /// The result of the Rust code.
         rust: String,
-        /// What was proved of.
+        /// The result of the proved function.
         proved: String,
     },
-    /// The oracle could not say anything.
+    /// The proved function could not be evaluated.
     Failed(Error),
 }
 

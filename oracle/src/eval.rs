@@ -1,19 +1,19 @@
-//! Runs the extracted functions: call by value, and calls in tail position take no stack.
+//! Evaluates the extracted functions by value. A call in tail position takes no stack.
 
 use crate::{
     error::Error,
-    program::{Pattern, Program, Term, TermId},
-    value::{Bound, Closure, Scope, Value},
+    program::{Arithmetic, Pattern, Program, Term, TermId},
+    value::{Bound, Closure, Mirror, Scope, Value},
 };
 use std::rc::Rc;
 
 /// Terms that one call may evaluate.
-pub const STEPS_MAX: u64 = 10_000_000;
+pub const STEPS_MAX: u64 = 20_000_000;
 
-/// Evaluations within evaluations: what a thread with 2 MiB of stack has room for, several times over.
+/// Nested evaluations. The stack of a thread (2 MiB) has room for several times as many.
 pub const DEPTH_MAX: u64 = 1_000;
 
-/// What is left of the limits.
+/// The remaining part of the limits.
 struct Budget {
     steps: u64,
     depth: u64,
@@ -97,6 +97,9 @@ impl Program {
                     let value = self.eval(*bound, scope.clone(), budget)?;
                     (term, scope) = (*body, bind(value, scope));
                 }
+                Term::Arithmetic(function) => {
+                    return compute(*function, &lookup(&scope, 1)?, &lookup(&scope, 0)?);
+                }
                 Term::Case(subject, cases) => {
                     let value = self.eval(*subject, scope.clone(), budget)?;
                     (term, scope) = choose(&value, cases, scope)?;
@@ -105,8 +108,8 @@ impl Program {
         }
     }
 
-    /// The body of a function that has a name and takes so many arguments: most calls are such, and need no
-    /// closure.
+    /// Returns the body of a named function that takes exactly this many arguments. Most calls are of this
+    /// kind, and they need no closure.
     fn body(&self, function: TermId, arguments: usize) -> Option<TermId> {
         let Term::Global(global) = self.terms[function as usize] else { return None };
         match self.terms[self.globals[global] as usize] {
@@ -124,8 +127,8 @@ impl Program {
         terms.iter().map(|term| self.eval(*term, scope.clone(), budget)).collect()
     }
 
-    /// Gives a function its arguments. With too few it waits for more, with too many its result is given
-    /// the rest.
+    /// Applies a function to arguments. With too few arguments, the result is a function that waits for the
+    /// rest. With too many, the result of the function is applied to the rest.
     fn enter(
         &self,
         mut function: Value,
@@ -133,6 +136,9 @@ impl Program {
         budget: &mut Budget,
     ) -> Result<Entered, Error> {
         loop {
+            if let Value::Native(function) = &function {
+                return function(&arguments).map(Entered::Done);
+            }
             let Value::Function(closure) = &function else {
                 return Err(function.unlike("a function"));
             };
@@ -155,10 +161,10 @@ impl Program {
     }
 }
 
-/// What comes of giving a function its arguments.
+/// The result of applying a function to arguments.
 enum Entered {
     Done(Value),
-    /// Its body is to be evaluated.
+    /// The body of the function, which remains to be evaluated.
     Body(TermId, Scope),
 }
 
@@ -183,7 +189,23 @@ fn successor(value: &Value) -> Result<Value, Error> {
     next.map(Value::Number).ok_or_else(|| value.unlike("a number with a successor"))
 }
 
-/// The first case that fits, with its variables bound.
+fn compute(function: Arithmetic, a: &Value, b: &Value) -> Result<Value, Error> {
+    let (Value::Number(x), Value::Number(y)) = (a, b) else {
+        return Err(if matches!(a, Value::Number(_)) { b } else { a }.unlike("a number"));
+    };
+    let too_large = || a.unlike("a number whose sum with the other one fits in 128 bits");
+    Ok(match function {
+        Arithmetic::Add => Value::Number(x.checked_add(*y).ok_or_else(too_large)?),
+        Arithmetic::Subtract => Value::Number(x.saturating_sub(*y)),
+        Arithmetic::Equal => (x == y).encode(),
+        Arithmetic::AtMost => (x <= y).encode(),
+        Arithmetic::Less => (x < y).encode(),
+        Arithmetic::Max => Value::Number(*x.max(y)),
+        Arithmetic::Min => Value::Number(*x.min(y)),
+    })
+}
+
+/// Returns the first case that matches the value, with its variables bound.
 fn choose(
     value: &Value,
     cases: &[(Pattern, TermId)],
@@ -210,33 +232,55 @@ mod tests {
     use super::{DEPTH_MAX, STEPS_MAX};
     use crate::{
         error::Error,
-        program::Program,
+        program::{ARITHMETIC, Program},
         value::{Mirror, Value},
     };
 
-    fn call(function: &str, arguments: Vec<Value>) -> Result<Value, Error> {
+    fn extracted() -> Program {
         let text = include_str!("../../proofs/extracted/core.json");
-        let program = Program::parse(text).expect("the checked-in functions can be read");
-        program.call(program.find(function).expect("it is there"), arguments, DEPTH_MAX)
+        Program::parse(text).expect("the checked-in functions can be read")
     }
 
+    fn call_in(program: &Program, function: &str, arguments: Vec<Value>) -> Result<Value, Error> {
+        program.call(program.find(function).expect("the function exists"), arguments, DEPTH_MAX)
+    }
+
+    fn call(function: &str, arguments: Vec<Value>) -> Result<Value, Error> {
+        call_in(&extracted(), function, arguments)
+    }
+
+    /// The evaluator is trusted to compute the same as the proved functions.
     #[test]
-    fn arithmetic_is_that_of_natural_numbers() {
-        let of = |function, a: u64, b: u64| {
-            u64::decode(&call(function, vec![a.encode(), b.encode()]).expect("it ends"))
-        };
-        for (a, b) in [(0, 0), (0, 3), (3, 0), (2, 5), (5, 2), (7, 7)] {
-            assert_eq!(of("add", a, b), Ok(a + b));
-            assert_eq!(of("sub", a, b), Ok(a.saturating_sub(b)));
-            assert_eq!(of("max", a, b), Ok(a.max(b)));
-            assert_eq!(of("min", a, b), Ok(a.min(b)));
-            let less = call("ltb", vec![a.encode(), b.encode()]).expect("it ends");
-            assert_eq!(bool::decode(&less), Ok(a < b));
+    fn native_arithmetic_equals_the_extracted_functions() {
+        let extracted = extracted();
+        let native = self::extracted().with_native_arithmetic().expect("all functions exist");
+        for (function, _) in ARITHMETIC {
+            for (a, b) in (0..12_u64).flat_map(|a| (0..12_u64).map(move |b| (a, b))) {
+                let [proved, found] = [&extracted, &native].map(|program| {
+                    let result = call_in(program, function, vec![a.encode(), b.encode()]);
+                    format!("{:?}", result.expect("two small numbers are computed"))
+                });
+                assert_eq!(found, proved, "{function} {a} {b}");
+            }
         }
     }
 
     #[test]
-    fn lists_come_back_as_they_went() {
+    fn native_arithmetic_computes_large_numbers() {
+        let native = extracted().with_native_arithmetic().expect("all functions exist");
+        let of = |function, a: u64, b: u64| {
+            let result = call_in(&native, function, vec![a.encode(), b.encode()]);
+            format!("{:?}", result.expect("64-bit numbers are computed"))
+        };
+        let (large, small) = (u64::MAX, 1 << 32);
+        assert_eq!(of("add", large, large), (2 * u128::from(large)).to_string());
+        assert_eq!(of("sub", large, small), (large - small).to_string());
+        assert_eq!(of("ltb", small - 1, small), "True of 0 fields");
+        assert_eq!(of("eqb", 256, 0), "False of 0 fields");
+    }
+
+    #[test]
+    fn lists_survive_translation() {
         let pairs = vec![((1, 2), vec![true, false]), ((3, 4), vec![])];
         let nothing = Vec::<u64>::new();
         let joined = call("app", vec![pairs.encode(), nothing.encode()]).expect("it ends");
@@ -244,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_deep_or_takes_too_long_is_an_error() {
+    fn deep_or_long_evaluation_is_an_error() {
         let long = vec![0_u64; 5_000];
         let deep = call("length", vec![long.encode()]).expect_err("it is too deep");
         assert!(matches!(deep, Error::Limit { max: DEPTH_MAX, .. }), "{deep}");

@@ -1,19 +1,22 @@
-//! Runs the functions that Coq proved (`proofs/extracted/core.json`), and compares the replica manager of
+//! Runs the functions that Coq proved (`proofs/extracted/core.json`), and compares the replica of
 //! [`chinwag`] with them.
 //!
 //! One step at a time: `alpha(rust_step(state, input)) = proved_step(alpha(state), input)`, where `alpha`
-//! translates states and messages. What the step sends and journals is compared as well. What is trusted
-//! for it is this crate, Coq's extraction, and the statement of what was proved (`proofs/README.md`).
+//! translates states and messages. The messages and journal entries of the step are compared as well. This
+//! relies on this crate, Coq's extraction, and the statement of the theorem (`proofs/README.md`).
 //!
-//! Not compared: which timers are started, and who waits for whom in the index of waiting records; the
-//! functions of Coq do not have them. Nothing of the front end.
+//! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
+//! The client is not compared either.
 
 mod alpha;
 mod apart;
 mod error;
 mod eval;
+mod guard;
 mod oracle;
+mod ordered;
 mod plain;
+mod plain_ordered;
 mod program;
 mod recorded;
 mod registers;
@@ -22,6 +25,7 @@ mod value;
 
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
+pub use guard::Guard;
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use recorded::events;

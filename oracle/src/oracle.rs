@@ -1,27 +1,27 @@
-//! One step of a replica manager, in Rust and as it was proved.
+//! Compares a step of a Rust replica with the proved step.
 
 use crate::{
-    alpha::{self, Names, ts},
+    alpha::{self, Names, replay, ts},
     error::{Error, Mismatch},
     eval::DEPTH_MAX,
-    plain::{Change, Id, Manager, Out, Record, Ts, Work},
+    plain::{self, Change, Id, Manager, Out, Record, Ts, Work},
     program::{Program, Term, TermId},
     value::{Closure, Mirror, Tag, Value},
 };
 use chinwag::{
-    Applied, Effects, Group, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager,
-    RequestId, Sender, Service, Timer, Timestamp,
+    Effects, Group, Hashable, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager,
+    RequestId, Sender, Timer, Timestamp,
 };
 use std::{fmt::Debug, rc::Rc};
 
-/// The extracted functions, as they are checked in.
+/// The extracted functions in the repository.
 const EXTRACTED: &str = include_str!("../../proofs/extracted/core.json");
 
-/// What `apply` and `also` of Coq note in the value: which of them was called.
-const APPLY: u64 = 0;
+/// Marks in the history of a value: Coq's function `apply` or `also` was called.
+pub(crate) const APPLY: u64 = 0;
 const ALSO: u64 = 1;
 
-/// The proved functions, ready to be compared with.
+/// The proved functions, prepared for comparisons.
 pub struct Oracle {
     pub(crate) program: Program,
     on_start: usize,
@@ -31,18 +31,20 @@ pub struct Oracle {
     hear: usize,
     on_pull: usize,
     on_gossip_timer: usize,
+    pub(crate) replay_journal: usize,
     pub(crate) may_ask: usize,
     pub(crate) fragments: usize,
     pub(crate) trace_start: usize,
     pub(crate) trace_step: usize,
     pub(crate) same_op: usize,
+    pub(crate) handle: usize,
     apply: TermId,
     also: TermId,
     pub(crate) depth_max: u64,
 }
 
 impl Oracle {
-    /// The checked-in functions.
+    /// Loads the extracted functions of the repository.
     ///
     /// # Errors
     ///
@@ -51,12 +53,13 @@ impl Oracle {
         Oracle::over(Program::parse(EXTRACTED)?)
     }
 
-    /// These functions.
+    /// Prepares the functions of this program.
     ///
     /// # Errors
     ///
     /// If a handler is missing.
-    pub fn over(mut program: Program) -> Result<Oracle, Error> {
+    pub fn over(program: Program) -> Result<Oracle, Error> {
+        let mut program = program.with_native_arithmetic()?;
         let (apply, also) = (note(&mut program, APPLY)?, note(&mut program, ALSO)?);
         Ok(Oracle {
             on_start: program.find("on_start")?,
@@ -66,11 +69,13 @@ impl Oracle {
             hear: program.find("hear")?,
             on_pull: program.find("on_pull")?,
             on_gossip_timer: program.find("on_gossip_timer")?,
+            replay_journal: program.find("replay_journal")?,
             may_ask: program.find("may_ask")?,
             fragments: program.find("fragments")?,
             trace_start: program.find("t0")?,
             trace_step: program.find("check1")?,
             same_op: program.find("eqb")?,
+            handle: program.find("handle")?,
             program,
             apply,
             also,
@@ -78,19 +83,19 @@ impl Oracle {
         })
     }
 
-    /// The same with another limit than [`DEPTH_MAX`], for a thread with another stack. Some functions go as
-    /// deep as a list is long.
+    /// Replaces the limit [`DEPTH_MAX`], for a thread with a larger stack. Some functions recurse once for
+    /// each element of a list.
     pub fn with_depth(self, depth_max: u64) -> Oracle {
         Oracle { depth_max, ..self }
     }
 
-    /// Starts a replica manager from what its disk holds, and compares: for the first time, after a crash, or
-    /// with a group in which another one was replaced.
+    /// Starts a replica from its durable state, and compares the result with the proved function. This covers
+    /// the first start, a restart after a crash, and a start after the replacement of another replica.
     ///
     /// # Errors
     ///
-    /// If the two states differ, or the oracle cannot say.
-    pub fn start<S: Service>(
+    /// If the two states differ, or the proved function cannot be evaluated.
+    pub fn start<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         saved: Replica<S>,
@@ -98,26 +103,26 @@ impl Oracle {
         self.started(manager, saved, &[], None)
     }
 
-    /// Stops a replica manager and starts it again with these constants, and compares: what it knew of others
-    /// does not matter.
+    /// Restarts a replica with these constants, and compares the result. The volatile state, such as the
+    /// knowledge about peers, does not matter.
     ///
     /// # Errors
     ///
-    /// If the two states differ, or the oracle cannot say.
-    pub fn start_again<S: Service>(
+    /// If the two states differ, or the proved function cannot be evaluated.
+    pub fn start_again<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         state: &ManagerState<S>,
     ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, state.replica.clone(), &state.table, None)
+        self.started(manager, state.replica.clone(), &state.known_by_peer, None)
     }
 
-    /// Starts a newcomer from a copy of this member's replica, and compares.
+    /// Starts a new replica from a copy of this member's replica, and compares the result.
     ///
     /// # Errors
     ///
-    /// If the two states differ, or the oracle cannot say.
-    pub fn start_with_copy<S: Service>(
+    /// If the two states differ, or the proved function cannot be evaluated.
+    pub fn start_with_copy<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         of: ReplicaId,
@@ -126,7 +131,7 @@ impl Oracle {
         self.started(manager, copy, &[], Some(of))
     }
 
-    fn started<S: Service>(
+    fn started<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         saved: Replica<S>,
@@ -152,12 +157,13 @@ impl Oracle {
         Ok(after)
     }
 
-    /// Lets a replica manager take one step, and compares. Gives what it did.
+    /// Passes an input to a replica, and compares the step with the proved one. Returns the state after the
+    /// step and its effects.
     ///
     /// # Errors
     ///
-    /// If the two states differ, or what was sent or journalled, or the oracle cannot say.
-    pub fn step<S: Service>(
+    /// If the states, messages or journal entries differ, or the proved function cannot be evaluated.
+    pub fn step<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         before: &ManagerState<S>,
@@ -168,30 +174,19 @@ impl Oracle {
 
         let names = Names::of(&before.replica, before.waiting.keys().copied(), Some(input));
         let Some((function, arguments)) = self.question(manager, before, input, &names) else {
-            // Not for a replica manager: there is no function for it.
+            // Replicas ignore this input, so there is no proved function for it.
             same("state after an input that is none", &after, before)?;
             same("effects of an input that is none", &fx, &Effects::default())?;
             return Ok((after, fx));
         };
-        let mut proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
+        let proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
         let step = Step { manager, names: &names, before, input };
-        let history = std::mem::take(&mut proved.manager.replica.value);
-        same_state(&names.manager(step.me(), &after), proved.manager)?;
-        same("value", after.replica.value(), &step.value(&history)?)?;
-        // Not about Rust: were it otherwise, the value's history would not be what ran.
-        same(
-            "what ran, by the value's history",
-            &steps(history.iter().rev()),
-            &steps(&proved.executed),
-        )?;
-        step.same_questions(&after)?;
-        step.same_journal(&fx, &proved.journal)?;
-        step.same_sends(&fx, proved.sends)?;
+        step.same(&after, names.manager(step.me(), &after), &fx, proved)?;
         Ok((after, fx))
     }
 
-    /// The proved function for this input, and its arguments.
-    fn question<S: Service>(
+    /// Returns the proved function for this input, with its arguments.
+    fn question<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         before: &ManagerState<S>,
@@ -216,7 +211,9 @@ impl Oracle {
             Input::Timer(Timer::Gossip { to }) => {
                 (self.on_gossip_timer, vec![u64::from(to.0).encode()])
             }
-            Input::Message(..) | Input::Timer(Timer::Retry { .. }) | Input::Request(_) => {
+            Input::Message(..)
+            | Input::Timer(Timer::Retry { .. } | Timer::Order)
+            | Input::Request(_) => {
                 return None;
             }
         };
@@ -227,7 +224,7 @@ impl Oracle {
         Some((function, arguments))
     }
 
-    /// `Build_Params`: the value is the list of what was done to it, the last first.
+    /// `Build_Params`: here the value of the service is the list of its calls, latest first.
     pub(crate) fn params(&self, group: Group) -> Value {
         let noting = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
@@ -253,17 +250,40 @@ fn note(program: &mut Program, what: u64) -> Result<TermId, Error> {
     program.add(Term::Make(Tag::CONS, Box::new([record, value?])))
 }
 
-/// What was asked, to compare answers.
-struct Step<'a, S: Service> {
-    manager: &'a ReplicaManager,
-    names: &'a Names<S>,
-    before: &'a ManagerState<S>,
-    input: &'a Input<S>,
+/// The step, as far as the comparison of answers needs it.
+pub(crate) struct Step<'a, S: Hashable> {
+    pub manager: &'a ReplicaManager,
+    pub names: &'a Names<S>,
+    pub before: &'a ManagerState<S>,
+    pub input: &'a Input<S>,
 }
 
-impl<S: Service> Step<'_, S> {
-    fn me(&self) -> u64 {
+impl<S: Hashable> Step<'_, S> {
+    pub fn me(&self) -> u64 {
         self.manager.id.0.into()
+    }
+
+    /// Compares the state `after` the step, which is also given as `translated`, and its effects.
+    pub fn same(
+        &self,
+        after: &ManagerState<S>,
+        translated: Manager,
+        fx: &Effects<S>,
+        mut proved: Work,
+    ) -> Result<(), Mismatch> {
+        let history = std::mem::take(&mut proved.manager.replica.value);
+        same_state(&translated, proved.manager)?;
+        same("value", after.replica.value(), &self.value(&history)?)?;
+        // A check of the proved side alone: the value's history must list exactly the executed updates,
+        // because the comparison of values relies on it.
+        same(
+            "what ran, by the value's history",
+            &steps(history.iter().rev()),
+            &steps(&proved.executed),
+        )?;
+        self.same_questions(after)?;
+        self.same_journal(fx, &proved.journal)?;
+        self.same_sends(fx, proved.sends)
     }
 
     fn value(&self, history: &[Record]) -> Result<S, Error> {
@@ -271,7 +291,7 @@ impl<S: Service> Step<'_, S> {
         replay(self.names, self.manager.group, value, history)
     }
 
-    /// The text of a waiting query, which Coq does not have: who waits was compared already.
+    /// Compares the texts of waiting queries, because the states of Coq contain only their identifiers.
     fn same_questions(&self, after: &ManagerState<S>) -> Result<(), Mismatch> {
         for (id, waiting) in &after.waiting {
             same("a waiting query", &Some(&waiting.query), &self.question(*id))?;
@@ -311,7 +331,7 @@ impl<S: Service> Step<'_, S> {
         same::<Vec<_>>("events", &events, &lost)
     }
 
-    /// What the query makes of the value of an answer.
+    /// Computes an answer from the history of the proved value.
     fn answered(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
         let Out::Answer { id, value: history, ts } = out else { return Ok((out, None)) };
         let value = self.value(&history)?;
@@ -321,44 +341,19 @@ impl<S: Service> Step<'_, S> {
     }
 }
 
-/// What this history makes of the value, by the real service. The last step is the first of the list.
-pub(crate) fn replay<S: Service>(
-    names: &Names<S>,
-    group: Group,
-    mut value: S,
-    history: &[Record],
-) -> Result<S, Error> {
-    for done in history.iter().rev() {
-        let unknown = || Error::Shape { expected: "a known update", found: format!("{done:?}") };
-        let id = names.request_id(done.id).ok_or_else(unknown)?;
-        let op = names.op(done.op).ok_or_else(unknown)?;
-        let (prev, ts) = (timestamp(group, &done.prev)?, timestamp(group, &done.ts)?);
-        let update = Applied { op, id, prev: &prev, ts: &ts };
-        match done.origin {
-            APPLY => value.apply(update),
-            _ => value.also_stamped(update),
-        }
-    }
-    Ok(value)
-}
-
-fn timestamp(group: Group, ts: &Ts) -> Result<Timestamp, Error> {
-    let (entries, length) = (ts.entries(), usize::from(group.updatable));
-    if entries.len() > length {
-        let found = format!("{} entries", entries.len());
-        return Err(Error::Shape { expected: "an entry for each manager", found });
-    }
-    let zeros = std::iter::repeat_n(0, length - entries.len());
-    Ok(entries.iter().copied().chain(zeros).collect())
-}
-
 fn steps<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<(Id, &'a Ts)> {
     records.into_iter().map(|record| (record.id, &record.ts)).collect()
 }
 
-fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
+pub(crate) fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
     let proved = proved.sorted();
-    let (a, b) = (&rust.replica, &proved.replica);
+    same_replica(&rust.replica, &proved.replica)?;
+    same("waiting queries", &rust.queries, &proved.queries)?;
+    same("owed receipts", &rust.owed, &proved.owed)?;
+    same("unsent updates", &rust.unsent, &proved.unsent)
+}
+
+pub(crate) fn same_replica(a: &plain::Replica, b: &plain::Replica) -> Result<(), Mismatch> {
     same("number of the manager", &a.me, &b.me)?;
     same("replica timestamp", &a.replica_ts, &b.replica_ts)?;
     same("value timestamp", &a.value_ts, &b.value_ts)?;
@@ -367,10 +362,7 @@ fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
     same("executed table", &a.executed, &b.executed)?;
     same("watermarks", &a.finished, &b.finished)?;
     same("discarded", &a.discarded, &b.discarded)?;
-    same("timestamp table", &a.table, &b.table)?;
-    same("waiting queries", &rust.queries, &proved.queries)?;
-    same("owed receipts", &rust.owed, &proved.owed)?;
-    same("unsent updates", &rust.unsent, &proved.unsent)
+    same("timestamp table", &a.table, &b.table)
 }
 
 pub(crate) fn same<T: Debug + PartialEq + ?Sized>(

@@ -1,6 +1,8 @@
-//! What Coq's functions take and give, as Rust types: `proofs/README.md` lists the same, in the same order.
+//! The arguments and results of Coq's functions as Rust types. `oracle/README.md` lists them in the same
+//! order.
 //!
-//! Both sides of a comparison become these. Lists whose order carries no meaning are sorted.
+//! Both sides of a comparison are translated into these types. Lists whose order carries no meaning are
+//! sorted.
 
 use crate::{
     error::Error,
@@ -44,7 +46,7 @@ impl Mirror for Ts {
     }
 }
 
-/// A struct that is one constructor with its fields in order.
+/// Defines a struct that mirrors a constructor of Coq, with its fields in order.
 macro_rules! mirror {
     ($(#[$doc:meta])* $name:ident = $tag:ident { $($field:ident: $type:ty),* $(,)? }) => {
         $(#[$doc])*
@@ -64,6 +66,8 @@ macro_rules! mirror {
     };
 }
 
+pub(crate) use mirror;
+
 mirror! {
     /// `req`: an update as a front end sends it.
     Request = REQUEST { id: Id, acknowledged: u64, prev: Ts, op: u64 }
@@ -81,35 +85,43 @@ mirror! {
     }
 }
 mirror! {
-    /// `gsp`.
+    /// `gsp`: a gossip message.
     Gossip = GOSSIP {
         from: u64, to: u64, log: Vec<Record>, ts: Ts, complete: bool, asks: bool, table: Vec<Ts>,
     }
 }
 mirror! {
-    /// `cfg`: what never changes.
+    /// `cfg`: the constants of a replica.
     Config = CONFIG {
         partners: Vec<u64>, batch: u64, pulls: bool, relays: bool, pending_max: u64,
         waiting_max: u64, epoch: u64, absent: Vec<u64>, newcomers: Vec<u64>,
+        sequencer: Option<(u64, u64)>,
     }
 }
 mirror! {
-    /// `mgr`.
+    /// `mgr`: the state of a replica.
     Manager = MANAGER { replica: Replica, queries: Vec<(Id, Ts)>, owed: Vec<bool>, unsent: u64 }
 }
 mirror! {
-    /// `work`: the state after a handler, what it sends, what it journals, what it executed.
+    /// `work`: the state after a handler, its messages, its journal entries, and the updates that it applied.
     Work = WORK { manager: Manager, sends: Vec<Out>, journal: Vec<Change>, executed: Vec<Record> }
 }
 
 impl Manager {
-    /// Without the orders that carry no meaning.
+    /// Sorts the lists whose order carries no meaning.
     pub fn sorted(mut self) -> Self {
-        let replica = &mut self.replica;
-        replica.waiting.sort();
-        replica.ran.sort();
-        replica.executed.sort();
-        replica.finished.sort();
+        self.replica = self.replica.sorted();
+        self
+    }
+}
+
+impl Replica {
+    /// Sorts the lists whose order carries no meaning.
+    pub fn sorted(mut self) -> Self {
+        self.waiting.sort();
+        self.ran.sort();
+        self.executed.sort();
+        self.finished.sort();
         self
     }
 }
@@ -141,7 +153,7 @@ impl Mirror for Change {
     }
 }
 
-/// `out`: what is sent, and the event `StateLost`. The value of an answer is the history of the value.
+/// `out`: the messages, and the event `StateLost`. The value of an answer is the history of the value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Out {
     Reply {
@@ -166,11 +178,11 @@ pub(crate) enum Out {
         known: u64,
         remembered: u64,
     },
-    /// What no replica manager sends: for the Rust side only.
+    /// Messages that no replica sends. Only the Rust side has them.
     Other(String),
 }
 
-/// `refusal`.
+/// `refusal`: the reason why a replica rejects a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     ReadOnly,

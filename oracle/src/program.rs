@@ -1,4 +1,4 @@
-//! Reads Coq's `Extraction Language JSON`.
+//! Reads the functions that Coq extracts as JSON.
 
 use crate::{
     error::Error,
@@ -10,13 +10,13 @@ use std::{collections::HashMap, rc::Rc};
 /// Bytes of a file of extracted functions.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// Terms of a program: what fits in their numbers, many times over.
+/// Terms of a program. A `TermId` has room for many times as many.
 pub const TERMS_MAX: usize = 1 << 20;
 
-/// The place of a term in [`Program`].
+/// The index of a term in [`Program`].
 pub(crate) type TermId = u32;
 
-/// An expression of the extracted language; variables are counted from the innermost.
+/// An expression of the extracted language. Variables are numbered from the innermost one.
 pub(crate) enum Term {
     Variable(usize),
     Global(usize),
@@ -27,7 +27,33 @@ pub(crate) enum Term {
     Successor(TermId),
     Case(TermId, Box<[(Pattern, TermId)]>),
     Let(TermId, TermId),
+    /// Applies the function to the two innermost variables.
+    Arithmetic(Arithmetic),
 }
+
+/// A function of two natural numbers that the evaluator computes with machine numbers, because the
+/// extracted function counts down to zero.
+#[derive(Clone, Copy)]
+pub(crate) enum Arithmetic {
+    Add,
+    Subtract,
+    Equal,
+    AtMost,
+    Less,
+    Max,
+    Min,
+}
+
+/// The names of these functions in Coq.
+pub(crate) const ARITHMETIC: [(&str, Arithmetic); 7] = [
+    ("add", Arithmetic::Add),
+    ("sub", Arithmetic::Subtract),
+    ("eqb", Arithmetic::Equal),
+    ("leb", Arithmetic::AtMost),
+    ("ltb", Arithmetic::Less),
+    ("max", Arithmetic::Max),
+    ("min", Arithmetic::Min),
+];
 
 pub(crate) enum Pattern {
     Made(Tag),
@@ -40,18 +66,18 @@ pub(crate) enum Pattern {
 pub struct Program {
     pub(crate) terms: Vec<Term>,
     pub(crate) globals: Vec<TermId>,
-    /// What a constructor without arguments has.
+    /// The empty list of arguments, which all constructors without arguments share.
     pub(crate) no_fields: Rc<[Value]>,
     names: HashMap<String, usize>,
 }
 
 impl Program {
-    /// Reads a file.
+    /// Reads a file of extracted functions.
     ///
     /// # Errors
     ///
-    /// If it is no JSON, or is not of the form that Coq writes, or uses constructors that this crate does
-    /// not know.
+    /// If the text is not JSON in the form that Coq writes, or uses constructors that this crate does not
+    /// know.
     pub fn parse(text: &str) -> Result<Program, Error> {
         if text.len() > FILE_BYTES_MAX {
             return Err(Error::File(format!("more than {FILE_BYTES_MAX} bytes")));
@@ -90,7 +116,17 @@ impl Program {
         Ok(program)
     }
 
-    /// The function of this name.
+    /// Replaces the extracted arithmetic with [`Arithmetic`], so that large numbers can be compared.
+    pub(crate) fn with_native_arithmetic(mut self) -> Result<Program, Error> {
+        for (name, function) in ARITHMETIC {
+            let place = self.find(name)?;
+            let body = self.add(Term::Arithmetic(function))?;
+            self.globals[place] = self.add(Term::Lambda(2, body))?;
+        }
+        Ok(self)
+    }
+
+    /// Returns the index of the function with this name.
     pub(crate) fn find(&self, name: &str) -> Result<usize, Error> {
         let found = self.names.get(name).copied();
         found.ok_or_else(|| wrong(name, "there is no such function".into()))
@@ -187,7 +223,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a term in which these variables are bound.
+    /// Reads a term. These variables are bound in it.
     fn within(&mut self, names: Vec<String>, body: &Json) -> Result<TermId, Error> {
         let outside = self.scope.len();
         self.scope.extend(names);

@@ -1,17 +1,17 @@
-//! What a host recorded of a run over UDP, as events for the proved checker.
+//! Translates the recording of a host over UDP into events for the proved checker.
 
 use crate::trace::{Event, Happened};
 use chinwag::{
-    Effects, Input, Message, Service,
+    Effects, Hashable, Input, Message,
     runtime::{TraceInput, TraceStep},
 };
 
-/// The events of one replica manager, of all its starts in order.
+/// Returns the events of one replica, from all its starts in order.
 ///
-/// An update that found no room on the disk is no event: no handler saw it. Of a start that ended by itself,
-/// the last batch is none either if the next start does not recover it: it was written down before it was
-/// journalled, and nothing of it was sent.
-pub fn events<'a, S: Service>(
+/// Two kinds of recorded steps are omitted. An update that found no space on the disk never reached a
+/// handler. If a start ended by itself and the next start does not recover its last batch, this batch is
+/// omitted too: the host recorded it before writing the journal, and sent nothing of it.
+pub fn events<'a, S: Hashable>(
     boots: impl IntoIterator<Item = &'a [TraceStep<S>]>,
 ) -> Vec<Event<S>> {
     let boots: Vec<_> = boots.into_iter().collect();
@@ -20,7 +20,7 @@ pub fn events<'a, S: Service>(
     all.filter_map(event).collect()
 }
 
-fn kept<'a, S: Service>(
+fn kept<'a, S: Hashable>(
     boot: &'a [TraceStep<S>],
     next: Option<&TraceStep<S>>,
 ) -> &'a [TraceStep<S>] {
@@ -34,11 +34,12 @@ fn kept<'a, S: Service>(
     }
 }
 
-fn event<S: Service>(step: &TraceStep<S>) -> Option<Event<S>> {
+fn event<S: Hashable>(step: &TraceStep<S>) -> Option<Event<S>> {
     let mut sends = step.sends.clone();
     let happened = match &step.input {
         TraceInput::Start { .. } => {
-            // The driver's, not the protocol's: it asks everyone for what it missed.
+            // The host sends these pulls and not the protocol, because it asks all peers for missing records
+            // at its start.
             sends.retain(|(_, message)| !matches!(message, Message::Pull { .. }));
             Happened::Start
         }

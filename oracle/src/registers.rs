@@ -1,4 +1,4 @@
-//! The register map that was proved to keep the law, to be compared with the one in Rust.
+//! The register map for which the law of services was proved, for comparisons with the Rust one.
 
 use crate::{
     alpha::ts,
@@ -7,9 +7,9 @@ use crate::{
     plain::{Id, Ts},
     value::{Mirror, Tag, Value},
 };
-use chinwag::{Applied, FrontEndId, RequestId, Serial, Timestamp, services::RegisterOp};
+use chinwag::{AppliedUpdate, FrontEndId, RequestId, Serial, Timestamp, services::StoreOp};
 
-/// A value of the proved map; it begins empty.
+/// A value of the proved map. It is empty at first.
 pub struct Registers<'a> {
     oracle: &'a Oracle,
     updatable: u64,
@@ -19,17 +19,17 @@ pub struct Registers<'a> {
 /// One of the values of a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sibling {
-    /// Of which register.
+    /// The key of the register.
     pub key: String,
-    /// Which update put it.
+    /// The update that stored the value.
     pub id: RequestId,
-    /// What it put.
+    /// The stored value.
     pub value: String,
     /// The update's timestamps, without zeros at their ends.
     pub stamps: Vec<Vec<u64>>,
 }
 
-/// `sibling`.
+/// `sibling` of Coq.
 struct Plain {
     key: Vec<u64>,
     id: Id,
@@ -51,20 +51,29 @@ impl Mirror for Plain {
 }
 
 impl<'a> Registers<'a> {
-    /// Of a cluster with so many managers that take updates.
+    /// Creates an empty map for a cluster with this many updatable replicas.
     pub fn new(oracle: &'a Oracle, updatable: usize) -> Registers<'a> {
         Registers { oracle, updatable: updatable as u64, value: Vec::<Plain>::new().encode() }
     }
 
-    /// Executes an update, or is told of a further record of it. A serial's incarnation must be 0.
+    /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
+    /// must be 0.
     ///
     /// # Errors
     ///
-    /// If the oracle cannot say.
-    pub fn execute(&mut self, first: bool, update: Applied<'_, RegisterOp>) -> Result<(), Error> {
+    /// If the proved function cannot be evaluated.
+    pub fn execute(
+        &mut self,
+        first: bool,
+        update: AppliedUpdate<'_, StoreOp>,
+    ) -> Result<(), Error> {
         let op = match update.op {
-            RegisterOp::Put { key, value } => Value::made(Tag::PUT, [bytes(key), bytes(value)]),
-            RegisterOp::Delete(key) => Value::made(Tag::DELETE, [bytes(key)]),
+            StoreOp::Put { key, value } => Value::made(Tag::PUT, [bytes(key), bytes(value)]),
+            StoreOp::Delete(key) => Value::made(Tag::DELETE, [bytes(key)]),
+            other => {
+                let expected = "an operation on a text";
+                return Err(Error::Shape { expected, found: format!("{other:?}") });
+            }
         };
         let id: Id = (update.id.front_end.0, update.id.serial.number);
         let stamp = |of: &Timestamp| ts(of).encode();
@@ -82,11 +91,11 @@ impl<'a> Registers<'a> {
         Ok(())
     }
 
-    /// The values, by key and by update.
+    /// Returns the values, sorted by key and by update.
     ///
     /// # Errors
     ///
-    /// If what the functions gave is no such list.
+    /// If the proved map does not have the form of such a list.
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
         let sibling = |Plain { key, id: (front_end, number), value, stamps }: Plain| {
             let serial = Serial { incarnation: 0, number };

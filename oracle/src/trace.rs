@@ -1,60 +1,61 @@
-//! Gives a recorded run to the checker that was proved sound (`check1` of `proofs/coq/Trace.v`): what it
-//! accepts is a run of the proved system.
+//! Checks a recorded run with the proved checker (`check1` of `proofs/coq/Trace.v`). Every run that the
+//! checker accepts is a run of the proved system.
 //!
-//! The order of events of different replica managers need not be known: a manager whose next input was not
-//! sent yet waits for the others. Nothing that one of them does can spoil what another one may do, so any
-//! order that gets through is as good as the real one.
+//! The order between events of different replicas need not be known, because a replica waits until its next
+//! input was sent. No event of one replica can prevent an event of another one, so every order that reaches
+//! the end is as good as the real one.
 
 use crate::{
-    alpha::{self, Names, ts},
+    alpha::{self, Names, replay, ts},
     error::Error,
-    oracle::{Oracle, replay},
+    oracle::Oracle,
     plain::{Id, Out, Work},
     value::{Mirror, Tag, Value},
 };
 use chinwag::{
-    Effects, Group, Input, Message, Replica, ReplicaManager, RequestId, Sender, Service, Timer,
+    Effects, Group, Hashable, Input, Message, Replica, ReplicaManager, RequestId, Sender, Timer,
     Timestamp, Update,
 };
 use std::{collections::BTreeMap, fmt};
 
-/// What one replica manager did at one moment.
+/// An event of one replica.
 #[derive(Debug)]
-pub struct Event<S: Service> {
-    /// What was the occasion.
+pub struct Event<S: Hashable> {
+    /// The cause of the event.
     pub happened: Happened<S>,
-    /// What it asked for: journal, messages and events are checked, timers are not.
+    /// The requested effects. The checker compares the journal, messages and events, but not the timers.
     pub effects: Effects<S>,
-    /// Its replica timestamp, its value timestamp, and up to where it had discarded, afterwards.
+    /// Timestamps after the event: of the replica, of the value, and of the discarded records.
     pub after: [Timestamp; 3],
 }
 
-/// The occasion of an event.
+/// The cause of an event.
 #[derive(Clone, Debug)]
-pub enum Happened<S: Service> {
-    /// It started, for the first time or after a crash.
+pub enum Happened<S: Hashable> {
+    /// The replica started, for the first time or after a crash.
     Start,
-    /// Something came.
+    /// An input arrived.
     Input(Input<S>),
-    /// Queries that had waited for too long were dropped.
+    /// The replica dropped queries that had waited for too long.
     GiveUp(Vec<RequestId>),
 }
 
-/// Why a trace is no run of the proved system.
+/// The reason why a trace is not a run of the proved system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// None of the managers could go on: for each that was not at its end, its place and its event.
+    /// No replica could continue. Lists the replicas with remaining events, each with the number of its next
+    /// event.
     Stuck(Vec<(u16, usize)>),
-    /// An answer was not what the query makes of the proved value.
+    /// An answer differs from the answer that the proved value gives.
     Answer {
-        /// The manager.
+        /// The replica.
         manager: u16,
-        /// Its event.
+        /// The number of its event.
         event: usize,
     },
-    /// An event that no replica manager can have: its place and its number there.
+    /// The replica with this number cannot have the event with this number.
     Impossible(u16, usize),
-    /// The oracle could not say anything.
+    /// The proved checker could not be evaluated.
     Failed(Error),
 }
 
@@ -68,14 +69,14 @@ impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refused::Stuck(at) => {
-                f.write_str("no replica manager's next event can have happened:")?;
+                f.write_str("no replica's next event can have happened:")?;
                 at.iter().try_for_each(|(m, n)| write!(f, " event {n} of rm{m};"))
             }
             Refused::Answer { manager, event } => {
                 write!(f, "event {event} of rm{manager}: the answer is not that of the value")
             }
             Refused::Impossible(manager, event) => {
-                write!(f, "event {event} of rm{manager} is none of a replica manager")
+                write!(f, "event {event} of rm{manager} is none of a replica")
             }
             Refused::Failed(error) => error.fmt(f),
         }
@@ -85,13 +86,13 @@ impl fmt::Display for Refused {
 impl std::error::Error for Refused {}
 
 impl Oracle {
-    /// Is this a run of the proved system? Each manager comes with its events in order. Gives how many
-    /// events were checked, the issues of updates by front ends among them.
+    /// Checks that this is a run of the proved system. Each replica comes with its events in order. Returns
+    /// the number of checked events, including one for each update that a client sent.
     ///
     /// # Errors
     ///
-    /// If it is none, or the oracle cannot say.
-    pub fn accepts<S: Service>(
+    /// If it is not such a run, or the checker cannot be evaluated.
+    pub fn accepts<S: Hashable>(
         &self,
         group: Group,
         trace: &[(ReplicaManager, Vec<Event<S>>)],
@@ -117,19 +118,19 @@ impl Oracle {
     }
 }
 
-struct Checker<'a, S: Service> {
+struct Checker<'a, S: Hashable> {
     oracle: &'a Oracle,
     group: Group,
     params: Value,
     same_op: Value,
     names: Names<S>,
     queries: BTreeMap<RequestId, &'a S::Query>,
-    /// What the checker of Coq knows; nobody here looks into it.
+    /// The state of the checker in Coq, which Rust only passes on.
     known: Value,
     checked: usize,
 }
 
-impl<'a, S: Service> Checker<'a, S> {
+impl<'a, S: Hashable> Checker<'a, S> {
     fn new(
         oracle: &'a Oracle,
         group: Group,
@@ -154,7 +155,8 @@ impl<'a, S: Service> Checker<'a, S> {
         let queries = queries.collect();
         let mut checker =
             Self { oracle, group, params, same_op, names, queries, known, checked: 0 };
-        // Front ends issue updates in the order of their serials; whichever comes again was issued once.
+        // Clients send updates in the order of their serials. The checker gets each update once, even if it
+        // was repeated.
         let mut issued: BTreeMap<RequestId, &Update<S>> = BTreeMap::new();
         for input in inputs() {
             if let Input::Message(_, Message::Update(update)) = input {
@@ -177,7 +179,8 @@ impl<'a, S: Service> Checker<'a, S> {
         Ok(checker)
     }
 
-    /// Hands an event to the checker of Coq. Gives what the proved handler does, if it accepts.
+    /// Passes an event to the checker of Coq. Returns the step of the proved handler if the checker accepts
+    /// the event.
     fn check(&mut self, event: Value) -> Result<Option<Work>, Error> {
         let arguments = vec![self.params.clone(), self.same_op.clone(), self.known.clone(), event];
         let Oracle { program, trace_step, depth_max, .. } = self.oracle;
@@ -189,7 +192,7 @@ impl<'a, S: Service> Checker<'a, S> {
         Work::decode(work).map(Some)
     }
 
-    /// Can a manager have done this now?
+    /// Returns whether the event is possible now, and performs it if so.
     fn step(
         &mut self,
         manager: &ReplicaManager,
@@ -202,7 +205,8 @@ impl<'a, S: Service> Checker<'a, S> {
         let sends = event.effects.sends.iter();
         let sends = sends.map(|(to, message)| self.names.sent(me.into(), *to, message));
         let lost = event.effects.events.iter().map(|event| self.names.event(event));
-        // Where Coq has one list, Rust has two; the loss of state is told first.
+        // Rust has separate lists of events and messages. Coq has one list, which begins with the loss of
+        // state.
         let outs: Vec<_> = lost.chain(sends).collect();
         if outs.iter().any(|out| matches!(out, Out::Other(_))) {
             return Err(impossible);
@@ -253,13 +257,15 @@ impl<'a, S: Service> Checker<'a, S> {
             Input::Timer(Timer::Gossip { to }) => {
                 Value::made(Tag::TIMER, [u64::from(to.0).encode()])
             }
-            Input::Message(..) | Input::Timer(Timer::Retry { .. }) | Input::Request(_) => {
+            Input::Message(..)
+            | Input::Timer(Timer::Retry { .. } | Timer::Order)
+            | Input::Request(_) => {
                 return None;
             }
         })
     }
 
-    /// The checker of Coq does not look at what a query makes of the value.
+    /// Compares the answers in Rust, because the checker of Coq does not evaluate queries.
     fn same_answers(&self, recorded: &Effects<S>, proved: Vec<Out>) -> Result<bool, Error> {
         let mut answers = recorded.sends.iter().filter_map(|(_, message)| match message {
             Message::QueryReply { id, answer, .. } => Some((id, answer)),

@@ -3,16 +3,20 @@
 use crate::{error::Error, program::TermId};
 use std::{fmt, rc::Rc};
 
-/// What a term evaluates to.
+/// The value of a term.
 #[derive(Clone)]
 pub(crate) enum Value {
-    /// A number: `O` and `S` of Coq.
-    Number(u64),
+    /// A number: `O` and `S` of Coq. Sums of `u64` fit in it.
+    Number(u128),
     /// A constructor with its arguments.
     Made(Tag, Rc<[Value]>),
     /// A function that waits for arguments.
     Function(Rc<Closure>),
+    /// A function in Rust, which gets all its arguments at once.
+    Native(Rc<Native>),
 }
+
+type Native = dyn Fn(&[Value]) -> Result<Value, Error>;
 
 pub(crate) struct Closure {
     pub arity: usize,
@@ -46,8 +50,8 @@ macro_rules! constructors {
         impl Tag {
             $(pub const $constant: Tag = Tag(Place::$constant as u16);)*
         }
-        /// Every constructor that the extracted functions use, with its number of arguments, but for the
-        /// numbers. A file with others, or without these, is refused.
+        /// Every constructor that the extracted functions use, with its number of arguments, except numerals.
+        /// A file with others, or without these, is refused.
         pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[$(($name, $arity)),*];
     };
 }
@@ -56,7 +60,7 @@ constructors! {
     TRUE = "True" / 0, FALSE = "False" / 0, SOME = "Some" / 1, NONE = "None" / 0,
     PAIR = "Pair" / 2, NIL = "Nil" / 0, CONS = "Cons" / 2,
     PARAMS = "Build_Params" / 5, REQUEST = "Mkreq" / 4, RECORD = "Mkrec" / 6, REPLICA = "Mkrm" / 10,
-    GOSSIP = "Mkgsp" / 7, LOG = "CLog" / 2, DISCARD = "CDiscard" / 1, CONFIG = "Mkcfg" / 9,
+    GOSSIP = "Mkgsp" / 7, LOG = "CLog" / 2, DISCARD = "CDiscard" / 1, CONFIG = "Mkcfg" / 10,
     MANAGER = "Mkmgr" / 4, READ_ONLY = "ReadOnly" / 0, UNKNOWN_PAST = "UnknownPast" / 0,
     OVERLOADED = "Overloaded" / 0, SEND_REPLY = "OReply" / 2, SEND_ANSWER = "OAnswer" / 3,
     SEND_REFUSAL = "ORefuse" / 2, SEND_GOSSIP = "OGossip" / 1, SEND_PULL = "OPull" / 2,
@@ -65,6 +69,13 @@ constructors! {
     ISSUED = "ISubmit" / 1, UPDATE = "IUpdate" / 1,
     QUERY = "IQuery" / 2, GOSSIP_IN = "IGossip" / 1, PULL_IN = "IPull" / 2, TIMER = "ITimer" / 1,
     GIVES_UP = "IGiveUp" / 1, STARTS = "IStart" / 0, EVENT = "Mkevent" / 8, TRACE = "Mktrace" / 4,
+    UNIT = "Tt" / 0, SEAT = "Mkseat" / 3, ORDERER = "Mkorderer" / 4, ORDERED_WORK = "Mkowork" / 6,
+    FOLLOWER = "Follower" / 0, CANDIDATE = "Candidate" / 1, LEADER = "Leader" / 3,
+    FORWARD = "Forward" / 1, NEW_VIEW = "NewView" / 1, JOINED = "Joined" / 2, PROPOSE = "Propose" / 1,
+    ACCEPTED = "Accepted" / 1, CHOSEN = "Chosen" / 1, JOIN = "Join" / 1, ACCEPT = "Accept" / 1,
+    ORDERS = "Orders" / 1, SAYS = "Says" / 2, CLOCK = "Clock" / 0, UPDATES = "Updates" / 1,
+    QUERIES = "Queries" / 2, HEARS = "Hears" / 2, PULLS = "Pulls" / 2, TICKS = "Ticks" / 1,
+    RESTARTS = "Restarts" / 0,
 }
 
 impl Value {
@@ -87,7 +98,7 @@ impl Value {
     }
 }
 
-/// As Coq would print it, but shallow: values are large.
+/// Prints a constructor with the number of its fields and not with the fields, because values are large.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,7 +106,7 @@ impl fmt::Debug for Value {
             Value::Made(tag, fields) => {
                 write!(f, "{} of {} fields", CONSTRUCTORS[usize::from(tag.0)].0, fields.len())
             }
-            Value::Function(_) => f.write_str("a function"),
+            Value::Function(_) | Value::Native(_) => f.write_str("a function"),
         }
     }
 }
@@ -108,12 +119,14 @@ pub(crate) trait Mirror: Sized {
 
 impl Mirror for u64 {
     fn encode(&self) -> Value {
-        Value::Number(*self)
+        Value::Number(u128::from(*self))
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
         match value {
-            Value::Number(number) => Ok(*number),
+            Value::Number(number) => {
+                u64::try_from(*number).map_err(|_| value.unlike("a number of 64 bits"))
+            }
             _ => Err(value.unlike("a number")),
         }
     }
@@ -141,6 +154,23 @@ impl<A: Mirror, B: Mirror> Mirror for (A, B) {
     fn decode(value: &Value) -> Result<Self, Error> {
         let [a, b] = value.fields(Tag::PAIR)?;
         Ok((A::decode(a)?, B::decode(b)?))
+    }
+}
+
+impl<A: Mirror> Mirror for Option<A> {
+    fn encode(&self) -> Value {
+        match self {
+            Some(item) => Value::made(Tag::SOME, [item.encode()]),
+            None => Value::made(Tag::NONE, []),
+        }
+    }
+
+    fn decode(value: &Value) -> Result<Self, Error> {
+        if matches!(value, Value::Made(Tag::NONE, _)) {
+            return Ok(None);
+        }
+        let [item] = value.fields(Tag::SOME)?;
+        A::decode(item).map(Some)
     }
 }
 

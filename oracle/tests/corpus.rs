@@ -1,56 +1,56 @@
-//! For each negative control of the proofs, a state and input on which the rule that is broken there and the
-//! proved one differ, and on which the Rust handler does what was proved; or why there is none.
+//! For each negative control of the proofs, a state and an input for which the broken rule differs from the
+//! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
+
+use crate::changes;
 
 #[path = "support/cases.rs"]
 mod cases;
-#[path = "support/changes.rs"]
-mod changes;
 
 use cases::*;
 use changes::{Change, changed};
 use chinwag::{
-    Gossip, Group, Input, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::FAITHFUL,
+    Gossip, Group, Input, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
     services::Transcript,
 };
 use chinwag_models::mutants::{self, Fate, MUTANTS};
 use chinwag_oracle::{Event, Happened, Mismatch, Oracle, Refused};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-/// How a negative control shows beside Rust.
+/// The way in which a negative control can be shown with Rust code.
 #[derive(Clone, Copy)]
 enum Shows {
-    /// With this seeded bug of `models/mutants.rs` in Rust, this part differs.
+    /// In this case, this seeded bug of `models/mutants.rs` changes this part of the result.
     Seeded(&'static str, fn() -> Case, &'static str),
-    /// With this rule in Rust.
+    /// In this case, this rule of a replica changes this part of the result.
     Rule(&'static str, &'static Rules, fn() -> Case, &'static str),
-    /// With this change of the extracted functions.
+    /// With these changes of the extracted functions, the correct Rust code differs in this part.
     Function(&'static str, &'static [Change], At, &'static str),
-    /// When a manager starts again, with this rule.
+    /// A replica that restarts with this rule differs.
     Starts(&'static str, &'static Rules, fn() -> Rm, &'static str),
-    /// When a manager records a replacement, with this seeded bug.
+    /// A replica that records a replacement with this seeded bug differs.
     Records(&'static str, &'static str),
-    /// When a newcomer asks for a copy before all others have confirmed, with any rule that lets it.
+    /// A new replica asks for a copy before all others have confirmed. Any rule that allows this differs.
     Asks(&'static str),
-    /// In a trace: `gossip_that_nobody_sent_is_no_part_of_a_run`.
+    /// A trace shows it: see `gossip_that_nobody_sent_is_rejected`.
     Trace(&'static str),
-    /// In no such case, for this reason.
+    /// There is no such case, for this reason.
     Not(&'static str),
 }
 
-/// Where a changed function shows.
+/// The operation that shows a changed function.
 #[derive(Clone, Copy)]
 enum At {
     Step(fn() -> Case),
-    /// It starts again.
+    /// A replica restarts.
     Restarts(fn() -> Rm),
-    /// It records a replacement.
+    /// A replica records a replacement.
     Records,
-    /// A message is cut.
+    /// A gossip message is cut into fragments.
     Cut,
 }
 
 impl Shows {
-    /// What the table of `proofs/README.md` says.
+    /// Returns the last cell of the control's row in `proofs/controls.md`.
     fn words(&self) -> String {
         match self {
             Shows::Seeded(name, ..) | Shows::Records(name, _) => format!("bug: {name}"),
@@ -64,13 +64,13 @@ impl Shows {
     }
 }
 
-static COUNTS_NOTHING: Rules = Rules { count: |held, _, _| held.clone(), ..FAITHFUL };
-static HEARS_ALL: Rules = Rules { hears: |_, _| true, ..FAITHFUL };
-static COPIES_EARLY: Rules = Rules { may_copy: |_, _| true, ..FAITHFUL };
+static COUNTS_NOTHING: Rules = Rules { count: |held, _, _| held.clone(), ..STANDARD };
+static HEARS_ALL: Rules = Rules { accepts_epoch: |_, _| true, ..STANDARD };
+static COPIES_EARLY: Rules = Rules { may_copy: |_, _| true, ..STANDARD };
 static STARTS_KNOWING_TOO_MUCH: Rules =
-    Rules { knows_at_start: |_, held, _| held.clone(), ..FAITHFUL };
+    Rules { knows_at_start: |_, held, _| held.clone(), ..STANDARD };
 static FORGETS_WHAT_WAITS: Rules =
-    Rules { forgets: |f| f.everywhere && f.candidate < f.acknowledged, ..FAITHFUL };
+    Rules { forgets: |f| f.everywhere && f.candidate < f.acknowledged, ..STANDARD };
 static LEARNS_FROM_FRAGMENTS: Rules = Rules {
     learn: |known, ts, _, covered| {
         let mut known = known.clone();
@@ -79,7 +79,7 @@ static LEARNS_FROM_FRAGMENTS: Rules = Rules {
         }
         known
     },
-    ..FAITHFUL
+    ..STANDARD
 };
 
 /// The controls of `proofs/coq`.
@@ -89,43 +89,43 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("ran_twice", Shows::Seeded("executes duplicates", second_record, "value")),
     ("second_uncounted", Shows::Seeded("skips a duplicate's timestamp", second_record, "value timestamp")),
     ("ran_before_its_past", Shows::Seeded("executes before the past", builds_on_another, "value timestamp")),
-    ("gap_stays", Shows::Seeded("believes what gossip claims", second_half, "replica timestamp")),
-    ("lost_to_2", Shows::Seeded("discards what a majority has", one_has_it, "executed records in the log")),
-    ("unrun_discarded", Shows::Seeded("discards what has not run", all_have_what_waits, "waiting records")),
-    ("restarted_knowing_too_much", Shows::Starts("knows_at_start: what it holds", &STARTS_KNOWING_TOO_MUCH, holds_one,
+    ("gap_stays", Shows::Seeded("believes claims without records", second_half, "replica timestamp")),
+    ("lost_to_2", Shows::Seeded("discards records that a majority has", one_has_it, "executed records in the log")),
+    ("unrun_discarded", Shows::Seeded("discards records before it applies them", all_have_what_waits, "waiting records")),
+    ("restarted_knowing_too_much", Shows::Starts("knows_at_start: all its records", &STARTS_KNOWING_TOO_MUCH, holds_one,
         "timestamp table")),
     ("forgotten_too_early", Shows::Seeded("forgets with the record", unacknowledged, "executed table")),
-    ("forgotten_when_acknowledged", Shows::Seeded("forgets what is acknowledged", says_finished, "executed table")),
-    ("not_refused", Shows::Seeded("ignores what is finished", late_copy, "replica timestamp")),
+    ("forgotten_when_acknowledged", Shows::Seeded("forgets acknowledged identifiers too early", says_finished, "executed table")),
+    ("not_refused", Shows::Seeded("ignores finished requests", late_copy, "replica timestamp")),
     ("unclaimed", Shows::Function("fragments claim nothing", &[Change::Call("fragments", "reached", "Nil")],
         At::Cut, "fragments")),
     ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
-    ("uncounted_lost", Shows::Rule("count: what it held", &COUNTS_NOTHING, first_update, "replica timestamp")),
+    ("uncounted_lost", Shows::Rule("count: no new entry", &COUNTS_NOTHING, first_update, "replica timestamp")),
     ("taken_by_reader", Shows::Seeded("a read-only replica takes updates", at_a_reader, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "what is sent")),
     ("never_told", Shows::Seeded("gives no receipts", asked_for_a_receipt, "owed receipts")),
-    ("kept_and_waiting", Shows::Function("gossip is heard without a look at who waits and what may be discarded",
+    ("kept_and_waiting", Shows::Function("gossip leads to no answers and no discarding",
         &[Change::Skip("on_gossip", "do_collect"), Change::Skip("on_gossip", "answer_waiting")],
         At::Step(asked_before), "executed records in the log")),
     ("learns_early", Shows::Seeded("learns across a gap", late_half, "timestamp table")),
     ("before_its_past", Shows::Seeded("believes any past", lie, "replica timestamp")),
     ("past_left_out", Shows::Seeded("stamps without the past", builds_on_another, "waiting records")),
-    ("early_teaches", Shows::Rule("hears: all", &HEARS_ALL, said_early, "executed records in the log")),
+    ("early_teaches", Shows::Rule("accepts_epoch: all", &HEARS_ALL, said_early, "executed records in the log")),
     ("table_kept", Shows::Function("a start changes nothing", &[Change::Body("begins", "s")], At::Records,
         "timestamp table")),
-    ("lost_one_heard", Shows::Rule("hears: all", &HEARS_ALL, lost_one_speaks, "replica timestamp")),
+    ("lost_one_heard", Shows::Rule("accepts_epoch: all", &HEARS_ALL, lost_one_speaks, "replica timestamp")),
     ("newcomer_not_asked", Shows::Seeded("does not count the new one", newcomer_lacks_it,
         "executed records in the log")),
-    ("newcomer_believed", Shows::Records("credits the new one with what the old one had", "timestamp table")),
+    ("newcomer_believed", Shows::Records("credits the new replica with the old one's data", "timestamp table")),
     ("copied_too_early", Shows::Asks("may_copy: always")),
     ("entry_reused", Shows::Seeded("goes on under the old name", newcomer_takes, "replica timestamp")),
     ("copied_when_behind", Shows::Not("no handler decides it: who takes a copy holds nothing yet")),
     ("forged_is_no_run", Shows::Trace("gossip that nobody sent")),
 ];
 
-/// What else stands in the files of controls: the runs of the protocol beside them, what a control is made
-/// of, and a limit of the protocol (`out_of_order`).
+/// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
+/// of the protocol (`out_of_order`).
 const BESIDE: [&str; 35] = [
     "order_kept",
     "past_in_it",
@@ -164,7 +164,7 @@ const BESIDE: [&str; 35] = [
     "dropped_refused",
 ];
 
-/// The controls of `proofs/smt` that do not bear the name of a seeded bug which the oracle finds out.
+/// The controls of `proofs/smt` that are not named after a seeded bug which the oracle finds.
 #[rustfmt::skip]
 const SOLVERS: &[(&str, Shows)] = &[
     ("control-a-liars-record", Shows::Not("about what is assumed of front ends")),
@@ -189,7 +189,8 @@ const SOLVERS: &[(&str, Shows)] = &[
     ("control-values-in-between", Shows::Not("a handler is one step: nobody sees a value half way")),
 ];
 
-/// The solvers' controls of replacement: which of Coq's each is, or why it is none.
+/// The solvers' controls of replacement, each with the equivalent control of Coq or the reason why there is
+/// none.
 const REPLACEMENT: [(&str, &str); 9] = [
     ("replace-control-confirms-without-all", "copied_too_early"),
     ("replace-control-copies-before-all-confirmed", "copied_too_early"),
@@ -210,7 +211,7 @@ fn rules_of(name: &str) -> &'static Rules {
     mutants::find(name).unwrap_or_else(|| panic!("there is no {name}")).rules
 }
 
-/// What a comparison found to differ, if anything did.
+/// The difference that a comparison found, if any.
 fn part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
     match compared {
         Ok(_) => None,
@@ -237,23 +238,24 @@ fn cut(oracle: &Oracle) -> Option<&'static str> {
     part(oracle.is_cut(Group::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
 }
 
-/// Where the protocol differs from what was proved (nowhere), and where it does with the control's bug.
+/// Returns two differences between the protocol and the proof: without the bug of the control (none is
+/// expected), and with it.
 fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
     let right = oracle();
     let by_rules = |rules, case: &fn() -> Case| {
-        Some([step(&right, &case(), &FAITHFUL), step(&right, &case(), rules)])
+        Some([step(&right, &case(), &STANDARD), step(&right, &case(), rules)])
     };
     match shows {
         Shows::Seeded(name, case, _) => by_rules(rules_of(name), case),
         Shows::Rule(_, rules, case, _) => by_rules(rules, case),
-        Shows::Starts(_, rules, rm, _) => Some([&FAITHFUL, rules].map(|rules| {
+        Shows::Starts(_, rules, rm, _) => Some([&STANDARD, rules].map(|rules| {
             let Rm(node, state) = rm();
             part(right.start_again(&node.with_rules(rules), &state))
         })),
         Shows::Records(name, _) => {
-            Some([records(&right, &FAITHFUL), records(&right, rules_of(name))])
+            Some([records(&right, &STANDARD), records(&right, rules_of(name))])
         }
-        Shows::Asks(_) => Some([&FAITHFUL, &COPIES_EARLY].map(|rules| {
+        Shows::Asks(_) => Some([&STANDARD, &COPIES_EARLY].map(|rules| {
             let places = 0..usize::from(chinwag::REPLACEABLE_MAX);
             places
                 .clone()
@@ -263,9 +265,9 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
         Shows::Function(_, changes, at, _) => {
             let wrong = changed(changes);
             Some([&right, &wrong].map(|oracle| match at {
-                At::Step(case) => step(oracle, &case(), &FAITHFUL),
+                At::Step(case) => step(oracle, &case(), &STANDARD),
                 At::Restarts(rm) => part(oracle.start_again(&rm().0, &rm().1)),
-                At::Records => records(oracle, &FAITHFUL),
+                At::Records => records(oracle, &STANDARD),
                 At::Cut => cut(oracle),
             }))
         }
@@ -274,7 +276,7 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
 }
 
 #[test]
-fn each_negative_control_of_the_proofs_shows_beside_rust_or_it_is_said_why_it_cannot() {
+fn every_negative_control_has_a_case_or_a_reason() {
     let (mut shown, mut not) = (0, 0);
     for (name, shows) in CONTROLS.iter().chain(SOLVERS) {
         let expected = match shows {
@@ -294,9 +296,9 @@ fn each_negative_control_of_the_proofs_shows_beside_rust_or_it_is_said_why_it_ca
     assert_eq!((shown, not), (36, 8));
 }
 
-/// `forged_is_no_run`, and `dropped_refused`.
+/// The controls `forged_is_no_run` and `dropped_refused`.
 #[test]
-fn gossip_that_nobody_sent_is_no_part_of_a_run() {
+fn gossip_that_nobody_sent_is_rejected() {
     let (mut rm0, mut rm1) = (Rm::new(0), Rm::new(1));
     let takes = |rm: &mut Rm, input: Input<Transcript>| {
         let effects = rm.takes(input.clone());
@@ -331,7 +333,7 @@ fn text(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// What stands first in these lines, after one of the words.
+/// Returns the name that follows one of the words in each line.
 fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
     let name = |line: &'a str| {
         let (word, rest) = line.trim_start().split_once(' ')?;
@@ -340,9 +342,9 @@ fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
     text.lines().filter_map(name).collect()
 }
 
-/// A control without a case, and a case whose control is gone, are found here.
+/// This finds a control without a case, and a case without a control.
 #[test]
-fn the_corpus_is_that_of_the_controls_in_coq_and_of_the_table_in_the_readme() {
+fn corpus_lists_every_control_of_coq() {
     let files = ["Controls", "ControlsReplacement", "ControlsRest", "Forged"];
     let sources = files.map(|file| text(&format!("proofs/coq/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
@@ -350,9 +352,8 @@ fn the_corpus_is_that_of_the_controls_in_coq_and_of_the_table_in_the_readme() {
     let known = CONTROLS.iter().map(|(name, _)| *name).chain(BESIDE);
     assert_eq!(stated, known.collect());
 
-    let readme = text("proofs/README.md");
-    let (_, table) = readme.split_once("## Negative controls").expect("there is such a part");
-    let (table, _) = table.split_once("\n## ").expect("there is a next part");
+    let page = text("proofs/controls.md");
+    let (_, table) = page.split_once("## Seeded bugs").expect("the page has this section");
     let cells = |row: &str| row.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect();
     let rows: Vec<Vec<String>> =
         table.lines().filter(|l| l.contains("](coq/")).map(cells).collect();
@@ -365,19 +366,17 @@ fn the_corpus_is_that_of_the_controls_in_coq_and_of_the_table_in_the_readme() {
     assert_eq!(said, words);
 }
 
-/// Those that bear the name of a seeded bug of a manager, the oracle finds out (`local_steps.rs`); the others
-/// are in this corpus.
+/// The oracle finds the controls that are named after a seeded bug of a replica (`local_steps.rs`). The
+/// others are in this corpus.
 #[test]
-fn every_control_of_the_solvers_is_a_seeded_bug_that_is_found_out_or_in_the_corpus() {
+fn every_control_of_the_solvers_is_covered() {
     let mutants = MUTANTS.iter().filter(|mutant| matches!(mutant.fate, Fate::Dies { .. }));
     let slug = |name: &str| format!("control-{}", name.replace('\'', "").replace(' ', "-"));
     let bugs: BTreeSet<_> = mutants.map(|mutant| slug(mutant.name)).collect();
-    let files = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../proofs/smt/obligations");
-    let names = fs::read_dir(files)
-        .expect("it is there")
-        .map(|entry| entry.expect("it can be read").file_name().into_string().expect("a name"));
-    let names = names.filter_map(|name| Some(name.strip_suffix(".sat.smt2")?.to_owned()));
-    let controls: BTreeSet<_> = names.filter(|name| name.contains("control-")).collect();
+    let index = text("proofs/smt/obligations.md");
+    let names = index.split('`').filter_map(|name| name.strip_suffix(".sat"));
+    let controls: BTreeSet<_> =
+        names.filter(|name| name.contains("control-")).map(str::to_owned).collect();
     let here = |name: &String| SOLVERS.iter().any(|(known, _)| known == name);
     let (own, rest): (Vec<_>, Vec<_>) = controls.iter().partition(|name| here(name));
     assert_eq!(own.len(), SOLVERS.len(), "{own:?}");

@@ -1,8 +1,8 @@
-//! At the limits: what is refused because too much waits is refused by both; and files that are none.
+//! Limits: both sides reject requests when too many are blocked. Also, invalid files of extracted functions.
 
 use chinwag::{
     Effects, FrontEndId, Group, Input, ManagerState, Message, PENDING_UPDATES_MAX, Refusal,
-    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp, Update,
+    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timer, Timestamp, Update,
     WAITING_QUERIES_MAX, services::Counter,
 };
 use chinwag_oracle::{Error, Oracle, Program};
@@ -10,10 +10,10 @@ use std::thread;
 
 const EXTRACTED: &str = include_str!("../../proofs/extracted/core.json");
 
-/// Stack of a thread in which evaluations go as deep as ten thousand waiting things.
+/// Stack of a thread in which evaluations recurse once for each of ten thousand blocked requests.
 const STACK_BYTES: usize = 256 << 20;
 
-/// A manager to which so many requests came that wait for an update which never comes.
+/// Returns a replica with this many requests that wait for an update which never arrives.
 fn waiting(count: usize, request: impl Fn(u64) -> Input<Counter>) -> Situation {
     let manager = ReplicaManager::new(ReplicaId(0), Group::of(2));
     let mut fx = Effects::default();
@@ -30,10 +30,10 @@ fn past() -> Timestamp {
     [0, 1].into_iter().collect()
 }
 
-/// Those who wait.
+/// The blocked clients.
 const MANY: FrontEndId = FrontEndId(1);
 
-/// Whoever comes last. Its number is the least: evaluation compares numbers by counting.
+/// The client of the last request.
 const LAST: FrontEndId = FrontEndId(0);
 
 fn id(front_end: FrontEndId, number: u64) -> RequestId {
@@ -51,7 +51,7 @@ fn update(of: FrontEndId, number: u64) -> Input<Counter> {
     Input::Message(Sender::FrontEnd(of), Message::Update(update))
 }
 
-/// Is the next request refused, by both?
+/// Returns whether both sides reject the next request.
 fn is_refused((manager, state): &Situation, next: Input<Counter>) -> bool {
     let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(40_000);
     let (_, fx) = oracle.step(manager, state, &next).unwrap_or_else(|differs| panic!("{differs}"));
@@ -83,12 +83,41 @@ fn updates_are_refused_when_too_many_wait() {
     });
 }
 
+/// Gossip of real clusters has up to 16,384 records, but the random runs reach only a few.
+#[test]
+fn gossip_with_120_records_equals_the_proved_one() {
+    deep(|| {
+        let records = 120;
+        let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(4_000);
+        let [sender, receiver] = [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), Group::of(2)));
+        let start = |node: &ReplicaManager| {
+            node.start(Replica::<Counter>::empty(2), &mut Effects::default())
+        };
+        let mut state = start(&sender);
+        for number in 0..records {
+            let (acknowledged, prev) = (Serial::default(), Timestamp::zero(2));
+            let update = Update { id: id(MANY, number), acknowledged, prev, op: 1 };
+            let input = Input::Message(Sender::FrontEnd(MANY), Message::Update(update));
+            sender.handle(&mut state, input, &mut Effects::default());
+        }
+
+        let timer = Input::Timer(Timer::Gossip { to: receiver.id });
+        let (_, fx) = oracle.step(&sender, &state, &timer).expect("the gossip is the proved one");
+        let (_, gossip) = fx.sends.into_iter().next().expect("the sender has news");
+        let heard = Input::Message(Sender::Replica(sender.id), gossip);
+        let (after, _) =
+            oracle.step(&receiver, &start(&receiver), &heard).expect("the state is the proved one");
+
+        assert_eq!(after.replica.replica_ts().get(sender.id), records);
+    });
+}
+
 fn why(text: &str) -> String {
     Program::parse(text).and_then(Oracle::over).err().expect("it is refused").to_string()
 }
 
 #[test]
-fn a_file_that_cannot_be_run_is_refused_with_the_place() {
+fn invalid_file_is_rejected_with_the_place_of_the_error() {
     assert!(why(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
     assert!(why("{}").contains("in `module`: no list `declarations`"));
     let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");

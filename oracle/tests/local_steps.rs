@@ -1,12 +1,11 @@
-//! Every step that a replica manager takes anywhere in the small models is the one that was proved; and
-//! with a seeded bug in it, some step is not.
+//! Compares every step of every replica in the small models with the proved one. With a seeded bug, some step
+//! must differ.
 
-mod support;
-
-use chinwag::rules::FAITHFUL;
+use crate::support;
+use chinwag::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
-    model::Model,
+    model::{Model, Serves},
     mutants::{Fate, MUTANTS, Mutant},
     party::Disk,
 };
@@ -21,23 +20,24 @@ use std::{
 };
 use support::compare;
 
-/// States beyond which a model takes too long for every day.
+/// Models with more states take too long for every test run.
 const SMALL_STATES_MAX: u64 = 610_000;
 
-/// States beyond which nobody has waited for it.
+/// Models with more states have never been compared completely, because that takes too long.
 const DEEP_STATES_MAX: u64 = 20_000_000;
 
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Compares everything in these models, and gives (different steps, transitions of the whole that they are).
+/// Compares all steps in these models. Returns the number of different steps, and how many transitions of the
+/// whole system contain them.
 fn compare_all(models: &[&Model]) -> (usize, u64) {
     let (next, sum) = (AtomicUsize::new(0), Mutex::new((0, 0)));
     let work = || {
         let oracle = oracle();
         while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
-            let (report, compared) = compare(&oracle, model, &FAITHFUL, None);
+            let (report, compared) = compare(&oracle, model, &STANDARD, None);
             let compared = compared.unwrap_or_else(|(what, mismatch)| {
                 panic!("{}: {what}\n{mismatch}", model.name);
             });
@@ -53,39 +53,45 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The models that fit, the largest first.
+/// The proofs do not cover immediate updates.
+fn has_immediate(model: &Model) -> bool {
+    model.serves == Serves::Interest
+}
+
+/// Returns the selected models, the largest first.
 fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
-    let mut models: Vec<_> = CATALOGUE.iter().filter(|m| fits(m)).collect();
+    let mut models: Vec<_> = CATALOGUE.iter().filter(|m| !has_immediate(m) && fits(m)).collect();
     models.sort_by_key(|model| std::cmp::Reverse(model.pinned.0));
     models
 }
 
 #[test]
-fn every_step_of_a_manager_in_the_small_models_is_the_one_that_was_proved() {
-    let small = models(|model| model.pinned.0 <= SMALL_STATES_MAX && !model.deep);
-    assert_eq!((small.len(), compare_all(&small)), (34, (73_660, 19_245_616)));
+fn steps_in_the_small_models_equal_the_proved_ones() {
+    let is_proved = |model: &Model| model.limits == Limits::STANDARD;
+    let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
+    assert_eq!((small.len(), compare_all(&small)), (50, (79_324, 19_969_572)));
 }
 
-/// `cargo test --release -p chinwag-oracle --test local_steps -- --ignored larger`
+/// Run it with `cargo test --release -p chinwag-oracle --test local_steps -- --ignored larger`.
 #[test]
 #[ignore = "half a minute, optimised"]
-fn every_step_of_a_manager_in_the_larger_models_is_the_one_that_was_proved() {
+fn steps_in_the_larger_models_equal_the_proved_ones() {
     let larger = models(|model| model.pinned.0 > SMALL_STATES_MAX && !model.deep);
-    assert_eq!((larger.len(), compare_all(&larger)), (3, (13_974, 49_210_150)));
+    assert_eq!((larger.len(), compare_all(&larger)), (4, (19_759, 54_230_664)));
 }
 
-/// The same with `--ignored deep`.
+/// Run it with `--ignored deep`.
 #[test]
 #[ignore = "minutes, optimised"]
-fn every_step_of_a_manager_in_the_deep_models_is_the_one_that_was_proved() {
+fn steps_in_the_deep_models_equal_the_proved_ones() {
     let deep = models(|model| model.pinned.0 <= DEEP_STATES_MAX && model.deep);
     assert_eq!((deep.len(), compare_all(&deep)), (4, (8_452, 303_206_716)));
 }
 
-// ---- it can fail ----
+// ---- seeded bugs ----
 
-/// Models of different kinds, in which the comparison looks for a seeded bug.
-const HUNTED_IN: [&str; 10] = [
+/// Models of different kinds, in which the test looks for a seeded bug.
+const HUNTED_IN: [&str; 11] = [
     "liar",
     "phantom",
     "refused",
@@ -96,13 +102,14 @@ const HUNTED_IN: [&str; 10] = [
     "fragments",
     "late",
     "replace",
+    "bank-crash",
 ];
 
-/// States of them: enough for all.
+/// States of each of these models. This is enough to find every seeded bug.
 const HUNTED_STATES_MAX: u64 = 5_000;
 
-/// The seeded bugs of front ends: those were not proved anything of.
-const OF_FRONT_ENDS: [&str; 7] = [
+/// The seeded bugs of clients and limits, which the proofs do not cover.
+const OF_FRONT_ENDS: [&str; 12] = [
     "does not wait for timestamps",
     "forgets update replies",
     "overwrites with update replies",
@@ -110,9 +117,14 @@ const OF_FRONT_ENDS: [&str; 7] = [
     "does not hear timestamps",
     "acknowledges too early",
     "repeats under a new number",
+    "acknowledges nothing",
+    "repeats under the next number",
+    "overwrites with hearsay",
+    "refuses nothing",
+    "has room for one",
 ];
 
-/// The model in which a seeded bug was found out, and what differed there.
+/// Returns the model that reveals a seeded bug, and the part that differs there.
 fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
     HUNTED_IN.into_iter().find_map(|name| {
         let model = catalogue::find(name).expect("it is in the catalogue");
@@ -126,10 +138,17 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
 }
 
 #[test]
-fn every_seeded_bug_of_a_replica_manager_is_found_out_unless_nobody_can_tell() {
+fn every_observable_seeded_bug_of_a_replica_is_found() {
     let oracle = oracle();
-    let of_managers =
-        |mutant: &&Mutant| mutant.disk == Disk::Honest && !OF_FRONT_ENDS.contains(&mutant.name);
+    let of_immediate = |mutant: &Mutant| match mutant.fate {
+        Fate::Dies { model, .. } => catalogue::find(model).is_some_and(has_immediate),
+        Fate::Equivalent(_) => false,
+    };
+    let of_managers = |mutant: &&Mutant| {
+        mutant.disk == Disk::Honest
+            && !OF_FRONT_ENDS.contains(&mutant.name)
+            && !of_immediate(mutant)
+    };
     let (mut found, mut missed) = (0, BTreeSet::new());
     for mutant in MUTANTS.iter().filter(of_managers) {
         match hunt(&oracle, mutant) {
@@ -142,5 +161,5 @@ fn every_seeded_bug_of_a_replica_manager_is_found_out_unless_nobody_can_tell() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.fate, Fate::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 47);
+    assert_eq!(found, 54);
 }

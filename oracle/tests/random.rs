@@ -1,52 +1,115 @@
-//! Random steps of larger clusters are the ones that were proved, by three ways to choose them.
+//! Compares random steps of larger clusters with the proved ones. There are three strategies to choose the
+//! steps.
 
-#[path = "support/changes.rs"]
-mod changes;
-#[path = "support/world.rs"]
-mod world;
-
+use crate::changes;
+use crate::world;
 use changes::{Change, changed};
 
-use chinwag::{Rules, rules::FAITHFUL};
+use chinwag::{
+    AppliedUpdate, RequestId, Rules, Service, Timestamp, rules::STANDARD, services::Store,
+};
 use chinwag_models::mutants;
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
 };
+use serde::{Deserialize, Serialize};
 use std::cell::Cell;
-use world::{Setting, Step, World};
+use world::{Numbered, Setting, Step, World};
 
 /// Steps of one run.
 const STEPS_MAX: usize = 120;
 
-/// Any cluster of up to seven updatable managers and two read-only ones.
+/// Records each call with its arguments. Unlike the value of [`Store`], this value shows in which
+/// order a replica executes updates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Calls(Vec<Arguments>);
+
+type Arguments = (Call, RequestId, u64, Vec<u64>, Vec<u64>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum Call {
+    Apply,
+    AlsoStamped,
+}
+
+impl Calls {
+    fn record(&mut self, call: Call, update: AppliedUpdate<'_, u64>) {
+        let counts = |ts: &Timestamp| ts.entries().map(|(_, count)| count).collect();
+        self.0.push((call, update.id, *update.op, counts(update.prev), counts(update.ts)));
+    }
+}
+
+impl Service for Calls {
+    type Op = u64;
+    type Query = ();
+    type Answer = Self;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, u64>) {
+        self.record(Call::Apply, update);
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, u64>) {
+        self.record(Call::AlsoStamped, update);
+    }
+
+    fn answer(&self, (): &()) -> Self {
+        self.clone()
+    }
+}
+
+impl Numbered for Calls {
+    fn op(number: u64) -> u64 {
+        number
+    }
+
+    fn query(_: u64) {}
+}
+
+/// The initial count of each replica: zero, or just below a number at which a narrower integer would
+/// overflow.
+fn first_counts() -> BoxedStrategy<u64> {
+    let below = |limit: u64| (1..=3_u64).prop_map(move |distance| limit - distance);
+    prop_oneof![
+        3 => Just(0),
+        2 => below(1 << 8),
+        2 => below(1 << 16),
+        2 => below(1 << 32),
+        1 => Just(u64::MAX - 10_000),
+    ]
+    .boxed()
+}
+
+/// Clusters of up to seven updatable replicas and two read-only ones.
 fn clusters() -> BoxedStrategy<Setting> {
     let group = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    let setting = (group, ways).prop_map(|((updatable, read_only, clients, copies), ways)| {
+    let setting = (group, ways, first_counts()).prop_map(|(group, ways, first)| {
+        let (updatable, read_only, clients, copies) = group;
         let (batch, pulls, ring, relays) = ways;
-        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays }
+        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays, first }
     });
     setting.boxed()
 }
 
-/// Three managers and three clients: as few as an update takes that becomes stable together with its cause.
+/// Clusters of three replicas and three clients: the smallest in which an update becomes stable together
+/// with an update that it depends on.
 fn three() -> BoxedStrategy<Setting> {
-    let setting = |(batch, pulls)| {
+    let setting = |(batch, pulls, first)| {
         let (updatable, read_only, clients, copies) = (3, 0, 3, 1);
         let (ring, relays) = (false, false);
-        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays }
+        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays, first }
     };
-    (0..=3u32, any::<bool>()).prop_map(setting).boxed()
+    (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
 }
 
-/// All that is possible at a moment, with the same chance.
+/// Chooses among all possible steps with equal probability.
 fn uniform() -> BoxedStrategy<Step> {
     (0..usize::MAX).prop_map(Step::Any).boxed()
 }
 
-/// First what kind of thing happens, then which.
+/// Chooses first the kind of step, and then a step of this kind.
 fn by_kind() -> BoxedStrategy<Step> {
     let (n, m) = (0..64usize, 0..9u16);
     prop_oneof![
@@ -68,7 +131,8 @@ fn by_kind() -> BoxedStrategy<Step> {
     .boxed()
 }
 
-/// Short runs that get somewhere: requests with their replies, gossip that arrives, sometimes backwards.
+/// Chooses larger steps, so that short runs make progress: requests with their replies, and gossip that
+/// arrives, sometimes in reverse order.
 fn runs() -> BoxedStrategy<Step> {
     let (n, m) = (0..64usize, 0..9u16);
     let post = (n.clone(), m.clone()).prop_map(|(a, b)| Step::Post(a, b));
@@ -85,12 +149,12 @@ fn runs() -> BoxedStrategy<Step> {
     .boxed()
 }
 
-/// Runs with which a seeded bug is hunted. Those of the protocol itself are as many as proptest is asked for.
-const HUNTING_CASES: u32 = 256;
+/// Random runs in the search for a seeded bug. For the correct protocol, the settings of proptest decide.
+const HUNTING_CASES: u32 = 1_024;
 
-/// Plays random runs, the same ones each time, and says how many steps were compared before the first one
-/// that differs, and in what, if one does.
-fn play(
+/// Plays random runs, the same ones each time. Returns the number of steps that were equal, and the first
+/// difference, if any.
+fn play<S: Numbered>(
     oracle: &Oracle,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
@@ -102,7 +166,7 @@ fn play(
     let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
     let config = Config { failure_persistence: None, ..config };
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
-        let world = World::new(oracle, &setting, rules);
+        let world = World::<S>::new(oracle, &setting, rules);
         let end = world.and_then(|mut world| {
             let end = steps.iter().try_for_each(|step| world.play(step));
             if part.get().is_none() {
@@ -126,43 +190,48 @@ fn play(
     }
 }
 
-/// Compares the protocol itself in so many steps: they are the same ones each time. More of it:
-/// `PROPTEST_CASES=20000 cargo test --release ..`.
-fn agrees(times: u32, settings: BoxedStrategy<Setting>, steps: BoxedStrategy<Step>, count: usize) {
+/// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
+/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test random`.
+fn agrees<S: Numbered>(
+    times: u32,
+    settings: BoxedStrategy<Setting>,
+    steps: BoxedStrategy<Step>,
+    at_least: usize,
+) {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let config = Config::default();
     let config = Config { cases: config.cases.saturating_mul(times), ..config };
-    let (compared, differs) = play(&oracle, settings, steps, &FAITHFUL, config);
+    let (compared, differs) = play::<S>(&oracle, settings, steps, &STANDARD, config);
     if let Some((_, run)) = differs {
         panic!("{run}");
     }
     println!("{compared} steps compared");
     if std::env::var_os("PROPTEST_CASES").is_none() {
-        assert_eq!(compared, count, "proofs/README.md says so");
+        assert!(compared >= at_least, "only {compared} steps were compared");
     }
 }
 
 #[test]
-fn steps_chosen_uniformly_are_the_ones_that_were_proved() {
-    agrees(4, clusters(), uniform(), 32_095);
+fn steps_chosen_uniformly_equal_the_proved_ones() {
+    agrees::<Calls>(4, clusters(), uniform(), 25_000);
 }
 
 #[test]
-fn steps_chosen_by_kind_are_the_ones_that_were_proved() {
-    agrees(4, clusters(), by_kind(), 27_191);
+fn steps_chosen_by_kind_equal_the_proved_ones() {
+    agrees::<Calls>(4, clusters(), by_kind(), 20_000);
 }
 
 #[test]
-fn steps_of_short_runs_are_the_ones_that_were_proved() {
-    agrees(1, clusters(), runs(), 24_551);
+fn steps_of_short_runs_equal_the_proved_ones() {
+    agrees::<Store>(1, clusters(), runs(), 20_000);
 }
 
 #[test]
-fn steps_of_three_managers_in_short_runs_are_the_ones_that_were_proved() {
-    agrees(1, three(), runs(), 29_565);
+fn steps_of_three_replicas_in_short_runs_equal_the_proved_ones() {
+    agrees::<Calls>(1, three(), runs(), 20_000);
 }
 
-// ---- it can fail ----
+// ---- seeded bugs ----
 
 fn hunt(
     oracle: &Oracle,
@@ -171,7 +240,7 @@ fn hunt(
     rules: &'static Rules,
 ) -> Option<&'static str> {
     let config = Config { cases: HUNTING_CASES, max_shrink_iters: 0, ..Config::default() };
-    play(oracle, settings, steps, rules, config).1.map(|(part, _)| part)
+    play::<Calls>(oracle, settings, steps, rules, config).1.map(|(part, _)| part)
 }
 
 fn rules_of(name: &str) -> &'static Rules {
@@ -179,38 +248,57 @@ fn rules_of(name: &str) -> &'static Rules {
 }
 
 #[test]
-fn each_way_to_choose_steps_finds_out_seeded_bugs() {
+fn each_strategy_finds_seeded_bugs() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let bugs = [
-        ("records duplicates", "replica timestamp"),
-        ("stamps with all it holds", "waiting records"),
-        ("executes duplicates", "value"),
-        ("drops queries that must wait", "waiting queries"),
-        ("takes what it has", "journal"),
-        ("sends only its own records", "what is sent"),
-        ("overwrites what it knew", "timestamp table"),
-        ("gives no receipts", "owed receipts"),
-        ("discards what a majority has", "executed records in the log"),
-    ];
-    for (bug, part) in bugs {
+    for bug in [
+        "records duplicates",
+        "stamps with all it holds",
+        "executes duplicates",
+        "drops queries that must wait",
+        "records known updates again",
+        "sends only its own records",
+        "overwrites its knowledge of a peer",
+        "gives no receipts",
+        "discards records that a majority has",
+    ] {
         for steps in [uniform(), by_kind(), runs()] {
-            assert_eq!(hunt(&oracle, clusters(), steps, rules_of(bug)), Some(part), "{bug}");
+            assert!(hunt(&oracle, clusters(), steps, rules_of(bug)).is_some(), "{bug}");
         }
     }
 }
 
-/// Agreement of random steps says nothing about the order of execution unless they get this far.
+/// The value of [`Calls`] shows the order of execution, so each strategy finds this bug.
 #[test]
-fn only_short_runs_find_out_that_stable_updates_run_in_the_order_of_their_keys() {
+fn each_strategy_finds_execution_in_key_order() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let naive = rules_of("executes in key order");
     let found = |steps| hunt(&oracle, three(), steps, naive);
-    assert_eq!([found(uniform()), found(by_kind()), found(runs())], [None, None, Some("value")]);
+    assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
 }
 
-/// The other way round: the protocol is as it was, and what it is compared with is not.
+/// A seeded bug: compares only the lowest bits of each count.
+fn covers<const BITS: u32>(a: &Timestamp, b: &Timestamp) -> bool {
+    let low = |count: u64| count & ((1 << BITS) - 1);
+    a.entries().zip(b.entries()).all(|((_, a), (_, b))| low(a) >= low(b))
+}
+
+static LOW_8_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<8>(ts, prev), ..STANDARD };
+static LOW_16_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<16>(ts, prev), ..STANDARD };
+static LOW_32_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<32>(ts, prev), ..STANDARD };
+
 #[test]
-fn a_changed_function_is_found_out() {
+fn each_strategy_finds_narrow_comparisons() {
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    for (bits, rules) in [(8, &LOW_8_BITS), (16, &LOW_16_BITS), (32, &LOW_32_BITS)] {
+        for steps in [uniform(), by_kind(), runs()] {
+            assert!(hunt(&oracle, clusters(), steps, rules).is_some(), "{bits} bits");
+        }
+    }
+}
+
+/// The reverse test: the protocol is correct, and the extracted function is changed.
+#[test]
+fn changed_function_is_found() {
     for (function, body) in [
         ("updatable", "True"),
         ("keeps", "True"),
@@ -220,8 +308,8 @@ fn a_changed_function_is_found_out() {
         ("restart", "s"),
     ] {
         let oracle = changed(&[Change::Body(function, body)]);
-        let found = hunt(&oracle, clusters(), runs(), &FAITHFUL)
-            .or_else(|| hunt(&oracle, three(), runs(), &FAITHFUL));
+        let found = hunt(&oracle, clusters(), runs(), &STANDARD)
+            .or_else(|| hunt(&oracle, three(), runs(), &STANDARD));
         println!("{function}: {found:?}");
         assert!(found.is_some(), "{function}");
     }

@@ -1,13 +1,10 @@
-//! The register map and the observed-remove set that were proved to keep the law do what those in Rust do,
-//! after each step of random histories.
+//! Compares the register map and the observed-remove set in Rust with the proved ones after each step of
+//! random histories.
 
+use chinwag::law::history::{Move, World};
 use chinwag::{
-    Applied, RequestId, Service, Timestamp,
-    services::{OrSet, OrSetOp, RegisterMap, RegisterOp},
-};
-use chinwag_models::laws::{
-    Sampled,
-    history::{Move, World},
+    AppliedUpdate, RequestId, Service, Timestamp,
+    services::{OrSet, OrSetOp, Store, StoreOp},
 };
 use chinwag_oracle::{Oracle, Registers, Sibling};
 use proptest::{
@@ -15,30 +12,46 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
 use serde_json::Value as Json;
-use std::{cell::Cell, collections::BTreeSet, ops::Add};
+use std::{cell::Cell, collections::BTreeSet, ops::Add, rc::Rc};
 
 const MANAGERS: usize = 3;
 
-/// Histories.
+/// Random histories.
 const CASES: u32 = 500;
 
-/// A service that is the proved map, in other words.
-trait Mapped: Sampled {
-    /// The operation of the map that this is.
-    fn as_mapped(op: &Self::Op) -> RegisterOp;
-    /// The value, as it is stored, by key.
+/// A service that corresponds to the proved map, but has other operations.
+trait Mapped: Service {
+    /// Returns the operations that clients send.
+    fn operations() -> Vec<Self::Op>;
+    /// Translates an operation into one of the map.
+    fn as_mapped(op: &Self::Op) -> StoreOp;
+    /// Returns the stored registers, by key.
     fn stored(json: &Json) -> &Json;
-    /// What is stored of a value of a key: the update, its timestamps, what it put.
+    /// Returns the stored values of a key.
+    fn siblings(json: &Json) -> &Json;
+    /// Returns the parts of a stored value: its update, the update's timestamps, and the content.
     fn sibling(json: &Json) -> [&Json; 3];
 }
 
-impl Mapped for RegisterMap {
-    fn as_mapped(op: &RegisterOp) -> RegisterOp {
+impl Mapped for Store {
+    fn operations() -> Vec<StoreOp> {
+        let operation = |choice: u8| {
+            let (key, value) = ((choice / 6).to_string(), choice.to_string());
+            if choice % 3 == 1 { StoreOp::Delete(key) } else { StoreOp::Put { key, value } }
+        };
+        (0..8).map(operation).collect()
+    }
+
+    fn as_mapped(op: &StoreOp) -> StoreOp {
         op.clone()
     }
 
     fn stored(json: &Json) -> &Json {
-        &json["registers"]
+        &json["keys"]
+    }
+
+    fn siblings(json: &Json) -> &Json {
+        &json["text"]
     }
 
     fn sibling(json: &Json) -> [&Json; 3] {
@@ -47,15 +60,24 @@ impl Mapped for RegisterMap {
 }
 
 impl Mapped for OrSet {
-    fn as_mapped(op: &OrSetOp) -> RegisterOp {
+    fn operations() -> Vec<OrSetOp> {
+        let both = |key: &str| [OrSetOp::Add(key.into()), OrSetOp::Remove(key.into())];
+        ["0", "0", "1", "1"].into_iter().flat_map(both).collect()
+    }
+
+    fn as_mapped(op: &OrSetOp) -> StoreOp {
         match op {
-            OrSetOp::Add(key) => RegisterOp::Put { key: key.clone(), value: String::new() },
-            OrSetOp::Remove(key) => RegisterOp::Delete(key.clone()),
+            OrSetOp::Add(key) => StoreOp::Put { key: key.clone(), value: String::new() },
+            OrSetOp::Remove(key) => StoreOp::Delete(key.clone()),
         }
     }
 
     fn stored(json: &Json) -> &Json {
         &json["additions"]
+    }
+
+    fn siblings(json: &Json) -> &Json {
+        json
     }
 
     fn sibling(json: &Json) -> [&Json; 3] {
@@ -64,12 +86,12 @@ impl Mapped for OrSet {
     }
 }
 
-/// The Rust value as the proved one is listed. Timestamps are sorted alike, and lose the zeros at their ends.
+/// Lists a Rust value like the proved one: with sorted timestamps, and without the zeros at their ends.
 fn listed<S: Mapped>(value: &S) -> Vec<Sibling> {
     let json = serde_json::to_value(value).expect("it is stored so");
     let keys = S::stored(&json).as_object().expect("a map");
     let of_key = |(key, siblings): (&String, &Json)| {
-        let siblings = siblings.as_array().expect("a list").iter().map(S::sibling);
+        let siblings = S::siblings(siblings).as_array().expect("a list").iter().map(S::sibling);
         let list = siblings.map(|[id, stamps, value]| {
             let stamps: Vec<Timestamp> = serde_json::from_value(stamps.clone()).expect("stamps");
             let id: RequestId = serde_json::from_value(id.clone()).expect("an identifier");
@@ -78,7 +100,10 @@ fn listed<S: Mapped>(value: &S) -> Vec<Sibling> {
         });
         list.collect::<Vec<_>>()
     };
-    keys.iter().flat_map(of_key).collect()
+    let mut all: Vec<_> = keys.iter().flat_map(of_key).collect();
+    // The proved map has a different order.
+    all.sort();
+    all
 }
 
 fn sorted(stamps: &[Timestamp]) -> Vec<Vec<u64>> {
@@ -92,7 +117,7 @@ fn sorted(stamps: &[Timestamp]) -> Vec<Vec<u64>> {
     stamps.iter().map(entries).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// How many records were executed, and how many of these were further ones of an update.
+/// The number of executed records, and how many of them were further records of an executed update.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Executed {
     records: usize,
@@ -108,9 +133,10 @@ impl Add for Executed {
     }
 }
 
-/// Executes a history in an order of choice, in Rust and as it was proved.
+/// Executes a history in Rust and with the proved functions, and compares the values. `picks` chooses the
+/// order.
 fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
-    let mut world = World::<S>::of(MANAGERS, 3);
+    let mut world = World::<S>::of(MANAGERS, 3, Rc::new(|_| S::operations()));
     moves.iter().for_each(|step| drop(world.step(step)));
     let mut picks = picks.iter().cycle();
     let order = world.replay(|ready| usize::from(*picks.next().expect("not empty")) % ready).order;
@@ -118,30 +144,31 @@ fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
     let mut proved = Registers::new(oracle, MANAGERS);
     for place in &order {
         let record = &world.records[*place];
-        let Applied { id, prev, ts, op } = record.applied();
+        let AppliedUpdate { id, prev, ts, op } = record.applied();
         let first = executed.insert(id);
         match first {
             true => rust.apply(record.applied()),
-            false => rust.also_stamped(record.applied()),
+            false => rust.merge_duplicate(record.applied()),
         }
         let op = S::as_mapped(op);
-        proved.execute(first, Applied { op: &op, id, prev, ts }).expect("the oracle can say");
+        proved.execute(first, AppliedUpdate { op: &op, id, prev, ts }).expect("the oracle can say");
         assert_eq!(listed(&rust), proved.siblings().expect("a list"), "after {record:?}");
     }
     Executed { records: order.len(), further: order.len() - executed.len() }
 }
 
 fn a_move() -> impl Strategy<Value = Move> {
-    let update =
-        (0..3_u8, 0..3_u8, proptest::option::of(0..3_u8), any::<bool>(), 0..8_u8).prop_map(
-            |(session, at, also, reads, choice)| Move::Update { session, at, also, reads, choice },
-        );
+    let update = (0..3_u8, 0..3_u8, proptest::option::of(0..3_u8), any::<bool>(), 0..8_u8)
+        .prop_map(|(session, at, also, reads, choice)| {
+            let choice = choice.into();
+            Move::Update { session, at, also, reads, choice }
+        });
     let gossip = (0..3_u8, 0..3_u8).prop_map(|(from, to)| Move::Gossip { from, to });
     prop_oneof![2 => update, 1 => gossip]
 }
 
 #[test]
-fn the_maps_and_the_sets_are_equal_after_each_record_of_random_histories() {
+fn maps_and_sets_equal_the_proved_ones() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let executed = Cell::new(Executed::default());
     let moves = proptest::collection::vec(a_move(), 1..20);
@@ -149,7 +176,7 @@ fn the_maps_and_the_sets_are_equal_after_each_record_of_random_histories() {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
     let end = TestRunner::new_with_rng(config, rng).run(&(moves, picks), |(moves, picks)| {
-        let [map, set] = [same::<RegisterMap>, same::<OrSet>].map(|of| of(&oracle, &moves, &picks));
+        let [map, set] = [same::<Store>, same::<OrSet>].map(|of| of(&oracle, &moves, &picks));
         executed.set(executed.get() + map + set);
         Ok(())
     });
@@ -157,9 +184,9 @@ fn the_maps_and_the_sets_are_equal_after_each_record_of_random_histories() {
     assert_eq!(executed.get(), Executed { records: 8_798, further: 2_184 });
 }
 
-/// What the comparison is worth: it finds out a set that is not told of further records.
+/// The comparison finds a set that ignores further records of an update.
 #[test]
-fn a_set_that_ignores_further_records_is_found_out() {
+fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let [nothing, at_rm0, at_rm1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
     let id = RequestId {
@@ -169,11 +196,13 @@ fn a_set_that_ignores_further_records_is_found_out() {
     let add = OrSetOp::Add("x".into());
     let op = OrSet::as_mapped(&add);
     let (mut rust, mut proved) = (OrSet::default(), Registers::new(&oracle, 2));
-    rust.apply(Applied { op: &add, id, prev: &nothing, ts: &at_rm0 });
+    rust.apply(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm0 });
     for (first, ts) in [(true, &at_rm0), (false, &at_rm1)] {
-        proved.execute(first, Applied { op: &op, id, prev: &nothing, ts }).expect("it can say");
+        proved
+            .execute(first, AppliedUpdate { op: &op, id, prev: &nothing, ts })
+            .expect("it can say");
     }
     assert_ne!(listed(&rust), proved.siblings().expect("a list"));
-    rust.also_stamped(Applied { op: &add, id, prev: &nothing, ts: &at_rm1 });
+    rust.merge_duplicate(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm1 });
     assert_eq!(listed(&rust), proved.siblings().expect("a list"));
 }

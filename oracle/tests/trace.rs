@@ -1,17 +1,14 @@
-//! A recorded run is one of the proved system, by a checker that was proved sound; and no longer if one event
-//! is left out, exchanged with the next one, or altered.
+//! The proved checker accepts a recorded run. It rejects the run if one event is missing, altered, or
+//! exchanged with the next one.
 
-#[path = "support/alterations.rs"]
-mod alterations;
-#[path = "support/world.rs"]
-mod world;
-
+use crate::alterations;
+use crate::world;
 use alterations::ALTERATIONS;
-use chinwag::{Group, ReplicaManager, rules::FAITHFUL, services::RegisterMap};
+use chinwag::{Group, ReplicaManager, rules::STANDARD, services::Store};
 use chinwag_oracle::{Event, Oracle, Refused};
 use world::{Setting, Step, World, node};
 
-type Trace = Vec<(ReplicaManager, Vec<Event<RegisterMap>>)>;
+type Trace = Vec<(ReplicaManager, Vec<Event<Store>>)>;
 
 const GROUP: Group = Group::of(3).and_read_only(1);
 
@@ -19,7 +16,8 @@ fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Three managers and a read-only one; two clients; loss, repetition, fragments and crashes.
+/// Records a run of three updatable replicas, a read-only one and two clients, with lost, repeated and
+/// fragmented messages and crashes.
 fn recorded(oracle: &Oracle) -> Trace {
     let setting = Setting {
         updatable: 3,
@@ -30,8 +28,9 @@ fn recorded(oracle: &Oracle) -> Trace {
         pulls: true,
         ring: false,
         relays: false,
+        first: 0,
     };
-    let mut world = World::new(oracle, &setting, &FAITHFUL).expect("it starts");
+    let mut world = World::<Store>::new(oracle, &setting, &STANDARD).expect("it starts");
     world.tape = Some(GROUP.members().map(|_| Vec::new()).collect());
     let mut chance = 7_usize;
     for round in 0..6 {
@@ -57,9 +56,10 @@ fn recorded(oracle: &Oracle) -> Trace {
     GROUP.members().map(|id| node(id, GROUP, &setting)).zip(tape).collect()
 }
 
-/// Where some events are that journalled something and were not the manager's last.
+/// Returns the places of some events that wrote to the journal. The last event of a replica is never among
+/// them.
 fn journalling(trace: &Trace) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<Event<RegisterMap>>))| {
+    let of = |(m, (_, events)): (usize, &(_, Vec<Event<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let found = early.filter(|(_, event)| !event.effects.journal.is_empty());
         found.map(|(n, _)| (m, n)).collect::<Vec<_>>()
@@ -76,12 +76,12 @@ fn a_recorded_run_is_accepted() {
     let oracle = oracle();
     let trace = recorded(&oracle);
     let events: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    // Beside the events of managers, seven updates were issued by front ends.
+    // The trace has 184 events of replicas. The checker also counts the seven updates that clients sent.
     assert_eq!((events, oracle.accepts(GROUP, &trace)), (184, Ok(191)));
 }
 
 #[test]
-fn a_run_of_which_an_event_is_left_out_or_exchanged_with_the_next_one_is_refused() {
+fn run_with_a_missing_or_exchanged_event_is_rejected() {
     let oracle = oracle();
     let mut trace = recorded(&oracle);
     let places = journalling(&trace);
@@ -97,7 +97,7 @@ fn a_run_of_which_an_event_is_left_out_or_exchanged_with_the_next_one_is_refused
 }
 
 #[test]
-fn a_run_of_which_an_event_is_altered_is_refused() {
+fn run_with_an_altered_event_is_rejected() {
     let oracle = oracle();
     for (what, alter) in ALTERATIONS {
         let mut trace = recorded(&oracle);

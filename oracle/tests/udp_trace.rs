@@ -1,9 +1,7 @@
-//! What replica managers recorded while they served clients over UDP is a run of the proved system, and what
-//! was altered is none.
+//! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
+//! are not.
 
-#[path = "support/alterations.rs"]
-mod alterations;
-
+use crate::alterations;
 use alterations::ALTERATIONS;
 use chinwag::{
     Change, Input, Message, ReplicaId, ReplicaManager, Sender,
@@ -11,21 +9,22 @@ use chinwag::{
         ClientConfig, Config, FileStorage, Recorder, ReplicaConfig, Route, TraceHeader,
         udp::{self, SystemClock, UdpClient, UdpTransport},
     },
-    services::{RegisterAnswer, RegisterMap, RegisterOp, RegisterQuery},
+    services::{Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use chinwag_models::trace::{Trace, check};
-use chinwag_oracle::{Event, Happened, Oracle, Refused, events};
+use chinwag_oracle::{Event, Guard, Happened, Oracle, Refused, events};
 use std::{
     env, fs,
     path::Path,
     process::{Child, Command, Stdio},
+    rc::Rc,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     sync::mpsc::channel,
     thread,
     time::{Duration, Instant},
 };
 
-type Events = Vec<(ReplicaManager, Vec<Event<RegisterMap>>)>;
+type Events = Vec<(ReplicaManager, Vec<Event<Store>>)>;
 
 const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
@@ -34,7 +33,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn config() -> Config {
     let addresses = udp::free_addresses(REPLICAS).expect("loopback has ports");
     Config {
-        speaks: None,
         cluster: "linked".into(),
         service: "kv".into(),
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
@@ -46,7 +44,7 @@ fn config() -> Config {
     }
 }
 
-/// Serves one replica manager from its start to `stop`.
+/// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = ReplicaConfig {
         id,
@@ -54,48 +52,56 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         listen: None,
         gossip_interval_ms: 60,
         gossip_batch: 4,
+        log_records_max: None,
         record: None,
         http: None,
+        api: None,
+        api_tokens: None,
+        api_certificate: None,
+        api_private_key: None,
         unknown_past: Default::default(),
         durability: Default::default(),
     };
-    let identity = config.identity(ReplicaId(id));
+    let identity = config.identity::<Store>(ReplicaId(id));
     let storage = FileStorage::open(&replica.data_dir, &identity, is_first).expect("it opens");
     let node = udp::manager(config, &replica);
-    let header = TraceHeader::of(&node, config.codec().cluster, &config.service);
+    let header = TraceHeader::of(&node, config.codec().cluster, (&config.service, 1));
     let recorder = Recorder::create(&directory.join("trace"), &header).expect("it records");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
-    let mut host =
-        udp::open::<RegisterMap, _, _>(&config, storage, recorder, &clock).expect("it starts");
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    let observer = (recorder, Guard::new(Rc::new(oracle), node));
+    let mut host = udp::open::<Store, _, _>(&config, storage, observer, &clock).expect("it starts");
     let mut socket = UdpTransport::bind(&*config.replicas[usize::from(id)]).expect("it binds");
     let (sender, addresses) = channel();
     for (peer, address) in config.group().members().zip(&config.replicas) {
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");
     }
     udp::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
-    host.observer_mut().finish().expect("all was recorded");
+    let (recorder, guard) = host.observer_mut();
+    recorder.finish().expect("all was recorded");
+    assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
 }
 
-fn client(config: &Config) -> UdpClient<RegisterMap> {
+fn client(config: &Config) -> UdpClient<Store> {
     let name = (udp::random_front_end().expect("there is randomness"), 0);
     udp::connect(config, name, config.group().zero(), PATIENCE).expect("it has a socket")
 }
 
-fn put(clients: &mut [UdpClient<RegisterMap>], number: usize) {
+fn put(clients: &mut [UdpClient<Store>], number: usize) {
     let client = &mut clients[number % 2];
     let key = format!("k{}", number % 5);
-    let op = RegisterOp::Put { key: key.clone(), value: number.to_string() };
-    client.update(op).expect("a replica manager takes it");
+    let op = StoreOp::Put { key: key.clone(), value: number.to_string() };
+    client.update(op).expect("a replica takes it");
     if number.is_multiple_of(4) {
-        client.route(Route::Only(ReplicaId((number / 4) as u16 % REPLICAS)));
-        let answer = client.query(RegisterQuery::Get(key)).expect("it is answered");
-        assert!(matches!(answer, RegisterAnswer::Values(values) if !values.is_empty()));
+        client.set_route(Route::Only(ReplicaId((number / 4) as u16 % REPLICAS)));
+        let answer = client.query(StoreQuery::Get(key)).expect("it is answered");
+        assert!(matches!(answer, StoreAnswer::Values(values) if !values.is_empty()));
     }
 }
 
-/// Half of the updates before rm1 starts again from its storage, half after.
-fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<RegisterMap>> {
+/// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
+fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
     let config = config();
     let (stop, stop_rm1) = (AtomicBool::new(false), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -118,24 +124,26 @@ fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<RegisterMap>>
     Trace::read(&directory.join("trace")).expect("it can be read")
 }
 
-/// Says to a process of this test which replica manager it is: its number, and whether it is new.
+/// Environment variable that tells a process of this test its replica number, and whether the replica is new.
 const PROCESS: &str = "CHINWAG_TEST_PROCESS";
 const DIRECTORY: &str = "CHINWAG_TEST_DIRECTORY";
 
-/// A replica manager in a process of its own. It is killed when this is dropped.
+/// A replica in a process of its own, which is killed when this value is dropped.
 struct Process(Child);
 
 impl Process {
     fn start(directory: &Path, id: u16, is_first: bool) -> Self {
         let mut command = Command::new(env::current_exe().expect("this test has a file"));
-        command.args(["--exact", "serves_until_it_is_killed", "--ignored"]).stdout(Stdio::null());
+        command
+            .args(["--exact", "udp_trace::serves_until_it_is_killed", "--ignored"])
+            .stdout(Stdio::null());
         command.env(PROCESS, format!("{id} {is_first}")).env(DIRECTORY, directory);
         Self(command.spawn().expect("it starts"))
     }
 }
 
 impl Drop for Process {
-    /// SIGKILL.
+    /// Sends SIGKILL.
     fn drop(&mut self) {
         self.0.kill().expect("it still ran");
         self.0.wait().expect("it is gone");
@@ -154,7 +162,7 @@ fn serves_until_it_is_killed() {
     serve(&config, id, directory, is_first, &AtomicBool::new(false));
 }
 
-/// Two are killed while updates come in, one of them twice; and all at the end.
+/// Kills two replicas while updates arrive, one of them twice, and all replicas at the end.
 fn run_with_kills(directory: &Path) {
     let config = config();
     let text = serde_json::to_string(&config).expect("it can be written");
@@ -181,9 +189,9 @@ fn run_with_kills(directory: &Path) {
     thread::sleep(Duration::from_millis(300));
 }
 
-/// The same with the service itself, as the oracle has it.
+/// Reads the recording with the service itself, because the oracle needs it.
 fn read(directory: &Path) -> Events {
-    let trace = Trace::<RegisterMap>::read(&directory.join("trace")).expect("it can be read");
+    let trace = Trace::<Store>::read(&directory.join("trace")).expect("it can be read");
     let manager = |id: ReplicaId| {
         let boots = || trace.boots.iter().filter(move |boot| boot.header.node == id.0);
         let node = boots().next().expect("it was recorded").header.manager();
@@ -192,7 +200,8 @@ fn read(directory: &Path) -> Events {
     trace.group().members().map(manager).collect()
 }
 
-/// Gossip that arrives with fewer records than any that was sent with its claim: the driver left some out.
+/// Counts the gossip messages that arrived with fewer records than any sent message with the same claim,
+/// because the sender's host omitted some.
 fn trimmed(trace: &Events) -> usize {
     let all = || trace.iter().flat_map(|(_, events)| events);
     let arrived = all().filter_map(|event| match &event.happened {
@@ -213,10 +222,10 @@ fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
     matches!(oracle.accepts(group, trace), Err(Refused::Stuck(_) | Refused::Answer { .. }))
 }
 
-/// Some events that recorded an update and were not their manager's last: first, middle, last. (One that only
-/// discards may be left out: a receipt was lost, and the next one makes up for it.)
+/// Returns three events of each replica that recorded an update, but never its last event. An event that only
+/// discards records may be missing from a valid run, because the next receipt has the same effect.
 fn journalling(trace: &Events) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<Event<RegisterMap>>))| {
+    let of = |(m, (_, events)): (usize, &(_, Vec<Event<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let records = |change: &Change<_>| matches!(change, Change::Log { .. });
         let found = early.filter(|(_, event)| event.effects.journal.iter().any(records));
@@ -227,7 +236,7 @@ fn journalling(trace: &Events) -> Vec<(usize, usize)> {
     trace.iter().enumerate().flat_map(of).collect()
 }
 
-fn refuses_what_is_altered(oracle: &Oracle, directory: &Path) {
+fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
     let mut trace = read(directory);
     let places = journalling(&trace);
     assert_eq!(places.len(), 9, "three of each manager");
@@ -249,7 +258,7 @@ fn refuses_what_is_altered(oracle: &Oracle, directory: &Path) {
 }
 
 #[test]
-fn what_was_recorded_over_udp_is_a_run_of_the_proved_system_and_no_longer_if_it_is_altered() {
+fn recording_over_udp_is_a_run_of_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
     let begin = Instant::now();
     let model = run(directory.path());
@@ -267,14 +276,13 @@ fn what_was_recorded_over_udp_is_a_run_of_the_proved_system_and_no_longer_if_it_
     let verdict = check(&model).expect("it is a trace");
     assert!(verdict.is_whole(), "{verdict:?}");
 
-    refuses_what_is_altered(&oracle, directory.path());
+    rejects_altered_recordings(&oracle, directory.path());
     let all = begin.elapsed();
     eprintln!("{count} events, {trimmed} trimmed; run {ran:?}, accepted {accepted:?}, all {all:?}");
 }
 
 #[test]
-fn what_processes_that_were_killed_recorded_is_a_run_of_the_proved_system_and_no_longer_if_altered()
-{
+fn recording_of_killed_processes_is_a_run_of_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
     run_with_kills(directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");
@@ -284,5 +292,5 @@ fn what_processes_that_were_killed_recorded_is_a_run_of_the_proved_system_and_no
     assert_eq!(starts.filter(|e| matches!(e.happened, Happened::Start)).count(), 6);
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     assert_eq!(oracle.accepts(trace[0].0.group, &trace), Ok(count + UPDATES));
-    refuses_what_is_altered(&oracle, directory.path());
+    rejects_altered_recordings(&oracle, directory.path());
 }

@@ -1,5 +1,5 @@
 (** The handlers of the replica manager, with everything that they decide and send: each follows the
-    function of the same name in src/protocol/replica_manager.rs. [Simulation] proves that a handler does
+    function of the same name in src/core/protocol/replica_manager.rs. [Simulation] proves that a handler does
     nothing but steps of [System]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
@@ -15,7 +15,8 @@ Record cfg := mkcfg {
   pend_max : nat; wait_max : nat;
   epoch : nat;                      (* how many members were replaced so far *)
   absent : list nat;                (* places of those that are not, or no longer, members *)
-  newcomers : list nat }.           (* places of those that took the place of another one *)
+  newcomers : list nat;             (* places of those that took the place of another one *)
+  sequencer : option (nat * nat) }. (* the entry of ordered updates, and the leader, which is asked for them *)
 
 Record mgr := mkmgr {
   core : rm;
@@ -95,9 +96,13 @@ Definition drop_needless_receipts (w : work) : work :=
 
 (** The first entry in which [v] is beyond [u]. *)
 Definition first_beyond (v u : vec) : option nat := find (fun o => get u o <? get v o) (seq 0 nR).
+(** Who is asked for records of this entry: the replica that made them, or the leader of ordered updates. *)
+Definition source (o : nat) : nat :=
+  match sequencer C with Some (entry, leader) => if o =? entry then leader else o | None => o end.
 Definition pull_for (prev : vec) (w : work) : work :=
   match first_beyond prev (rts (core_of w)) with
-  | Some o => if pulls C && negb (o =? me (core_of w)) && negb (is_absent o) then emit (OPull o (rts (core_of w))) w else w
+  | Some o => if pulls C && negb (source o =? me (core_of w)) && negb (is_absent (source o))
+              then emit (OPull (source o) (rts (core_of w))) w else w
   | None => w
   end.
 

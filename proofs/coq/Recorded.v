@@ -39,25 +39,25 @@ Let B := had S0.
 Let s0 := sys S0.
 
 (** From [s] they go on to [s'], and nobody records anything meanwhile. *)
-Definition goes_to (s s' : st) : Prop :=
+Definition reachable_from (s s' : st) : Prop :=
   exists L, goes_on lost new (mkstage s F L0 B) (mkstage s' F L B) /\ incl L0 L /\ heir s' = heir s.
 (** What is heard by who has recorded it was said by such. *)
 Definition heard (g : gsp) : Prop := F i = true -> In g L0.
 
-Lemma goes_to_start : goes_to s0 s0.
+Lemma reachable_from_start : reachable_from s0 s0.
 Proof. exists L0. split; [constructor|split; [apply incl_refl|reflexivity]]. Qed.
 
 Lemma begun_here : mkstage s0 F L0 B = S0.
 Proof. unfold s0, F, L0, B. now destruct S0. Qed.
 
-Lemma goes_to_reach s : goes_to s0 s -> reach s.
+Lemma reachable_from_reach s : reachable_from s0 s -> reach s.
 Proof.
   intros (L & G & _). rewrite begun_here in G.
   destruct (leads_to_GI lost new begun (mkstage s F L B) R T) as [I _]; [eapply goes_on_trans; eauto|].
   exact (G_reach _ _ _ I).
 Qed.
 
-Lemma acts_go s s' : goes_to s0 s -> act C heard i s s' -> goes_to s0 s'.
+Lemma acts_go s s' : reachable_from s0 s -> act C heard i s s' -> reachable_from s0 s'.
 Proof.
   intros (L & G & X & E) A.
   assert (Mi : member s i) by (unfold member in *; now rewrite E).
@@ -80,8 +80,8 @@ Qed.
 Variable m : mgr.
 Hypothesis Em : rms s0 i = core m.
 Hypothesis Ha : asked s0 m.
-Notation does w := (exists s, Sim goes_to i s0 w s).
-Ltac by_acts H := intros; eapply H; eauto using goes_to_start, acts_go, goes_to_reach, (Y_partners _ _ _ Y).
+Notation does w := (exists s, Sim reachable_from i s0 w s).
+Ltac by_acts H := intros; eapply H; eauto using reachable_from_start, acts_go, reachable_from_reach, (Y_partners _ _ _ Y).
 
 (** Every handler call: what [Replacement] allows. *)
 Theorem handlers_go :
@@ -95,7 +95,7 @@ Proof.
   split; [by_acts @update_is_acts|]. split; [by_acts @query_is_acts|]. split.
   { intros n g Hg Hd Hh. unfold hear. destruct (Nat.eqb_spec n (epoch C)) as [E|_].
     - specialize (Hh E). by_acts @gossip_is_acts.
-    - exists s0. apply sim_start; auto. apply goes_to_start. }
+    - exists s0. apply sim_start; auto. apply reachable_from_start. }
   split; [by_acts @pull_is_acts|]. split; [by_acts @timer_is_acts|].
   eexists. apply sim_started. exists L0. split; [|split; [apply incl_refl|reflexivity]].
   eapply Go_step; [constructor|]. apply G_start; auto. intros k Hk.

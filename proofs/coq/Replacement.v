@@ -2,7 +2,7 @@
     other rules from then on. Meanwhile all act on, those who are to be replaced too. When the last one has
     recorded it, [replaced] is the state of the system: no member that stays is in another state than here.
 
-    The rules are those of src/protocol/rules.rs: [hears], [counts], [knows_at_start], and [may_copy]. *)
+    The rules are those of src/core/protocol/rules.rs: [hears], [counts], [knows_at_start], and [may_copy]. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced Reachable Theorems Fragments Progress.

@@ -195,7 +195,7 @@ Qed.
 Definition knows_all (m : mgr) : Prop :=
   forall j, In j (needed (core m)) -> vle (rts (core m)) (tget (core m) j).
 (** Partners are such. (A read-only manager has none.) *)
-Definition apt (m : mgr) : Prop := forall j, In j (partners C) -> keeps (core m) j = true.
+Definition partners_kept (m : mgr) : Prop := forall j, In j (partners C) -> keeps (core m) j = true.
 Definition owes_nothing (m : mgr) : Prop := forall j, is_owed m j = false.
 
 Lemma floor_ge (rows : nat -> vec) u l : forall v, vle u v -> (forall k, In k l -> vle u (rows k)) ->
@@ -218,7 +218,7 @@ Proof.
   apply floor_ge; [now apply K|]. intros k Hk. apply filter_In in Hk as [Hk _]. now apply K.
 Qed.
 
-Lemma no_reason (m : mgr) j : knows_all m -> apt m -> j < nM -> j <> me (core m) -> own_reason C (core m) j =
+Lemma no_reason (m : mgr) j : knows_all m -> partners_kept m -> j < nM -> j <> me (core m) -> own_reason C (core m) j =
   false.
 Proof.
   intros K A Hj Hn. unfold own_reason.
@@ -231,7 +231,7 @@ Proof.
 Qed.
 
 (** Its timer then makes it send nothing of its own accord. *)
-Theorem silent_timer m j : knows_all m -> apt m -> j < nM -> j <> me (core m) -> is_owed m j = false ->
+Theorem silent_timer m j : knows_all m -> partners_kept m -> j < nM -> j <> me (core m) -> is_owed m j = false ->
   on_gossip_timer C m j = start m.
 Proof.
   intros K A Hj Hn Ho. unfold on_gossip_timer, has_reason. rewrite Ho. simpl. now rewrite no_reason.
@@ -264,7 +264,7 @@ Proof.
 Qed.
 
 (** Nor do messages that bring nothing new make it send anything at once. *)
-Theorem silent_gossip m g : knows_all m -> apt m -> rests m -> owes_nothing m -> vle (g_ts g) (rts (core m)) ->
+Theorem silent_gossip m g : knows_all m -> partners_kept m -> rests m -> owes_nothing m -> vle (g_ts g) (rts (core m)) ->
   (forall r, In r (g_log g) -> r_seq r <= get (rts (core m)) (r_org r)) -> me (core m) < nM ->
   let w := on_gossip C m g in
   sent w = [] /\ knows_all (now w) /\ val (core (now w)) = val (core m) /\ rts (core (now w)) = rts (core m) /\

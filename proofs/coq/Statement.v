@@ -2,10 +2,10 @@
     besides (check.sh sees that none is missing), each with what it uses in its turn: Vec [get] [vle] [veq];
     Core [Params] [nM] [urec] [r_seq] [rm0] [known] [replay]; Local [ordered]; Theorems [law]; Simulation [asked]
     [Sim]; Progress [calm] [fair] [converged]; FairEnd [told] [remember]; Rest [rests] [answers] [knows_all]
-    [apt]; Replacement [stage] [stays] [fits] [leads_to] [may_copy]; Deployed [event] [undisturbed]; Handlers
+    [partners_kept]; Replacement [stage] [stays] [fits] [leads_to] [may_copy]; Deployed [event] [undisturbed]; Handlers
     [cfg] [mgr] [start] [is_owed]. The proofs need no trust: Coq checks them. Nor do the functions that the claim
     is about (Handlers [on_update] [on_query_message] [on_gossip] [on_pull] [on_gossip_timer] [on_start]); but
-    see the README for how they are tied to src/protocol.
+    see the README for how they are tied to src/core/protocol.
 
     Vocabulary. [nR] replica managers take updates, [nX] more are read-only, [nM] is their sum; all three
     are any number, and count places: also those of managers that are replaced, and of those who come then.
@@ -174,7 +174,7 @@ Theorem in_the_end (run : nat -> st) (t0 : nat) :
   (exists t1, forall t i C (m : mgr), t1 <= t -> i < nM -> rms (run t) i = core m -> rests C m ->
      knows_all m /\
      (lied (run t) = false -> pend (core m) ++ done (core m) = []) /\
-     forall j, apt C m -> j < nM -> j <> i -> is_owed m j = false -> on_gossip_timer C m j = start m) /\
+     forall j, partners_kept C m -> j < nM -> j <> i -> is_owed m j = false -> on_gossip_timer C m j = start m) /\
   ((forall t, lied (run t) = false) -> exists t1, forall t i C (m : mgr), t1 <= t -> i < nM ->
      rms (run t) i = core m -> rests C m -> forall u f c, ~ In (c, fts (fes (run u) f)) (waiting m)).
 Proof.

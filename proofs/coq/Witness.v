@@ -172,7 +172,7 @@ Proof.
   do 6 (destruct t as [|t]; [first [exact at0|exact at1|exact at2|exact at3|exact at4|exact at5]|]). apply later.
 Qed.
 
-Theorem such_a_run : undisturbed C2 state managers events 2.
+Theorem resting_run_exists : undisturbed C2 state managers events 2.
 Proof.
   constructor.
   - split; [apply reach_init|]. intros [|[|i]] Hi; computed.

@@ -87,7 +87,7 @@ Proof.
   assert (E0 : on_gossip_timer (C2 0) (at_ w8 0) 1 = start (at_ w8 0)) by (vm_compute; reflexivity).
   assert (E1 : on_gossip_timer (C2 1) (at_ w8 1) 0 = start (at_ w8 1)) by (vm_compute; reflexivity).
   cbn [from8]. set (w := from8 n) in *. clearbody w. destruct (turns n) as [-> | ->]; cbn [Nat.sub];
-    unfold after; cbn [at_ history issued Nat.eqb handle]; rewrite ?A0, ?A1, ?E0, ?E1; cbn [start now ran];
+    unfold after; cbn [at_ history issued Nat.eqb handle protocol]; rewrite ?A0, ?A1, ?E0, ?E1; cbn [start now ran];
     rewrite ?app_nil_r; auto.
 Qed.
 Lemma silent_now n : sent (on_gossip_timer (C2 (turn n)) (at_ (from8 n) (turn n)) (1 - turn n)) = [].
@@ -102,7 +102,7 @@ Proof. induction t as [|t IH]; [apply begins_so|]. eapply goes_on_so; [exact IH|
 (** A client that wrote at 0, was told so, and asked 1. *)
 Definition its_write : @deed nat (list nat) := Hears (0, 0) [1; 0].
 Definition its_read : @deed nat (list nat) := Reads (0, 1) [1; 0] [7] [1; 0].
-Theorem such_a_world : possible w8 /\ history w8 0 = [r] /\ history w8 1 = [r] /\
+Theorem session_exists : possible w8 /\ history w8 0 = [r] /\ history w8 1 = [r] /\
   (forall i, i < 2 -> pend (core (at_ w8 i)) ++ done (core (at_ w8 i)) = []) /\
   takes_place w8 its_write /\ takes_place w8 its_read /\ claims its_read its_write /\ shows w8 its_write r.
 Proof.
@@ -119,7 +119,7 @@ Proof.
     exists 0. split; [two|]. left. rewrite H0. now left.
 Qed.
 
-Theorem such_a_run_of_worlds : goes_on run /\ fair run /\ (forall t, honest (run t)) /\ somewhere (run 8) r /\
+Theorem fair_run_exists : goes_on run /\ fair run /\ (forall t, honest (run t)) /\ somewhere (run 8) r /\
   forall t x, 8 <= t -> somewhere (run t) x -> somewhere (run 8) x.
 Proof.
   assert (Q : forall t q', In q' (issued (run t)) -> q' = q).
@@ -137,7 +137,7 @@ Proof.
     destruct N as (n & Ht & En). exists (8 + n), (C2 i). split; [exact Ht|]. split; [now apply all_proper|].
     assert (Ej : j = 1 - turn n) by lia. split; [left; cbn -[Nat.sub]; lia|].
     split; [cbn [Nat.add run from8]; now rewrite Ej, En|].
-    left. cbn [Nat.add run]. rewrite Ej. rewrite <- En at 1 2. apply silent_now.
+    left. cbn [Nat.add run handle protocol]. rewrite Ej. rewrite <- En at 1 2. apply silent_now.
   - intros t q' k Hq _. apply Q in Hq as ->. left. now destruct k.
   - exists 0. split; [two|]. left. cbn [run from8]. replace (history w8 0) with [r] by computed. now left.
   - intros t x Ht (i & Hi & Hx). do 8 (destruct t as [|t]; [lia|]). cbn [run] in *. exists i. split; auto.

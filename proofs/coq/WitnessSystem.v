@@ -87,7 +87,7 @@ Proof.
   assert (C4 : calm r3 r4) by (apply tells_calm; [assumption|unfold nM; cbn; lia..]). auto.
 Qed.
 
-Theorem such_a_run_with_a_reader :
+Theorem reader_run_exists :
   reach (reader_run 0) /\ (forall t, calm (reader_run t) (reader_run (S t))) /\ fair reader_run /\
   (forall t, 4 <= t -> acc (reader_run t) = acc (reader_run 4)) /\ FairEnd.told reader_run /\ remember reader_run 4 /\
   (forall k, k < nM -> member (reader_run 0) k) /\ (forall t, lied (reader_run t) = false) /\
@@ -140,7 +140,7 @@ Qed.
 
 (** They come to have recorded it, and hold the update. *)
 Definition t4 := put t3 1 (with_tbl (rms t3 1) (tbl (starts lost new true (rms t3 1)))) [].
-Theorem such_a_replacement : reach t3 /\ fits lost new t3 /\ (exists r, In r (acc t3) /\ r_org r = 0) /\
+Theorem replacement_exists : reach t3 /\ fits lost new t3 /\ (exists r, In r (acc t3) /\ r_org r = 0) /\
   exists S, sys S = t4 /\ leads_to lost new t3 S /\ may_copy lost S /\ stays lost t4 1.
 Proof.
   assert (Heir : forall k, heir t3 k = if k =? 2 then 1 else k) by reflexivity.
@@ -172,7 +172,7 @@ Definition run_after (t : nat) : @st nat (list nat) :=
 
 Lemma t5_reached : reach t5.
 Proof.
-  destruct such_a_replacement as (R & T & _ & S & E & L & _ & _).
+  destruct replacement_exists as (R & T & _ & S & E & L & _ & _).
   assert (R4 : reach t4) by (rewrite <- E; apply (leads_to_GI _ _ _ _ R T L)).
   eapply R_step; [exact R4|]. apply S_replace.
   assert (Sv : survivor t4 (fun _ => 1) 1) by (split; [unfold nM; cbn; lia|split; reflexivity]).
@@ -185,7 +185,7 @@ Proof.
   - intros g [].
 Qed.
 
-Theorem such_a_run_after_it :
+Theorem replaced_run_exists :
   reach (run_after 0) /\ lied (run_after 0) = true /\ (forall t,
   calm (run_after t) (run_after (S t))) /\ fair run_after /\
   (forall t, 5 <= t -> acc (run_after t) = acc (run_after 5)) /\ map r_op (acc (run_after 5)) = [8; 7] /\

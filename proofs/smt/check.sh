@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Checks every obligation by two solvers: writes the files again, compares them with the checked-in ones byte
-# for byte, and asks z3 and cvc5. Both must give the verdict in the file's name; a time-out is a failure.
+# Checks every obligation by two solvers: generates the files in target/proofs-smt, compares their index with the
+# checked-in one, and asks z3 and cvc5. Both must give the verdict in the file's name; a time-out is a failure.
 #
 #   proofs/smt/check.sh               installs z3, cvc5 and python3 from Debian if they are absent
 #   proofs/smt/check.sh --no-install  checks nothing if one of them is absent, and says so
-#   proofs/smt/check.sh --update      writes the checked-in files first, instead of comparing
+#   proofs/smt/check.sh --update      writes the checked-in index first, instead of comparing
 set -euo pipefail
 
 # Seconds for one file by one solver. The slowest needed five on a machine under load.
@@ -51,16 +51,11 @@ rm -rf "$build"
 mkdir -p "$build/verdicts"
 build=$(cd "$build" && pwd)
 python3 -B "$here/generate.py" "$build/obligations"
-if [[ $update == yes ]]; then
-  rm -rf "$here/obligations"
-  cp -r "$build/obligations" "$here/obligations"
-fi
-diff -r "$here/obligations" "$build/obligations" | head -n 40 >"$build/difference" || true
-if [[ -s $build/difference ]]; then
-  cat "$build/difference" >&2
-  fail 'generate.py writes other files than are checked in; if the change is meant: check.sh --update'
-fi
-cd "$here/obligations"
+index=$here/obligations.md
+[[ $update == no ]] || cp "$build/obligations/index.md" "$index"
+diff -u "$index" "$build/obligations/index.md" >&2 ||
+  fail 'generate.py writes another index than is checked in; if the change is meant: check.sh --update'
+cd "$build/obligations"
 files=(*.smt2)
 [[ ${#files[@]} -ge 100 ]] || fail "only ${#files[@]} obligations were found"
 # The README counts them.
@@ -68,7 +63,7 @@ for kind in start keeps honest follows happens control replace; do
   found=$(printf '%s\n' "${files[@]}" | grep -c "^$kind")
   grep -qE "^\| \`$kind[A-Z-]*\` \| $found \|" "$here/README.md" || fail "README.md: $kind: there are $found"
 done
-say "${#files[@]} obligations are the checked-in ones, byte for byte"
+say "generated ${#files[@]} obligations"
 
 # A solver's whole output, in one line, and its seconds.
 ask() {

@@ -1,4 +1,4 @@
-"""What follows from the invariants in any one state, and the controls: seeded bugs that must be refuted."""
+"""Consequences of the invariants in any one state, and the controls: seeded bugs that must be refuted."""
 
 # A smaller past weighs less.
 WEIGHTS = """(forall ((p Req) (q Req)) (=> (and (forall ((c Rm)) (<= (past p c) (past q c)))
@@ -7,15 +7,15 @@ WEIGHTS = """(forall ((p Req) (q Req)) (=> (and (forall ((c Rm)) (<= (past p c) 
 # name: words, constants, hypotheses (name, text), conclusion; and which further invariants are assumed.
 FOLLOWS = {
     "session order": dict(
-        words="causal order by what clients saw, without timestamps: when a record has run, all that"
+        words="causal order by the observations of clients, without timestamps: when a record has run, all that"
               " its client had seen has run",
         consts="i:Rm r:Rec q:Rec",
         given=[("ran", "(ran i r)"), ("saw", "(saw (req r) q)")],
         then="(ran i q)",
     ),
     "exact value": dict(
-        words="when nothing stable waits, as after every handler, the value reflects exactly what its"
-              " timestamp covers",
+        words="when nothing stable waits, as after every handler, the value reflects exactly the records that its "
+              "timestamp covers",
         consts="i:Rm r:Rec",
         given=[("settled", "(settled i)")],
         then="(= (ran i r) (and (made r) (forall ((c Rm)) (<= (ts r c) (value_ts i c)))))",
@@ -94,7 +94,7 @@ FOLLOWS = {
 # or replaced, changes replaced by function.
 CONTROLS = {
     "naive order": dict(
-        words="any stable record runs next, in whatever order it came", step="execute", breaks="causal",
+        words="any stable record runs next, in order of arrival", step="execute", breaks="causal",
         guards={"first": None}),
     "executes before the past": dict(
         words="a record runs though its past is not reflected", step="execute", breaks="causal",
@@ -102,7 +102,7 @@ CONTROLS = {
     "executes duplicates": dict(
         words="each record runs its operation", step="execute", breaks="once",
         changes={"runs": "(ite (and (= i me) (= x (rid new))) (+ 1 (runs i x)) (runs i x))"}),
-    "takes what is covered for executed": dict(
+    "takes covered updates for applied": dict(
         words="the operation is skipped if the value timestamp covers the record", step="execute",
         breaks="once",
         changes={"runs": """(ite (and (= i me) (= x (rid new)) (not (remembers me x))
@@ -114,8 +114,8 @@ CONTROLS = {
     (max (value_ts i c) (ts new c)) (value_ts i c))"""}),
     "records duplicates": dict(
         words="an identifier is not looked up", step="accept", breaks="forgotten", guards={"unknown": None}),
-    "ignores what is finished": dict(
-        words="an identifier is looked up, but what is finished is not refused", step="accept",
+    "ignores finished requests": dict(
+        words="an identifier is looked up, but finished requests are not refused", step="accept",
         breaks="forgotten",
         guards={"unknown": "(not (or (remembers me (rid new)) (waits_for me (rid new))))"}),
     "believes any past": dict(
@@ -128,13 +128,13 @@ CONTROLS = {
     "counts the whole timestamp": dict(
         words="the replica timestamp is merged with the new record's", step="accept", breaks="received",
         changes={"replica_ts": "(ite (= i me) (max (replica_ts i c) (ts new c)) (replica_ts i c))"}),
-    "believes what gossip claims": dict(
+    "believes claims without records": dict(
         words="the replica timestamp is merged with the message's", step="take", breaks="received",
         changes={"replica_ts": "(ite (= i me) (max (replica_ts i c) (claims m c)) (replica_ts i c))"}),
     "takes records beyond a gap": dict(
         words="a record is taken though one before it is missing", step="take", breaks="received",
         guards={"next": "(< (replica_ts me (org new)) (seq new))"}),
-    "takes what it has": dict(
+    "records known updates again": dict(
         words="a record is taken again", step="take", breaks="waiting",
         guards={"next": "(<= (seq new) (+ 1 (replica_ts me (org new))))"},
         changes={"replica_ts": """(ite (and (= i me) (= c (org new)))
@@ -148,40 +148,40 @@ CONTROLS = {
     "learns from a fragment": dict(
         words="a message that is not complete teaches", step="learn", breaks="table",
         guards={"complete": None}),
-    "discards what only it knows": dict(
+    "discards records that peers lack": dict(
         words="nobody is asked", step="discard", breaks="collected", guards={"held": None}),
-    "discards what a majority has": dict(
+    "discards records that a majority has": dict(
         words="all but one manager are asked", step="discard", breaks="collected", consts=" spared:Rm",
         guards={"held": """(forall ((j Rm) (c Rm)) (=> (and (not (= j me)) (not (= j spared)) (minds me j))
     (<= (upto c) (table me j c))))"""}),
-    "discards what has not run": dict(
+    "discards records before it applies them": dict(
         words="a record leaves the log before it ran", step="discard", breaks="undiscarded",
         guards={"executed": None}),
     "forgets with the record": dict(
-        words="an identifier is forgotten when its record is discarded", step="discard", breaks="refused",
+        words="an identifier leaves the deduplication table when its record is discarded", step="discard", breaks="refused",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (<= (seq r) (upto (org r))) (= (rid r) x))))))"""}),
-    "forgets what is acknowledged": dict(
-        words="an identifier is forgotten when a record that says so is in the log", step="discard",
+    "forgets acknowledged identifiers too early": dict(
+        words="an identifier leaves the deduplication table when a record that says so is in the log", step="discard",
         breaks="refused",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (finishes r x))) (not (waits_for me x)))))"""}),
     "forgets what still waits": dict(
-        words="an identifier is forgotten though a record of it waits", step="discard", breaks="forgotten",
+        words="an identifier leaves the deduplication table though a record of it waits", step="discard", breaks="forgotten",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (<= (seq r) (upto (org r))) (finishes r x))))))"""}),
     "starts from too much": dict(
-        words="after a crash, a read-only replica takes what it discarded for held by read-only ones too",
+        words="after a crash, a read-only replica assumes that other read-only ones hold its discarded records",
         step="restart", breaks="table",
         changes={"table": "(ite (= i me) (discarded i c) (table i j c))"}),
     "claims more than it sends": dict(
-        words="a complete message claims what its sender does not hold", step="send", breaks="claimed",
+        words="a complete message claims records that its sender does not hold", step="send", breaks="claimed",
         guards={"claims": None}),
     "overwrites with update replies": dict(
         words="a front end's timestamp becomes the last one that it heard", step="hear", breaks="session saw",
         changes={"session_ts": "(ite (= g f) (tells_ts s c) (session_ts g c))"}),
     "forgets update replies": dict(
-        words="a front end's timestamp does not heed what it heard", step="hear", breaks="session saw",
+        words="a front end's timestamp ignores the timestamps that it heard", step="hear", breaks="session saw",
         changes={"session_ts": "(session_ts g c)"}),
     "answers too early": dict(
         words="a query does not wait", follows="reads", guards={"may answer": None}),
@@ -192,10 +192,10 @@ CONTROLS = {
         words="weights that have nothing to do with the past, as order of arrival", follows="rank",
         guards={"weights": None}),
     "lies": dict(
-        words="a front end claims to have seen what it has not", step="ask", breaks="real past",
+        words="a front end claims to have seen a missing update", step="ask", breaks="real past",
         guards={"truth": None}),
     "replies with more": dict(
-        words="a reply's timestamp counts more than what it is about", step="reply", breaks="whole past",
+        words="a reply's timestamp counts more than its records", step="reply", breaks="whole past",
         guards={"merged": None}),
     "timestamps of liars": dict(
         words="a front end lied", follows="unique timestamps"),

@@ -222,7 +222,7 @@ def main():
     directory.mkdir(parents=True, exist_ok=True)
     for name, text in files:
         (directory / name).write_text(text, encoding="utf-8")
-    (directory / "README.md").write_text(index([name for name, _ in files]), encoding="utf-8")
+    (directory / "index.md").write_text(index([name for name, _ in files]), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ Plain SMT-LIB text in tables; generate.py makes files of it. A step says what mu
 new meaning of each function that it changes. In an invariant that is to hold afterwards, the changed
 functions are replaced by their new meanings; so nothing here says "before" or "after".
 
-It follows src/protocol/rules.rs. The sorts are uninterpreted, so there is any number of everything. A sort
+It follows src/core/protocol/rules.rs. The sorts are uninterpreted, so there is any number of everything. A sort
 holds all that could ever be; predicates of the state say what is.
 """
 
@@ -96,17 +96,17 @@ INVARIANTS = [
 (forall ((i Rm) (r Rec)) (= (received i r) (and (made r) (<= (seq r) (replica_ts i (org r))))))"""),
     ("value", "the value timestamp is within the replica timestamp", """
 (forall ((i Rm) (c Rm)) (and (<= 0 (value_ts i c)) (<= (value_ts i c) (replica_ts i c))))"""),
-    ("reflected", "the value timestamp covers what was executed", """
+    ("reflected", "the value timestamp covers every executed record", """
 (forall ((i Rm) (r Rec) (c Rm)) (=> (ran i r) (<= (ts r c) (value_ts i c))))"""),
-    ("waiting", "what waits was not executed", """
+    ("waiting", "no waiting record was executed", """
 (forall ((i Rm) (r Rec)) (not (and (ran i r) (waits i r))))"""),
     ("causal", "causal order: when a record has run, all that it builds on has run before", """
 (forall ((i Rm) (r Rec) (q Rec)) (=> (and (ran i r) (made q) (precedes q r)) (ran i q)))"""),
-    ("log", "of what was executed, the log holds exactly what was not discarded", """
+    ("log", "of the executed records, the log holds exactly those that were not discarded", """
 (forall ((i Rm) (r Rec)) (= (keeps i r) (and (ran i r) (< (discarded i (org r)) (seq r)))))"""),
-    ("undiscarded", "what waits was not discarded", """
+    ("undiscarded", "no waiting record was discarded", """
 (forall ((i Rm) (r Rec)) (=> (waits i r) (< (discarded i (org r)) (seq r))))"""),
-    ("collected", "what was discarded has been received by every manager that may need it from here", """
+    ("collected", "every manager that may need a discarded record from here has received it", """
 (forall ((i Rm) (j Rm) (c Rm)) (=> (or (= i j) (minds i j)) (<= (discarded i c) (replica_ts j c))))"""),
     ("table", "no row of a timestamp table is ahead of the manager that it is about", """
 (forall ((i Rm) (j Rm) (c Rm)) (<= (table i j c) (replica_ts j c)))"""),
@@ -116,28 +116,27 @@ INVARIANTS = [
      " hold", """
 (forall ((m Msg) (j Rm) (c Rm)) (=> (and (gossip m) (complete m))
   (and (<= (claims m c) (replica_ts (src m) c)) (<= (relayed m j c) (replica_ts j c)))))"""),
-    ("finished", "a manager refuses what the records that it has received say is finished", """
+    ("finished", "a manager refuses every update that is finished according to its received records", """
 (forall ((i Rm) (r Rec)) (=> (received i r) (<= (ack (req r)) (finished i (fe (rid r))))))"""),
     ("once", "no update runs twice at a manager; each record executed stands for an update that ran", """
 (forall ((i Rm)) (and (forall ((x Id)) (and (<= 0 (runs i x)) (<= (runs i x) 1)))
   (forall ((r Rec)) (=> (ran i r) (= (runs i (rid r)) 1)))))"""),
-    ("remembered", "what the executed table holds has run", """
+    ("remembered", "every identifier in the executed table has run", """
 (forall ((i Rm) (x Id)) (=> (remembers i x) (= (runs i x) 1)))"""),
-    ("refused", "what was forgotten from an executed table is refused by every manager that takes"
-     " updates", """
+    ("refused", "every manager that takes updates refuses each identifier that left an executed table", """
 (forall ((i Rm) (x Id) (k Rm)) (=> (and (= (runs i x) 1) (not (remembers i x)) (updatable k))
   (< (serial x) (finished k (fe x)))))"""),
-    ("forgotten", "what was forgotten has run in all its records", """
+    ("forgotten", "every record of a forgotten identifier has run", """
 (forall ((i Rm) (r Rec)) (=> (and (= (runs i (rid r)) 1) (not (remembers i (rid r))) (made r))
   (ran i r)))"""),
-    ("table closed", "if by the table a manager holds what finishes an identifier, every record that it made"
-     " of that identifier has come", """
+    ("table closed", "if, by the table, a manager holds a record that finishes an identifier, every record that it "
+     "made of that identifier has come", """
 (forall ((i Rm) (a Rec) (r Rec)) (=> (and (made a) (made r) (finishes a (rid r))
   (<= (seq a) (table i (org r) (org a)))) (<= (seq r) (replica_ts i (org r)))))"""),
-    ("discarded closed", "the same of what was discarded, from which the table starts after a crash", """
+    ("discarded closed", "the same for the discarded records, from which the table starts after a crash", """
 (forall ((i Rm) (a Rec) (r Rec)) (=> (and (made a) (made r) (finishes a (rid r))
   (<= (seq a) (discarded i (org a)))) (<= (seq r) (replica_ts i (org r)))))"""),
-    ("claim closed", "the same of what a complete message teaches, for who holds what it claims", """
+    ("claim closed", "the same for a complete message, at a manager that holds all claimed records", """
 (forall ((m Msg) (a Rec) (r Rec)) (=> (and (gossip m) (complete m) (made a) (made r) (finishes a (rid r))
   (or (<= (seq a) (relayed m (org r) (org a))) (and (= (src m) (org r)) (<= (seq a) (claims m (org a))))))
   (<= (seq r) (claims m (org r)))))"""),
@@ -146,7 +145,7 @@ INVARIANTS = [
   (and (made r) (forall ((c Rm)) (<= (ts r c) (past q c))))))"""),
     ("session saw", "a front end's timestamp covers what its client has seen", """
 (forall ((f Fe) (r Rec)) (=> (seen f r) (and (made r) (forall ((c Rm)) (<= (ts r c) (session_ts f c))))))"""),
-    ("told", "the timestamp of what is told covers what it lets see", """
+    ("told", "the timestamp of a message to a client covers all updates that the message shows", """
 (forall ((s Say) (r Rec)) (=> (and (said s) (tells s r))
   (and (made r) (forall ((c Rm)) (<= (ts r c) (tells_ts s c))))))"""),
 ]

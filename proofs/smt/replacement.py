@@ -58,45 +58,45 @@ INVARIANTS = [
 (forall ((r Rec) (q Rec)) (=> (and (made r) (made q) (= (org r) (org q)) (= (seq r) (seq q))) (= r q)))"""),
     ("origin", "nobody has received more of a manager's records than that manager made", """
 (forall ((i Rm) (c Rm)) (and (<= 0 (replica_ts i c)) (<= (replica_ts i c) (replica_ts c c))))"""),
-    ("discarded", "only what was received is discarded", """
+    ("discarded", "only received records are discarded", """
 (forall ((i Rm) (c Rm)) (and (<= 0 (discarded i c)) (<= (discarded i c) (replica_ts i c))))"""),
     ("absent", "before the new one comes, it has nothing, nobody froze for it, and the old one never does", """
 (and (not (frozen old)) (=> (not came) (and (not (frozen new)) (forall ((c Rm)) (= (replica_ts new c) 0)))))"""),
     ("confirmed", "when the new one has come, all but the old one have recorded it", """
 (=> came (forall ((i Rm)) (=> (not (= i old)) (frozen i))))"""),
-    ("collected", "what a member has discarded, every member has received, the new one too", """
+    ("collected", "every member has received each record that a member has discarded, and so has the new one", """
 (forall ((i Rm) (j Rm) (c Rm)) (=> (and (member i) (member j)) (<= (discarded i c) (replica_ts j c))))"""),
-    ("table", "no row of a member's table is ahead of the manager that it is about, but for the replaced one's", """
+    ("table", "no row of a member's table is ahead of the manager that it is about, except the replaced one's", """
 (forall ((i Rm) (j Rm) (c Rm)) (and (<= 0 (table i j c))
   (=> (and (member i) (=> came (not (= j old)))) (<= (table i j c) (replica_ts j c)))))"""),
     ("claimed", "a message claims no more than its sender holds", """
 (forall ((m Msg) (c Rm)) (=> (gossip m) (<= (claims m c) (replica_ts (src m) c))))"""),
-    ("late", "only who has recorded the replacement says so, and then claims all that it held of the old"
-     " one's records", """
+    ("late", "only a manager that has recorded the replacement says so, and then it claims all that it held of the "
+     "old one's records", """
 (forall ((m Msg)) (=> (and (gossip m) (late m)) (and (frozen (src m))
   (=> (survivor (src m)) (<= (bound (src m)) (claims m old))))))"""),
-    ("bounded", "whoever froze still holds what it held of the old one's records, and nobody who froze holds"
-     " more of them than somebody held when it froze", """
+    ("bounded", "a frozen manager still holds the same records of the old one, and no frozen manager holds more of "
+     "them than some manager held when it froze", """
 (and (<= 0 most) (<= most (replica_ts old old))
   (=> (not (= last old)) (and (survivor last) (frozen last) (= (bound last) most)))
   (forall ((i Rm)) (=> (frozen i) (and (<= (replica_ts i old) most) (not (= last old))
     (=> (survivor i) (<= (bound i) (replica_ts i old)))))))"""),
-    ("unheard", "of a survivor that has not frozen, one that has knows only what it discarded", """
+    ("unheard", "a frozen manager knows of a survivor that has not frozen only its discarded records", """
 (forall ((i Rm) (j Rm) (c Rm)) (=> (and (survivor i) (frozen i) (not came) (not (frozen j)) (survivor j))
   (<= (table i j c) (discarded i c))))"""),
-    ("claim closed", "who claims what finishes an update claims every record that it made of it", """
+    ("claim closed", "a manager that claims a record that finishes an update claims every record that it made of this update", """
 (forall ((m Msg) (a Rec) (r Rec)) (=> (and (gossip m) (made a) (made r) (finishes a r) (= (src m) (org r))
   (<= (seq a) (claims m (org a)))) (<= (seq r) (claims m (org r)))))"""),
-    ("table closed", "if by the table a manager holds what finishes an update, every record that it made of it"
-     " has come, but for the replaced one's", """
+    ("table closed", "if, by the table, a manager holds a record that finishes an update, every record that it made "
+     "of this update has come, except the replaced one's", """
 (forall ((i Rm) (a Rec) (r Rec)) (=> (and (member i) (made a) (made r) (finishes a r)
   (=> came (not (= (org r) old))) (<= (seq a) (table i (org r) (org a)))) (received i r)))"""),
-    ("rescued", "of the old one's records, the same follows from what the table says of a survivor that held"
-     " them when it froze", """
+    ("rescued", "for the old one's records, the same follows from the table's row of a survivor that held them when "
+     "it froze", """
 (forall ((i Rm) (u Rm) (a Rec) (r Rec)) (=> (and (member i) (frozen i) (survivor u) (frozen u) (made a) (made r)
   (finishes a r) (= (org r) old) (<= (seq r) (bound u)) (<= (seq a) (table i u (org a)))) (received i r)))"""),
-    ("discarded closed", "when what finishes an update was discarded, all its records have come that may ever"
-     " come", """
+    ("discarded closed", "when a record that finishes an update was discarded, every record of this update that can "
+     "come has come", """
 (forall ((i Rm) (a Rec) (r Rec)) (=> (and (member i) (made a) (made r) (finishes a r) (counts r)
   (<= (seq a) (discarded i (org a)))) (received i r)))"""),
 ]
@@ -128,7 +128,7 @@ STEPS = {
         changes=[COUNTS],
         interest="(and (frozen me) (= (org r) old))"),
     "send": dict(
-        words="a manager says what it holds, and whether it has recorded the replacement",
+        words="a manager sends its timestamp, and whether it has recorded the replacement",
         consts="me:Rm m:Msg",
         guards=[
             ("acts", "(acts me)"),
@@ -138,7 +138,7 @@ STEPS = {
         changes=[("gossip", "(n Msg)", "(or (gossip n) (= n m))")],
         interest="(and came (= me new))"),
     "learn": dict(
-        words="a manager that holds all that a message claims learns what its sender holds",
+        words="a manager that holds all claimed records of a message learns its sender's timestamp",
         consts="me:Rm m:Msg",
         guards=[
             ("acts", "(acts me)"),
@@ -150,7 +150,7 @@ STEPS = {
     (max (table i j c) (claims m c)) (table i j c))""")],
         interest="(and came (= (src m) new) (exists ((c Rm)) (< 0 (claims m c))))"),
     "discard": dict(
-        words="a manager discards what all hold whom it asks; with it goes what it says is finished",
+        words="a manager discards the records that all asked managers hold, and forgets the updates that these records finish",
         consts="me:Rm upto:Rm->Int",
         guards=[
             ("acts", "(acts me)"),
@@ -161,7 +161,7 @@ STEPS = {
                   "(ite (= i me) (max (discarded i c) (upto c)) (discarded i c))")],
         interest="(and came (survivor me) (< (discarded me old) (upto old)))"),
     "restart": dict(
-        words="a manager crashes; of its table remains what was discarded, of the new one nothing",
+        words="a manager crashes; its table keeps only the discarded records, and nothing about the new one",
         consts="me:Rm",
         guards=[("acts", "(acts me)")],
         changes=[RESTARTS],
@@ -197,13 +197,13 @@ STEPS = {
 
 FOLLOWS = {
     "held for the new one": dict(
-        words="what any member lacks, the new one among them, is in the log of every member that has it",
+        words="a record that any member lacks, also the new one, is in the log of every member that has it",
         consts="i:Rm j:Rm r:Rec",
         given=[("members", "(and (member i) (member j) (made r))"),
                ("has and lacks", "(and (received i r) (not (received j r)))")],
         then="(< (discarded i (org r)) (seq r))"),
     "forgotten is refused": dict(
-        words="what a member has forgotten, every member refuses, the new one too",
+        words="every member, also the new one, refuses an update that a member has forgotten",
         consts="i:Rm k:Rm r:Rec",
         given=[("members", "(and (member i) (member k))"), ("forgot", "(forgot i r)")],
         then="(exists ((a Rec)) (and (made a) (finishes a r) (received k a)))"),
@@ -226,10 +226,10 @@ CONTROLS = {
     "no fence for records": dict(
         words="the old one is still heard", step="take", breaks="bounded", guards={"fence": None}),
     "no fence for tables": dict(
-        words="what a survivor said before it recorded the replacement still teaches", step="learn",
+        words="gossip of a survivor from before it recorded the replacement still raises the table", step="learn",
         breaks="rescued", guards={"fence": None}),
     "keeps the old row": dict(
-        words="what was known of the old one is taken for known of the new one", step="freeze", breaks="table",
+        words="the new one gets the old one's row of the table", step="freeze", breaks="table",
         changes={"table": "(ite (= i me) (discarded i c) (table i j c))"}),
     "keeps the old row after a crash": dict(
         words="the same when a survivor starts again", step="restart", breaks="table",

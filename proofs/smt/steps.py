@@ -1,4 +1,4 @@
-"""How a state may change: the steps of the protocol. Each handler of src/protocol is a sequence of them.
+"""How a state may change: the steps of the protocol. Each handler of src/core/protocol is a sequence of them.
 
 They are more generous than the handlers, which only adds states: records run one at a time and others act
 in between, messages reach anyone, gossip is cut at will, and as little as one likes of what may be discarded
@@ -61,8 +61,8 @@ STEPS = {
         interest="(exists ((r Rec)) (and (ran me r) (precedes r new)))",
     ),
     "learn": dict(
-        words="a manager that holds all that a complete message claims learns what the sender and others"
-              " hold",
+        words="a manager that holds all claimed records of a complete message learns the timestamps of the sender and "
+              "of others",
         consts="me:Rm m:Msg",
         guards=[
             ("sent", "(gossip m)"),
@@ -74,8 +74,8 @@ STEPS = {
         interest="(exists ((c Rm)) (< (table me (src m) c) (claims m c)))",
     ),
     "discard": dict(
-        words="a manager discards what ran here and what, by its table, all who may need it hold; it forgets"
-              " what the discarded records say is finished, unless a record of it waits",
+        words="a manager discards the records that ran here and that, by its table, all managers that may need them "
+              "hold; it forgets the identifiers that these records finish, unless a record of them waits",
         consts="me:Rm upto:Rm->Int",
         guards=[
             ("executed", "(forall ((r Rec)) (=> (waits me r) (< (upto (org r)) (seq r))))"),
@@ -94,7 +94,7 @@ STEPS = {
   (finishes r x) (remembers me x) (not (waits_for me x)) (not (= j me)) (updatable j)))""",
     ),
     "restart": dict(
-        words="a manager crashes; of its table remains what can be read off the log",
+        words="a manager crashes; its table is rebuilt from the log",
         consts="me:Rm",
         guards=[],
         changes=[("table", "(i Rm) (j Rm) (c Rm)",
@@ -149,7 +149,7 @@ STEPS = {
         interest="(exists ((r Rec)) (tells s r))",
     ),
     "tell": dict(
-        words="a client tells another one what it has seen, and its timestamp",
+        words="a client sends another one its timestamp and the updates that it has seen",
         consts="f:Fe s:Say",
         guards=[
             ("new", "(not (said s))"),

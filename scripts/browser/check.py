@@ -5,6 +5,7 @@ Arguments: the directory of the programs, Chromium, and if wanted a directory fo
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -12,7 +13,7 @@ import tempfile
 from chromium import Chromium
 from explorer import Explorer, at, equal
 
-SINGLE_PASS = "#model=counter&bug=makes+a+single+pass&find=nothing+waits+that+need+not+wait"
+SINGLE_PASS = "#model=counter&bug=makes+a+single+pass&find=nothing+stays+blocked+once+its+dependencies+are+met"
 
 
 def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
@@ -22,7 +23,8 @@ def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
     page.wait("document.querySelector('#famous[open]')")
     # Those that nobody can tell from the protocol have no counterexample, and so no link.
     heads = page.evaluate("[...document.querySelectorAll('#famous-list h3')].map((h) => h.textContent).join('; ')")
-    assert "finds each out (57); " in heads and "they have no counterexample (3); " in heads, heads
+    # How many there are is not the business of this test.
+    assert re.search(r"finds each out \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
     equal(page.evaluate("document.querySelectorAll('#famous-list h3 + ul')[1].querySelectorAll('a').length"), 0)
     page.evaluate("""{ const search = document.getElementById('famous-search');
         search.value = 'single pass'; search.dispatchEvent(new Event('input')); }""")
@@ -31,7 +33,7 @@ def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
     page.evaluate("document.querySelector('#famous-list a').click()")
     page.wait("document.querySelector('.violated')")
     said = page.evaluate("document.querySelector('.violated').innerText")
-    assert "nothing waits that need not wait" in said and "rm1 holds back c" in said, said
+    assert "nothing stays blocked once its dependencies are met" in said and "rm1 still blocks update c" in said, said
     assert "step 5 of 5" == page.evaluate("document.getElementById('position').textContent")
 
 
@@ -116,8 +118,8 @@ def the_keyboard_is_documented_and_works(page, explorer):
 
 def a_fair_continuation_is_walked_through(page, explorer):
     page.open(explorer.base + "#model=pair&bug=gives+no+receipts"
-              "&find=every+fair+continuation+becomes+silent")
-    page.wait("document.querySelector('.violated')?.innerText.includes('never cease')")
+              "&find=gossip+terminates")
+    page.wait("document.querySelector('.violated')?.innerText.includes('will never stop sending')")
     page.press("ArrowLeft")
     page.wait("!document.querySelector('.violated')")
     assert "The fair continuation" in page.evaluate("document.getElementById('steps').innerText")
@@ -132,7 +134,7 @@ def a_counterexample_file_is_opened(page, program):
         explorer = Explorer(program, os.path.join(directory, traces[0]))
         try:
             page.open(explorer.opening)
-            page.wait("document.querySelector('.violated')?.innerText.includes('executed at most once')")
+            page.wait("document.querySelector('.violated')?.innerText.includes('applied at most once')")
         finally:
             explorer.close()
 
@@ -169,12 +171,12 @@ def a_scenario_shows_a_seeded_bug(page, explorer):
         search.value = 'c03_single_pass, with'; search.dispatchEvent(new Event('input')); }""")
     equal(page.evaluate("document.querySelectorAll('#famous-list a').length"), 1)
     page.evaluate("document.querySelector('#famous-list a').click()")
-    page.wait("document.querySelector('.violated')?.innerText.includes('nothing waits that need not wait')")
+    page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
     equal(page.evaluate("document.getElementById('bug').value"), "makes a single pass")
     # Which values, and in the diagram too.
     said = page.evaluate("document.querySelector('.violated').innerText")
-    assert "rm1 holds back b (rm1:1 after [1,0]) though its value is at [1,0]" in said, said
-    assert "VIOLATED: rm1 holds" in page.evaluate("document.getElementById('diagram').textContent")
+    assert "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]" in said, said
+    assert "VIOLATED: rm1 still blocks" in page.evaluate("document.getElementById('diagram').textContent")
 
 
 def a_scenario_says_whether_it_prints_what_its_text_says(page, explorer):
@@ -185,7 +187,7 @@ def a_scenario_says_whether_it_prints_what_its_text_says(page, explorer):
     heads = "[...document.querySelectorAll('.beside thead th')].map((head) => head.textContent).join()"
     equal(page.evaluate(heads), ",the text says,it prints")
     cells = "[...document.querySelectorAll('.beside tbody td')].map((cell) => cell.textContent).join('|')"
-    assert "c1 sees <a> at [1,0]" in page.evaluate(cells).split("|")[0]
+    assert "c1 reads <a> at [1,0]" in page.evaluate(cells).split("|")[0]
 
 
 def what_is_opened_from(page, program, what, wait):
@@ -228,7 +230,7 @@ def a_scenario_file_a_seed_and_a_trace_are_opened(page, programs):
 
 
 def record(chinwag, directory, trace):
-    """A recorded run of two replica managers over UDP, with one update."""
+    """A recorded run of two replicas over UDP, with one update."""
     process = subprocess.Popen([chinwag, "cluster", "--replicas", "2", "--service", "counter", "--json",
                                 "--dir", directory, "--record", trace],
                                stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
@@ -244,17 +246,15 @@ def record(chinwag, directory, trace):
 
 def files_are_saved(explorer):
     found = explorer.post("/api/find", {"model": "twice", "mutant": "executes duplicates",
-                                        "until": "an update is executed at most once"})
+                                        "until": "an update is applied at most once"})
     begins = {"svg": "<svg", "itf.json": "{", "shiviz.log": "", "txt": "Seeded bug", "json": "{",
-              "replay.json": "{", "scenario.txt": "# The seeded bug"}
+              "scenario.txt": "# The seeded bug"}
     for form, start in begins.items():
         file = explorer.post("/api/export", {"place": found["place"], "format": form})
         assert file["name"].endswith(form) and file["text"].startswith(start) and len(file["text"]) > 300, file
     for form in ["svg", "itf.json", "shiviz.log", "txt", "scenario.txt"]:
         file = explorer.post("/api/run", {"run": "c10_recorded_twice", "format": form})
         assert file["name"] == f"c10-recorded-twice.{form}" and len(file["text"]) > 300, file
-    replay = json.loads(explorer.post("/api/export", {"place": found["place"], "format": "replay.json"})["text"])
-    equal(len(replay["actions"]), len(found["place"]["path"]))
 
 
 def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
@@ -263,7 +263,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
     value = "[...document.querySelectorAll('[data-party^=rm]')].map((card) => card.innerText.replaceAll('●', '')).join()"
     saved = ("[...document.querySelectorAll('[data-format]')].filter((b) => !b.hidden)"
              ".map((b) => b.textContent).join()")
-    equal(page.evaluate(saved), "SVG,ITF,ShiViz,text,replay file,scenario")
+    equal(page.evaluate(saved), "SVG,ITF,ShiViz,text,scenario")
     path = page.evaluate("location.hash.match(/path=([0-9.]*)/)[1].split('.').map(Number)")
     place = {"model": "counter", "mutant": "makes a single pass", "path": path}
     file = explorer.post("/api/export", {"place": place, "format": "scenario.txt"})
@@ -276,7 +276,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
         try:
             page.open(again.opening)
             page.wait("document.getElementById('read-only')")
-            page.wait("document.querySelector('.violated')?.innerText.includes('nothing waits that need not wait')")
+            page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
             equal(page.evaluate(value), shown)
             status, why = again.ask("POST", "/api/run", json.dumps({"run": "opened", "mutant": "answers too early"}),
                                     Content_Type="application/json")

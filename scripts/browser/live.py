@@ -18,7 +18,7 @@ END_WITHIN = 20
 
 
 class Cluster:
-    """Three replica managers and their page."""
+    """Three replicas and their page."""
 
     def __init__(self, program, directory):
         self.program, self.directory = program, directory
@@ -81,8 +81,8 @@ def says(where, words):
 def gossip_flows_and_all_become_equal(page, cluster):
     cluster.add(0, "milk")
     page.open(cluster.base)
-    page.wait(says("#about", "3 of 3 replica managers answer"))
-    page.wait(says("#cluster", "local · set"))
+    page.wait(says("#about", "3 of 3 replicas answer"))
+    page.wait("/^local-\\w+ · set/.test(document.querySelector('#cluster')?.innerText)")
     page.wait("document.querySelectorAll('#links .tag.stable').length === 6")
     # Gossip ceases when all know all, so what flows is seen for a moment only: this remembers it.
     page.evaluate("""{ const seen = (where) => document.querySelector(where) !== null;
@@ -111,7 +111,7 @@ def a_stopped_peers_lag_is_seen(page, cluster):
     label = page.evaluate("document.querySelector('#ring svg').getAttribute('aria-label')")
     assert label == "Gossip: rm1 lacks 2 of rm0, rm1 lacks 2 of rm2", label
     page.wait("document.querySelectorAll('#ring .silent').length === 1")
-    assert "2 of 3 replica managers answer" in text(page, "#about")
+    assert "2 of 3 replicas answer" in text(page, "#about")
 
 
 def a_held_back_query_is_seen_and_leaves(page, cluster):
@@ -125,7 +125,7 @@ def a_held_back_query_is_seen_and_leaves(page, cluster):
     cluster.go_on(0, 2)
     said = query.communicate(timeout=PATIENCE)[0].split()
     assert said == ["bread", "milk", "oil", "salt"], said
-    page.wait(says("#about", "3 of 3 replica managers answer"))
+    page.wait(says("#about", "3 of 3 replicas answer"))
     page.wait(says("#about", "0 queries are held back"))
     page.wait("document.querySelectorAll('#links .tag.stable').length === 6")
 

@@ -37,13 +37,13 @@ def fits(page, name, pictures):
 def a_violation_is_shown_with_how_it_comes_about(page, program, pictures):
     with tempfile.TemporaryDirectory() as directory:
         page.open(run(program, directory, 1, "--only", MODEL, "--mutant", BUG))
-        page.wait("document.querySelector('.verdict.bad h2')?.innerText.includes('FOUND OUT')")
+        page.wait("document.querySelector('.verdict.bad h2')?.innerText.includes('FOUND')")
         text = page.evaluate("document.body.innerText")
-        for words in [BUG, "This is not the protocol", "VIOLATED: a client reads its own writes (4 steps)"]:
+        for words in [BUG, "The protocol contains the seeded bug", "VIOLATED: read your writes (4 steps)"]:
             assert words in text, (words, text)
         # The diagram is there, in its own colours.
         drawn = page.evaluate("document.querySelector('.wide > svg')?.textContent ?? ''")
-        assert "before this question" in drawn, drawn
+        assert "before this query" in drawn, drawn
         assert page.evaluate("getComputedStyle(document.querySelector('.wide > svg rect')).fill") == "rgb(255, 255, 255)"
         # And in the page's, if that is dark.
         page.look(1180, 900, True)

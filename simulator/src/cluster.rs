@@ -1,7 +1,9 @@
-//! The events of a run in the order of virtual time: datagrams, steps of hosts, clients, faults.
+//! Processes the events of a run in the order of virtual time: datagrams, steps of hosts, requests of
+//! clients, and faults.
 
 use crate::{
     disk::SimDisk,
+    driver::Driver,
     fault::{Fault, Kind},
     judge::{Caller, Judge, Moment, ReadBack, Step},
     network::{Network, Place},
@@ -12,13 +14,15 @@ use crate::{
     slips::{DiskSlip, HostSlip, Slip},
 };
 use chinwag::{
-    Destination, FrontEndId, Group, Input as NodeInput, Message, ReplicaId, Sender, Timer,
-    runtime::{
-        AnswerPart, BATCH_INPUTS_MAX, Codec, Durability, HostError, Input, Level, Packet,
-        StorageError, WIRE_VERSION, WIRE_VERSION_BEFORE,
-    },
+    FrontEndId, Group, Message, ReplicaId, Sender,
+    runtime::{BATCH_INPUTS_MAX, Codec, Durability, HostError, Input, Level, Packet, StorageError},
 };
-use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    path::Path,
+    time::Duration,
+};
 
 pub mod clients;
 pub mod faults;
@@ -26,55 +30,61 @@ pub mod judging;
 pub mod power;
 pub mod replacing;
 
-/// Something that is to happen.
+/// A future event.
 enum Event {
     /// A datagram arrives at an address.
     Datagram { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
-    /// A replica manager takes what has come, and looks at its timers.
+    /// A replica handles the datagrams that have arrived, and checks its timers.
     Step(ReplicaId),
-    /// A replica manager is started again.
+    /// A replica starts again.
     Start(ReplicaId),
-    /// The fault of this number.
+    /// The fault with this index in the scenario begins.
     Fault(usize),
-    /// A fault is over.
+    /// A fault ends.
     Over(ReplicaId, Kind),
-    /// The errand of this number.
+    /// A client performs the errand with this index in the scenario.
     Errand(usize),
-    /// Somebody starts anew with the configuration that says who was replaced.
+    /// A process restarts with the configuration that contains the replacement.
     Changed(replacing::Starts),
-    /// A client looks whether it has waited long enough.
-    Patience(u16),
+    /// The session of a client checks its timers.
+    Wake(u16),
 }
 
-/// A run while it goes on.
+/// The state of a run.
 pub struct Cluster<J: Judge> {
-    scenario: Scenario,
-    common: Common,
+    /// The description of the run.
+    pub scenario: Scenario,
+    /// The settings of all hosts.
+    pub common: Common,
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Event>,
     next: u64,
-    nodes: Vec<Node<J::Service>>,
-    network: Network,
+    /// The replicas, by number.
+    pub nodes: Vec<Node<J::Service>>,
+    /// The links between replicas and clients.
+    pub network: Network,
     callers: Vec<J::Caller>,
     clients: Vec<clients::Seat>,
     vanished: Vec<bool>,
+    /// Clients outside of the scenario, by address, and the datagrams that they have not taken yet.
+    pub guests: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
     judge: J,
     dice: Random,
-    /// All that happened, as one number.
+    /// A hash of all events.
     pub digest: u64,
-    /// What happened, by kind.
+    /// The numbers of events, by kind.
     pub counts: Counts,
-    /// Datagrams under way.
+    /// The number of datagrams in flight.
     pub under_way: u64,
-    /// How the run ended, if it has.
+    /// The end of the run, if it has been reached.
     pub end: Option<End>,
-    /// The events in words, if they are wanted.
+    /// The events as text, if the caller wants them.
     pub story: Option<Vec<String>>,
 }
 
 impl<J: Judge> Cluster<J> {
-    /// Everyone has just been started for the first time, and records to this directory if there is one.
+    /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
     pub fn new(
         scenario: &Scenario,
         slip: Option<Slip>,
@@ -94,6 +104,10 @@ impl<J: Judge> Cluster<J> {
         let replaced = scenario.replaced();
         let common = Common { group, replaced, durability, acknowledged_by, batch, fragment, slip };
         let judge = J::new(scenario, &common);
+        let clients: Vec<_> = (0..clients as u16).map(clients::Seat::new).collect();
+        let caller = |(number, seat): (u16, &clients::Seat)| {
+            judge.caller(number, Driver::new(seat.setup(scenario, &common), &common))
+        };
         let places = common.group(true).places();
         let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
         let mut cluster = Self {
@@ -103,9 +117,10 @@ impl<J: Judge> Cluster<J> {
             next: 0,
             nodes: nodes.collect(),
             network: Network::new(scenario.seed, scenario.set),
-            callers: (0..clients as u16).map(|client| judge.caller(client)).collect(),
-            clients: (0..clients as u16).map(clients::Seat::new).collect(),
-            vanished: vec![false; clients as usize],
+            callers: (0..).zip(&clients).map(caller).collect(),
+            vanished: vec![false; clients.len()],
+            clients,
+            guests: BTreeMap::new(),
             judge,
             dice: Random::of(&[scenario.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,
@@ -119,7 +134,7 @@ impl<J: Judge> Cluster<J> {
         cluster
     }
 
-    /// Says in all recordings that this is the end, and counts who waits.
+    /// Completes all recordings, and counts the clients that still wait.
     pub fn finish(&mut self) {
         self.nodes.iter_mut().for_each(Node::finish);
         let in_vain = |c: &&J::Caller| !c.is_through() && self.judge.waits_in_vain(c);
@@ -139,9 +154,6 @@ impl<J: Judge> Cluster<J> {
         times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Fault(i)));
         let times = self.scenario.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
         times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Errand(i)));
-        for client in 0..self.clients.len() as u16 {
-            self.at(u64::from(client), Event::Patience(client));
-        }
     }
 
     fn at(&mut self, moment: u64, event: Event) {
@@ -150,7 +162,8 @@ impl<J: Judge> Cluster<J> {
         self.queue.insert((moment.max(self.now), self.next), event);
     }
 
-    /// Takes the next event, if it comes before then and nothing is broken yet.
+    /// Processes the next event, if it is due before this time and the run has not ended. Returns whether it
+    /// did.
     pub fn next(&mut self, before: u64) -> bool {
         if self.end.is_some() {
             return false;
@@ -172,7 +185,7 @@ impl<J: Judge> Cluster<J> {
             Event::Over(id, kind) => self.over(id, kind),
             Event::Errand(number) => self.errand(number),
             Event::Changed(who) => self.changed(who),
-            Event::Patience(client) => self.patience(client),
+            Event::Wake(client) => self.wake(client),
         }
         true
     }
@@ -189,28 +202,36 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// Something must not be: the run is over.
+    /// Ends the run with a violated property.
     pub fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
         self.tell(|| format!("BROKEN: {what}"));
         self.end.get_or_insert(End::Broken(what));
     }
 
+    /// Replicas come first, then the clients of the scenario, then one place for all guests.
     fn place(&self, address: SocketAddr) -> Option<Place> {
-        let node = |node: &Node<_>| node_address(node.id) == address;
-        let client = || self.clients.iter().position(|seat| seat.address == address);
-        let place = self.nodes.iter().position(node);
-        place.or_else(|| client().map(|c| self.nodes.len() + c)).map(|place| place as Place)
+        let nodes = self.nodes.iter().map(|node| node_address(node.id));
+        let mut all = nodes.chain(self.clients.iter().map(|seat| seat.address));
+        let guests = || self.guests.contains_key(&address).then_some(self.everyone());
+        all.position(|one| one == address).map(|place| place as Place).or_else(guests)
     }
 
-    /// In which form a datagram was written.
+    /// The number of replicas and of clients of the scenario.
+    fn everyone(&self) -> Place {
+        (self.nodes.len() + self.clients.len()) as Place
+    }
+
+    /// Returns the codec that can read this datagram: with a replacement, there is one from before it and one
+    /// from after it.
     fn codec_of(&self, bytes: &[u8]) -> Codec {
         let after = self.common.codec(true);
         let is_after = self.common.replaced.is_none() || after.decode::<J::Service>(bytes).is_ok();
         if is_after { after } else { self.common.codec(false) }
     }
 
-    fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
+    /// Hands a datagram to the network.
+    pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
         if let Some(Slip::Wire(slip)) = self.common.slip {
             let Some(changed) = slip.change::<J::Service>(&codec, bytes) else { return };
@@ -226,6 +247,9 @@ impl<J: Judge> Cluster<J> {
 
     fn arrive(&mut self, to: SocketAddr, from: SocketAddr, bytes: Vec<u8>) {
         self.under_way -= 1;
+        if let Some(inbox) = self.guests.get_mut(&to) {
+            return inbox.push_back((from, bytes));
+        }
         let Some(place) = self.place(to) else { return };
         if let Some(client) = place.checked_sub(self.nodes.len() as Place) {
             return self.arrive_at_client(client, &bytes);
@@ -242,7 +266,7 @@ impl<J: Judge> Cluster<J> {
         self.due(ReplicaId(place), self.now);
     }
 
-    /// Sees to it that the host takes a step then, or earlier.
+    /// Schedules a step of the host for this time, unless an earlier one is scheduled.
     fn due(&mut self, id: ReplicaId, at: u64) {
         let node = &mut self.nodes[id.index()];
         let at = at.max(node.idle_until).max(self.now);
@@ -252,7 +276,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// What `udp::serve` does in one round: what has piled up, then the timers, then one commit.
+    /// Does one round of `udp::serve`: handles the waiting datagrams, checks the timers, and commits once.
     fn step(&mut self, id: ReplicaId) {
         let now = self.now;
         let node = &mut self.nodes[id.index()];
@@ -271,7 +295,8 @@ impl<J: Judge> Cluster<J> {
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
         let mut inputs = Vec::new();
-        // What comes with the last piece of a copy is judged by itself.
+        // The datagram that completes a copy gets a step of its own, because the judge must see the copied
+        // state.
         let most = if node.waits { 1 } else { BATCH_INPUTS_MAX };
         while inputs.len() < most
             && let Some(input) = node.inbox.pop_front()
@@ -310,7 +335,8 @@ impl<J: Judge> Cluster<J> {
                     }
                 }
                 let wake = self.nodes[id.index()].moment(now, output.wake_at);
-                // A tick that asks to be called at once would be called for ever.
+                // If a tick asks to be called again at the same time, the run would never advance. So the
+                // next one is later.
                 self.due(id, if more { now } else { wake.max(now + 1) });
                 if suspect {
                     self.must_not_record(id);
@@ -322,13 +348,11 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// What a node that lost state may say without harm to the experiment: the others must not learn of
-    /// what it takes in before it is refused, since the right disk will not have it.
+    /// Returns whether a replica that has lost state may send this datagram. Its peers must not receive the
+    /// updates that it accepts before it detects the loss, because its right disk will not contain them.
     fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
         let read = self.common.codec(self.nodes[id.index()].knows).decode::<J::Service>(bytes);
-        let says = |packet: &_| {
-            matches!(packet, Packet::Joining { .. } | Packet::Known { .. } | Packet::Speaks { .. })
-        };
+        let says = |packet: &_| matches!(packet, Packet::Joining { .. } | Packet::Known { .. });
         read.is_ok_and(|(_, packet)| says(&packet))
     }
 
@@ -336,20 +360,20 @@ impl<J: Judge> Cluster<J> {
         let written = self.nodes[id.index()].written.take();
         let own = written.iter().flatten().any(|change| match change {
             chinwag::Change::Log { records, .. } => records.iter().any(|r| r.origin == id),
-            chinwag::Change::Discard { .. } => false,
+            _ => false,
         });
         if own {
-            self.fail("a replica manager that lost state takes no update");
+            self.fail("a replica that lost state takes no update");
         }
     }
 }
 
-/// Where a replica manager is.
+/// Returns the address of a replica.
 pub fn node_address(id: ReplicaId) -> SocketAddr {
     ([10, 0, 0, 1], 4_000 + id.0).into()
 }
 
-/// Does a seeded bug keep this datagram from the host?
+/// Returns whether a seeded bug makes the host ignore this datagram.
 fn is_ignored<S: chinwag::Service>(
     slip: Option<Slip>,
     codec: &Codec,

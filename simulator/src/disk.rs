@@ -1,47 +1,49 @@
-//! The disk of a simulated replica manager, and what is seen of its use. The storage on it is the deployed
-//! one.
+//! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
 use crate::slips::{DiskSlip, StorageSlip};
 use chinwag::{
     Change, Group, ReplicaId, Service,
     runtime::{
-        Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes, encode_changes,
+        Disk, FaultyDisk, FileStorage, RESERVE, Saved, Storage, StorageError, decode_changes,
+        encode_changes,
     },
 };
 use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc};
 
-/// A disk that may lie, and knows what is true.
+/// A disk that can report a sync that it did not perform.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
-    /// What loses, fills up and fails.
+    /// The underlying disk, which can lose data, fill up and fail.
     pub disk: FaultyDisk,
-    /// It says that it has synced, and has not.
+    /// Whether syncs report success without any effect.
     pub lies: bool,
-    /// It has lied, and what it lied about may still be lost.
+    /// Whether a false sync was reported, so that confirmed data may be lost.
     pub has_lied: bool,
-    /// A seeded bug.
+    /// The seeded bug, if any.
     pub slip: Option<DiskSlip>,
-    /// Something was written and not said to be synced.
+    /// Whether there is written data for which no sync was reported.
     pub dirty: bool,
-    /// Something was written and not synced.
+    /// Whether there is written data that was not really synced.
     pub truly_dirty: bool,
-    /// How often it was asked to sync.
+    /// The number of requested syncs.
     pub syncs: u64,
-    /// Where to leave what is on it when power is lost, while nobody else can hand it back.
+    /// Receives the contents of the disk at power loss, while the caller cannot get the disk back from a
+    /// function.
     pub left: Option<Rc<RefCell<Option<FaultyDisk>>>>,
 }
 
 impl SimDisk {
-    /// It has room for so many bytes more.
+    /// Limits the free space to this many bytes.
     pub fn fill(&mut self, room: usize) {
-        let files = ["identity", "image", "journal", "identity.new", "image.new", "journal.new"];
+        let files =
+            ["identity", "image", "journal", "identity.new", "image.new", "journal.new", RESERVE];
         let mut size =
             |name: &str| self.disk.read(name).ok().flatten().map_or(0, |bytes| bytes.len());
         let used: usize = files.into_iter().map(&mut size).sum();
         self.disk.space = Some(used + room);
     }
 
-    /// A step was taken. Was it that at which power is lost?
+    /// Saves the contents if power is lost at the step that was just performed.
     fn leave(&self) {
         let is_off = self.disk.fails_at.is_some_and(|at| self.disk.steps() >= at);
         if let (Some(left), true) = (&self.left, is_off) {
@@ -49,7 +51,7 @@ impl SimDisk {
         }
     }
 
-    /// What power loss leaves of it.
+    /// Returns the disk after power loss.
     pub fn lose_power(&self, piece: usize, survives: impl FnMut() -> bool) -> Self {
         let disk = self.disk.lose_power(piece, survives);
         Self { disk, has_lied: self.has_lied, slip: self.slip, ..Self::default() }
@@ -68,7 +70,10 @@ impl Disk for SimDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        (self.dirty, self.truly_dirty) = (true, true);
+        // The reserve contains only zeros, so it has nothing to lose.
+        if name != RESERVE {
+            (self.dirty, self.truly_dirty) = (true, true);
+        }
         let done = self.disk.write_at(name, offset, bytes);
         self.leave();
         done
@@ -119,28 +124,28 @@ impl Disk for SimDisk {
     }
 }
 
-/// What the host asked its storage to write, batch by batch, since it was last looked at.
+/// The changes that the host passed to its storage since the last check, by batch.
 pub type Written<S> = Rc<RefCell<Vec<Vec<Change<S>>>>>;
 
-/// The deployed storage on a simulated disk. A seeded bug sits between it and the host.
+/// The deployed storage on a simulated disk. It can also simulate a seeded bug of the storage.
 #[derive(Debug)]
 pub struct SimStorage<S: Service> {
-    /// The deployed one.
+    /// The deployed storage.
     pub file: FileStorage<SimDisk>,
-    /// A seeded bug.
+    /// The seeded bug, if any.
     pub slip: Option<StorageSlip>,
-    /// Whose storage it is.
+    /// The replica and its group.
     pub me: (ReplicaId, Group),
-    /// What was written.
+    /// The written changes.
     pub written: Written<S>,
-    /// What is held back by a seeded bug.
+    /// The batch that a seeded bug holds back.
     pub late: Option<Vec<u8>>,
-    /// Of which service.
+    /// The type of the service.
     pub service: PhantomData<S>,
 }
 
 impl<S: Service> SimStorage<S> {
-    /// A seeded bug: the journal is there again when this is over, and not in between.
+    /// A seeded bug: replaces the journal by an equal one, but the disk has no journal in between.
     fn write_anew(&mut self) -> io::Result<()> {
         let disk = self.file.disk();
         let Some(bytes) = disk.read("journal")? else { return Ok(()) };
@@ -150,12 +155,12 @@ impl<S: Service> SimStorage<S> {
         disk.sync("journal")
     }
 
-    /// The changes in the batch, without those that gossip brought.
+    /// Returns the batch without the changes that came by gossip.
     fn without_gossip(&self, batch: &[u8]) -> Vec<u8> {
         let changes = decode_changes::<S>(self.me.1, batch).unwrap_or_default();
         let gossiped = |change: &Change<S>| match change {
             Change::Log { records, .. } => records.iter().any(|r| r.origin != self.me.0),
-            Change::Discard { .. } => false,
+            _ => false,
         };
         let kept: Vec<_> = changes.into_iter().filter(|change| !gossiped(change)).collect();
         encode_changes(&kept).unwrap_or_default()
@@ -163,6 +168,14 @@ impl<S: Service> SimStorage<S> {
 }
 
 impl<S: Service> Storage for SimStorage<S> {
+    fn directories(&self) -> Vec<u32> {
+        self.file.directories()
+    }
+
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        self.file.pin(peer, directory)
+    }
+
     fn load(&mut self) -> Result<Saved, StorageError> {
         if self.slip == Some(StorageSlip::RecoversByWritingAnew) {
             self.write_anew().map_err(|error| StorageError::Io {
@@ -185,6 +198,13 @@ impl<S: Service> Storage for SimStorage<S> {
         match self.slip {
             Some(StorageSlip::ReservesNothing) => Ok(()),
             _ => self.file.reserve(bytes),
+        }
+    }
+
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        match self.slip {
+            Some(StorageSlip::ReservesNothing) => Ok(()),
+            _ => self.file.reserve_for_update(bytes),
         }
     }
 
@@ -217,7 +237,7 @@ impl<S: Service> Storage for SimStorage<S> {
 
     fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
         match self.slip {
-            // The journal is kept, and the image is never written.
+            // The storage keeps the journal and never writes the image.
             Some(StorageSlip::SkipsCheckpoints) => Ok(()),
             _ => self.file.checkpoint(image),
         }

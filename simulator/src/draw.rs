@@ -9,13 +9,13 @@ use crate::{
 use chinwag::runtime::Level;
 use chinwag_models::model::Serves;
 
-/// How long clients work and things go wrong, in a run of few updates.
+/// Duration of faults and requests in a run of few updates.
 const SMALL_MS: u64 = 12_000;
 
-/// And in one of thousands.
+/// Duration of faults and requests in a run of thousands of updates.
 const LARGE_MS: u64 = 60_000;
 
-/// The scenario of a seed.
+/// Returns the scenario of a seed.
 pub fn scenario(seed: u64, large: bool) -> Scenario {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
@@ -48,24 +48,33 @@ pub fn scenario(seed: u64, large: bool) -> Scenario {
         1 => Level::Memory,
         _ => Level::Fsync,
     };
-    let serves = random.one(&serves);
-    // Updates that are close to each other are under way together.
+    let (serves, level) = match Random::of(&[seed, set.large, 0xba4c]).chance(150) {
+        true => (Serves::Bank, Level::Fsync),
+        false => (random.one(&serves), level),
+    };
+    // Short intervals between updates put several of them into one gossip message.
     let busy = if set.fragment > 0 { length / 6 } else { length };
     let errands = errands(&mut random, &set, busy);
     let mut faults = faults(&mut random, &set, level, length);
     faults.extend(severed(seed, &set, length));
     faults.extend(later(seed, &set, level));
     faults.extend(replaced(seed, &set, level));
+    if serves == Serves::Bank {
+        // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
+        let ends_vote = [Kind::Sever, Kind::Restore, Kind::Wipe, Kind::Lie];
+        faults.retain(|fault| !ends_vote.contains(&fault.kind));
+    }
     if faults.iter().any(|fault| fault.kind == Kind::Replace) {
-        // One that holds nothing waits for all others, as it should: for ever, across a severed link.
+        // A replica without data correctly waits for all others, across a severed link forever.
         faults.retain(|fault| fault.kind != Kind::Sever);
     }
     faults.sort_by_key(|fault| fault.at_ms);
     Scenario { seed, set, serves, level, errands, faults }
 }
 
-/// In some runs a datagram carries few records, so that few updates already make gossip of several, and
-/// those overtake each other; and requests are doubled. With dice of their own.
+/// In some runs, a datagram carries few records. So even a few updates need several fragments, and these can
+/// overtake each other. Requests are also sent to several replicas. These choices have their own random
+/// numbers, so that the rest of a seed's scenario does not change.
 fn in_pieces(seed: u64, set: Setting) -> Setting {
     let mut random = Random::of(&[seed, set.large, 0xf1ec]);
     if !random.chance(150) {
@@ -111,11 +120,11 @@ fn faults(random: &mut Random, set: &Setting, level: Level, length: u64) -> Vec<
     let on: Vec<Kind> = KINDS
         .iter()
         .map(|(kind, _)| *kind)
-        // Drawn by themselves.
+        // Other functions draw these kinds.
         .filter(|kind| *kind != Kind::Sever && !LATER.contains(kind))
         .filter(|kind| {
             let likely = match kind {
-                // Whatever a disk lies about, little can be promised after.
+                // After a disk has lost confirmed data, few guarantees remain.
                 Kind::Lie => 60,
                 Kind::Backup | Kind::Restore | Kind::Wipe | Kind::Vanish => 150,
                 _ => 350,
@@ -137,12 +146,12 @@ fn faults(random: &mut Random, set: &Setting, level: Level, length: u64) -> Vec<
     faults
 }
 
-/// Links that are cut for good, but for a line through all that take updates and a link from there to each
-/// read-only one, which passes nothing on. With dice of their own, so that the rest of a seed's scenario is
-/// as it was before there were any.
+/// Links that are severed permanently. A line through all writable replicas remains, and a link from there to
+/// each read-only replica, because read-only replicas forward nothing. They have their own random numbers, so
+/// that the rest of a seed's scenario does not change.
 fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x5e7e]);
-    // An update that several must hold may wait for one that its taker does not hear.
+    // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
     if set.replicas < 3 || set.acknowledged_by > 1 || !random.chance(150) {
         return Vec::new();
     }
@@ -163,11 +172,12 @@ fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
     faults
 }
 
-/// The kinds that came later, each in a run of four; with dice of their own, too.
+/// Draws the kinds of [`LATER`] except replacements, each in a quarter of the runs. They have their own
+/// random numbers, so that the rest of a seed's scenario does not change.
 fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x1a7e]);
     let (length, mut faults) = (set.calm_ms, Vec::new());
-    for kind in [Kind::Return, Kind::CrashStart, Kind::Downgrade, Kind::Boast] {
+    for kind in [Kind::Return, Kind::CrashStart, Kind::Boast] {
         let is_on = random.chance(250) && is_fair(kind, level);
         for _ in 0..if is_on { random.between(1, 3) } else { 0 } {
             let at_ms = random.between(1, length);
@@ -190,9 +200,6 @@ fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
                     Fault { kind: Kind::Vanish, ..fault },
                     after(Kind::Return, &mut random),
                 ]),
-                Kind::Downgrade if random.chance(600) => {
-                    faults.extend([fault, after(Kind::Upgrade, &mut random)]);
-                }
                 _ => faults.push(fault),
             }
         }
@@ -200,8 +207,9 @@ fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     faults
 }
 
-/// A replica manager is replaced, in a run of four of those in which it can be, and things befall the
-/// newcomer and the others meanwhile; and processes of clients end. With dice of their own, too.
+/// In a quarter of the suitable runs, a replica is replaced, and further faults affect the new replica and
+/// the others meanwhile. In some runs, clients continue their sessions in other processes. All this has its
+/// own random numbers, so that the rest of a seed's scenario does not change.
 fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x4e91]);
     let mut faults = Vec::new();
@@ -232,8 +240,8 @@ fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     faults
 }
 
-/// The weaker levels promise nothing to clients after power loss, so there is none at these; a killed
-/// process loses nothing at any level.
+/// Returns whether the guarantees of this durability level cover the fault. The weaker levels guarantee
+/// nothing to clients after power loss. A killed process loses nothing at any level.
 fn is_fair(kind: Kind, level: Level) -> bool {
     let needs_sync = matches!(
         kind,
@@ -265,7 +273,7 @@ fn draw(random: &mut Random, set: &Setting, (kind, at_ms): (Kind, u64), faults: 
     };
     let fault = Fault { at_ms, kind, who, much, for_ms };
     if kind == Kind::Clog && random.chance(300) {
-        // Swizzle: links clog one after the other, and come free in another order.
+        // Swizzle: links clog one after the other, and recover in a different order.
         for other in 0..set.replicas {
             let (at_ms, for_ms) = (at_ms + random.below(300), random.between(200, 3_000));
             faults.push(Fault { at_ms, who: other as u16, much: u64::from(who), for_ms, ..fault });

@@ -1,20 +1,22 @@
-//! What can go wrong, and when: one line of text a fault, so that a run is a list from which faults can be
-//! left out.
+//! Faults and their times. Each fault is one line of text, so that faults can be removed from the list of a
+//! run.
 
-/// What goes wrong. Which numbers of [`Fault`] it takes is said with each.
+/// The kind of a fault. Each kind documents the numbers of [`Fault`] that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Power is lost at the `much`-th step of `who`'s disk from now, at once if zero; back after `for_ms`.
+    /// `who` loses power at the `much`-th step of its disk from now, or at once if `much` is 0. It restarts
+    /// after `for_ms`.
     Crash,
-    /// The process of `who` is killed between two steps; the system and its disk go on. Back after `for_ms`.
+    /// The process of `who` is killed between two steps, and its disk loses nothing. It restarts after
+    /// `for_ms`.
     Kill,
-    /// The next sync of `who`'s disk fails, and the system forgets what it could not write.
+    /// The next sync of `who`'s disk fails, and the system discards the unwritten data.
     SyncFails,
-    /// `who`'s disk says that it has synced, and has not, for `for_ms`.
+    /// `who`'s disk reports success for syncs that it does not perform, for `for_ms`.
     Lie,
     /// `who`'s disk has room for `much` more bytes, for `for_ms`.
     Full,
-    /// `who` does nothing for `for_ms`, and then goes on.
+    /// `who` does nothing for `for_ms`, and then continues.
     Pause,
     /// Each step of `who` takes `much` milliseconds, for `for_ms`.
     Slow,
@@ -22,59 +24,51 @@ pub enum Kind {
     Jump,
     /// `who`'s clock runs at `much` thousandths of the true speed from now on.
     Drift,
-    /// The nodes in the set `much` (a bit each) and the others do not hear each other, for `for_ms`.
+    /// The nodes in the set `much` (one bit for each) and the others cannot reach each other, for `for_ms`.
     Partition,
-    /// Node `much` does not hear `who`, for `for_ms`; the other direction is as it was.
+    /// Node `much` receives nothing from `who`, for `for_ms`. The other direction still works.
     OneWay,
-    /// What `who` sends to node `much` is held up, and comes all at once after `for_ms`.
+    /// Messages from `who` to node `much` are delayed, and arrive together after `for_ms`.
     Clog,
     /// `who` takes a checkpoint.
     Checkpoint,
-    /// A copy of `who`'s disk is put away.
+    /// A copy of `who`'s disk is saved.
     Backup,
-    /// Power is lost at `who`, and the copy is put back in place of its disk; the right one after the
-    /// refusal.
+    /// `who` loses power, and restarts with the saved copy of its disk. It gets its own disk back after it
+    /// has detected the loss.
     Restore,
-    /// Power is lost at `who`, and an empty disk put in place of its own; the right one after the refusal.
+    /// `who` loses power, and restarts with an empty disk. It gets its own disk back after it has detected
+    /// the loss.
     Wipe,
-    /// `who` and node `much` do not hear each other any more, until all the rest has healed.
+    /// `who` and node `much` cannot reach each other until all other faults have ended and the replicas have
+    /// converged.
     Sever,
-    /// Client `who` has another address from now on.
+    /// Client `who` changes its address.
     Roam,
-    /// Client `who` is not heard of again, unless it returns.
+    /// Client `who` stops without notice, unless it returns.
     Vanish,
-    /// Client `who` comes back with its session, if it had vanished.
+    /// Client `who` continues its session, if it had vanished.
     Return,
-    /// Power is lost at `who` now, and once more at the `much`-th step of its disk after it has come back:
-    /// while it recovers, if that takes as many. Back after `for_ms`, each time.
+    /// `who` loses power now, and again at the `much`-th step of its disk after the restart. This is during
+    /// the recovery if that takes as many steps. It restarts after `for_ms`, both times.
     CrashStart,
-    /// `who` is stopped, and comes back after `for_ms` as a program of the version before.
-    Downgrade,
-    /// `who` is stopped, and comes back after `for_ms` as a program of the newest version.
-    Upgrade,
-    /// Somebody lies: an update for `who` claims to build on `much` more of its own than there can be when it
-    /// arrives.
+    /// A client sends `who` an update with false dependencies: `much` more updates of `who` than can exist
+    /// when the update arrives.
     Boast,
-    /// The process of client `who` ends, and another one goes on with its session, under the next
-    /// incarnation. What was under way is abandoned.
+    /// The process of client `who` ends, and another one continues the session with the next incarnation. The
+    /// outstanding requests are abandoned.
     Renew,
-    /// `who` is gone for good and is replaced by a new one, after all others: within `for_ms` everyone starts
-    /// anew with a configuration that says so. If `much` is odd, it runs on meanwhile, until it is told. Half
-    /// of `much`, if not zero, is the step of the disk at which power is lost while each one records it.
+    /// `who` is lost permanently and replaced by a new replica with the highest number: within `for_ms`,
+    /// every process restarts with the changed configuration. If `much` is odd, the old replica continues
+    /// until it learns of its replacement. Half of `much`, if not zero, is the step of the disk at which
+    /// power is lost while each one records it.
     Replace,
 }
 
-/// Kinds that came later. They are drawn after all others, so that what else befalls the run of a seed stays
-/// as it was.
-pub const LATER: [Kind; 7] = [
-    Kind::Return,
-    Kind::CrashStart,
-    Kind::Downgrade,
-    Kind::Upgrade,
-    Kind::Boast,
-    Kind::Renew,
-    Kind::Replace,
-];
+/// Kinds that were added later. They are drawn after all others, so that the other faults of a seed do not
+/// change.
+pub const LATER: [Kind; 5] =
+    [Kind::Return, Kind::CrashStart, Kind::Boast, Kind::Renew, Kind::Replace];
 
 /// All kinds, by name.
 pub const KINDS: &[(Kind, &str)] = &[
@@ -99,41 +93,39 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Vanish, "vanish"),
     (Kind::Return, "return"),
     (Kind::CrashStart, "crash-start"),
-    (Kind::Downgrade, "downgrade"),
-    (Kind::Upgrade, "upgrade"),
     (Kind::Boast, "boast"),
     (Kind::Renew, "renew"),
     (Kind::Replace, "replace"),
 ];
 
 impl Kind {
-    /// What it is called in scenarios and reports.
+    /// Returns the name in scenarios and reports.
     pub fn name(self) -> &'static str {
         KINDS.iter().find(|(kind, _)| *kind == self).expect("all kinds are there").1
     }
 
-    /// The kind of this name.
+    /// Returns the kind with this name.
     pub fn named(name: &str) -> Option<Self> {
         KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind)
     }
 
-    /// Does it befall a client, and not a replica manager?
+    /// Returns whether the fault affects a client and not a replica.
     pub fn is_clients(self) -> bool {
         matches!(self, Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew)
     }
 }
 
-/// Something that goes wrong at a moment.
+/// A fault with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// When, in milliseconds.
     pub at_ms: u64,
-    /// What.
+    /// The kind.
     pub kind: Kind,
-    /// With whom.
+    /// The affected replica or client.
     pub who: u16,
-    /// How much, or with whom else.
+    /// An amount, or a second replica.
     pub much: u64,
-    /// For how long, in milliseconds.
+    /// The duration, in milliseconds.
     pub for_ms: u64,
 }

@@ -1,6 +1,8 @@
-//! Judges runs of a few updates by every property of the models, over the same view as the checker.
+//! Judges runs of a few updates by every property of the models, with the same view of the cluster as the
+//! model checker.
 
 use crate::{
+    driver::Driver,
     judge::{Judge, Moment, ReadBack, Step},
     node::Common,
     scenario::Scenario,
@@ -8,8 +10,8 @@ use crate::{
     widen::{self, Wide},
 };
 use chinwag::{
-    Change, Effects, ManagerState, Message, Replica, ReplicaId, ReplicaManager, Rules, Timestamp,
-    rules::FAITHFUL, runtime::Durability,
+    Change, Effects, ManagerState, Message, Order, Replica, ReplicaId, ReplicaManager, Rules,
+    Service, Timestamp, rules::STANDARD, runtime::Durability,
 };
 use chinwag_models::{
     application::{Application, Op, Tags},
@@ -27,23 +29,24 @@ mod standing;
 pub use caller::FewCaller;
 use caller::operation;
 
-/// What may be left of a replica after power loss, with what must be remembered of it then.
+/// A state of a replica that may remain after power loss, with the judge's notes about it.
 #[derive(Clone)]
 struct Snapshot(ManagerLocal);
 
-/// Judges by every property.
+/// Judges a run by every property.
 pub struct Few {
     setting: Setting,
-    /// Somebody is replaced: all is told in the timestamps of afterwards.
+    /// Whether a replica is replaced. Then all timestamps are widened to the group after the replacement.
     is_wide: bool,
     common: Common,
     locals: Vec<ManagerLocal>,
-    /// What power loss may leave, oldest first: the last one that is synced, and those after it.
+    /// For each replica, the states that may remain after power loss, oldest first: the last synced one, and
+    /// all later ones.
     snapshots: Vec<Vec<Snapshot>>,
-    /// What each replica manager has told of.
+    /// For each replica, the updates that it may mention to others, because they were reported as synced.
     told: Vec<Timestamp>,
     scenario: Scenario,
-    /// Who has changed since it was last judged.
+    /// The replicas that have changed since the last check.
     new: BTreeSet<ReplicaId>,
     looks: u64,
 }
@@ -54,7 +57,7 @@ impl Judge for Few {
 
     fn new(scenario: &Scenario, common: &Common) -> Self {
         let group = common.group(true);
-        let lawful = scenario.serves != Serves::Transcript;
+        let lawful = !matches!(scenario.serves, Serves::Transcript | Serves::User(_));
         let (asked, replaced) = (Tags::default(), common.replaced);
         let setting = Setting { group, honest: true, whole: true, lawful, asked, replaced };
         let local = |id| {
@@ -88,12 +91,12 @@ impl Judge for Few {
         }
     }
 
-    fn caller(&self, client: u16) -> FewCaller {
-        FewCaller::new(&self.scenario, &self.common, client)
+    fn caller(&self, client: u16, driver: Driver<Application>) -> FewCaller {
+        FewCaller::new(&self.scenario, &self.common, client, driver)
     }
 
     fn boast(&self) -> Op {
-        operation(self.scenario.serves)(0)
+        operation(self.scenario.serves).get(0)
     }
 
     fn note(&mut self, step: Step<'_, Application>) {
@@ -106,7 +109,7 @@ impl Judge for Few {
         let notes = step.notes;
         let idle = step.written.is_empty() && notes.sent.is_empty() && notes.received.is_empty();
         if idle && !step.stopped {
-            // Nothing has changed but what is synced, at most.
+            // At most, earlier changes were synced.
             let last = self.snapshots[me].len().saturating_sub(1);
             if step.truly_synced {
                 self.snapshots[me].drain(..last);
@@ -133,20 +136,20 @@ impl Judge for Few {
         if step.synced {
             self.told[me].merge(next.state.replica.replica_ts());
         }
-        // Else what was synced earlier: all that may be told of.
+        // Without a sync, the replica may send only what was synced earlier.
         let durable = self.told[me].clone();
         next.broken |= self.judge_step(&self.locals[me], &step, &durable);
         let snapshots = &mut self.snapshots[me];
         let before = &self.locals[me];
         let same = step.written.is_empty()
-            && before.state.table == next.state.table
+            && before.state.known_by_peer == next.state.known_by_peer
             && before.state.waiting == next.state.waiting
             && before.broken == next.broken;
         if !same {
             self.new.insert(step.me);
         }
         match snapshots.last_mut() {
-            // Nothing was written: the one that is there is this one.
+            // The durable state is unchanged, so the new state replaces the latest snapshot.
             Some(Snapshot(last)) if step.written.is_empty() => *last = next.clone(),
             _ => snapshots.push(Snapshot(next.clone())),
         }
@@ -213,7 +216,8 @@ impl Judge for Few {
         let here: Vec<_> = here.collect();
         let view = self.view(&here, |_| true);
         let unfinished = match moment {
-            // Who does not hear a peer does not learn that it has all, and keeps its log for it.
+            // A replica that cannot hear a peer never learns that this peer has all records, so it keeps its
+            // log.
             Moment::Spread => broken_but(&view, &[Scope::Idle, Scope::End], &NEED_EVERY_LINK),
             _ => broken_of(&view, &[Scope::Idle, Scope::End]),
         };
@@ -234,14 +238,16 @@ impl Judge for Few {
     }
 }
 
-/// Judged of all clients, also those that are not heard of again.
-const CAUSAL: &str = "what clients saw is causally consistent";
+/// This property is judged for all clients, including those that stopped.
+const CAUSAL: &str = "client histories are causally consistent";
 
-/// What a manager can know only of a peer that it hears.
-const NEED_EVERY_LINK: [&str; 2] =
-    ["the logs end up empty", "the executed table ends up with what is not acknowledged"];
+/// Properties that hold only if every replica hears every peer.
+const NEED_EVERY_LINK: [&str; 2] = [
+    "logs are eventually empty",
+    "the deduplication table eventually holds only unacknowledged updates",
+];
 
-/// The first promise of these scopes that this view breaks.
+/// Returns the first property of these scopes that the view violates.
 fn broken_of(view: &View<'_>, scopes: &[Scope]) -> Option<String> {
     broken_but(view, scopes, &[])
 }
@@ -254,7 +260,8 @@ fn broken_but(view: &View<'_>, scopes: &[Scope], but: &[&str]) -> Option<String>
 }
 
 impl Few {
-    /// Judges what has changed: each node by itself, and with each other one. That is enough (see `View`).
+    /// Checks the changed replicas and clients, each alone and in pairs. Larger sets need no check (see
+    /// `View`).
     fn changed(&mut self, callers: &[FewCaller], judged: &[bool]) -> Option<String> {
         let is_judged = |id: &ReplicaId| judged[id.index()];
         let mut broken = None;
@@ -285,22 +292,22 @@ impl Few {
     fn rules(&self) -> &'static Rules {
         match self.common.slip {
             Some(Slip::Rules(mutant)) => mutant.rules,
-            _ => &FAITHFUL,
+            _ => &STANDARD,
         }
     }
 
-    /// Promises that show only in the step that breaks them.
+    /// Returns the violated properties that are visible only in a single step.
     fn judge_step(
         &self,
         before: &ManagerLocal,
         step: &Step<'_, Application>,
         durable: &Timestamp,
-    ) -> u16 {
+    ) -> u32 {
         let mut found = 0;
         let alone = self.common.acknowledged_by == 1;
         for (_, message) in &step.notes.sent {
             match message {
-                Message::UpdateReply { id, ts } => {
+                Message::UpdateReply { id, ts, .. } => {
                     let mut records = before.received.values().filter(|r| r.update.id == *id);
                     if alone && !records.all(|r| ts.covers(&r.ts)) {
                         found |= broken::REPLY;
@@ -325,7 +332,7 @@ impl Few {
         };
         let made = step.written.iter().flatten().any(|change| match change {
             Change::Log { records, .. } => records.iter().any(|r| !came(r.key())),
-            Change::Discard { .. } => false,
+            _ => false,
         });
         if made && !self.setting.group.is_updatable(step.me) {
             found |= broken::READ_ONLY;
@@ -338,7 +345,7 @@ impl Few {
     }
 }
 
-/// Does it do what it can do alone? (S44, P23)
+/// Returns whether the replica has answered the message, if it could do so without its peers.
 fn serves(
     before: &ManagerLocal,
     step: &Step<'_, Application>,
@@ -350,7 +357,9 @@ fn serves(
     match message {
         Message::Update(update) => {
             let finished = step.state.replica.known(update.id).finished;
+            // An ordered update needs the votes of a majority.
             finished
+                || Application::order(&update.op) != Order::Causal
                 || sent(&|m| match m {
                     Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
                         *id == update.id

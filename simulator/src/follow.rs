@@ -1,8 +1,9 @@
-//! A scenario of `tests/scenarios` on simulated hosts: the deployed host, journal and wire on a simulated
-//! disk, beside the model. `chinwag_models::scenario` has the language, and the same over UDP (`Live`).
+//! Runs a scenario of `models/scenarios` on simulated hosts, beside the model. Hosts, journal and wire format
+//! are the deployed ones, and the disk is simulated. `chinwag_models::scenario` defines the language, and
+//! runs scenarios over UDP (`Live`).
 //!
-//! The scenario is the network: each message comes as the bytes of its datagram when it says so. A crash is
-//! power loss: of what was not synced, nothing survives.
+//! The scenario decides when each message arrives. A message is passed on as the bytes of its datagram. A
+//! crash is a power loss after which no unsynced data remains.
 
 use crate::{
     disk::{SimDisk, SimStorage},
@@ -18,25 +19,25 @@ use chinwag_models::{
     party::Sent,
     scenario::{
         Follower,
-        beside::{self, Beside, GRACE, STEP, told},
+        beside::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
     },
 };
 use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
 
-/// Ports of replica managers begin here, and those of clients after them.
+/// The first port of the replicas. The ports of clients follow.
 const FIRST_PORT: u16 = 4_000;
 
 type SimHost = Host<Application, SimStorage<Application>>;
 
-/// Simulated hosts that do what the model does.
+/// Simulated hosts that repeat the steps of the model.
 #[derive(Debug, Default)]
 pub struct Followers {
     hosts: Vec<Member>,
     now: Duration,
     slip: Option<StorageSlip>,
-    /// Datagrams that hosts sent so far.
+    /// The number of datagrams that the hosts have sent.
     pub datagrams: usize,
-    /// How often power was lost.
+    /// The number of power losses.
     pub power_losses: usize,
 }
 
@@ -53,12 +54,10 @@ impl Follower for &mut Followers {
         let config = HostConfig {
             node: node.clone(),
             codec: common.codec(false),
-            gossip_every: STEP,
+            gossip_every: GOSSIP_EVERY,
             grace: Duration::ZERO,
             durability: common.durability,
             acknowledged_by: common.acknowledged_by,
-            // Every message is then the protocol's own, as in the model.
-            paced: false,
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -85,7 +84,7 @@ impl Follower for &mut Followers {
         beside::compare(*self, id, state)
     }
 
-    /// What is synced.
+    /// Saves a copy of the synced data.
     fn back_up(&mut self, id: ReplicaId) -> Result<(), String> {
         let copy = self.host(id).storage_mut().file.disk().lose_power(1, || false);
         self.hosts[id.index()].backup = copy;
@@ -105,12 +104,13 @@ impl Follower for &mut Followers {
 }
 
 impl Followers {
-    /// With a seeded bug.
+    /// Creates hosts with a seeded bug.
     pub fn with_slip(slip: StorageSlip) -> Self {
         Self { slip: Some(slip), ..Self::default() }
     }
 
-    /// Its first words, to ask for what it lacks, are lost: its peers have no address for it yet.
+    /// Opens a host. Its first messages, which ask for missing records, are lost, because its peers have no
+    /// address for it yet.
     fn open(
         &mut self,
         config: &HostConfig,
@@ -178,7 +178,7 @@ fn address(place: u16) -> SocketAddr {
     ([10, 0, 0, 1], FIRST_PORT + place).into()
 }
 
-/// What all hosts have in common.
+/// Returns the settings that all hosts share.
 fn common(node: &ReplicaManager) -> Common {
     let (group, batch) = (node.group, node.batch);
     let durability = Durability::Fsync;

@@ -1,10 +1,11 @@
-//! Runs many seeds on several threads, and looks for seeded bugs with them.
+//! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
     run::{End, Outcome, run},
     scenario::Scenario,
     slips::Slip,
 };
+use chinwag_models::shard::Shard;
 use std::{
     collections::BTreeMap,
     panic,
@@ -16,31 +17,32 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What came of many runs.
+/// The result of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Sum {
     /// Runs.
     pub runs: u64,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// How often each thing happened.
+    /// The numbers of events, by name.
     pub counts: BTreeMap<String, u64>,
-    /// Runs that ended early since a disk had lied, and those where nobody could find out.
+    /// Runs that ended early because a disk had lost confirmed data: with a replica that detected it, and
+    /// without.
     pub ended_early: [u64; 2],
-    /// The longest that it took in calm until all was right, in milliseconds.
+    /// The longest time in milliseconds from the end of the faults until all replicas had converged.
     pub healed_ms_max: u64,
-    /// Looks at all properties.
+    /// Checks of all properties.
     pub looks: u64,
-    /// Updates that clients asked for.
+    /// Updates that clients sent.
     pub updates: u64,
-    /// The failing runs: seed, and what was broken.
+    /// The failing runs: the seed and the violated property.
     pub broken: Vec<(u64, String)>,
-    /// Seeds that were not run, since the time was over.
+    /// Seeds that were not run, because the time was over.
     pub not_run: u64,
 }
 
 impl Sum {
-    /// With one more run.
+    /// Adds the outcome of a run.
     pub fn add(&mut self, seed: u64, scenario: &Scenario, outcome: &Outcome) {
         self.runs += 1;
         self.virtual_ms += outcome.virtual_ms;
@@ -75,10 +77,10 @@ fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
         ("datagrams that could not be read", counts.unreadable),
         ("steps of hosts", counts.steps),
         ("steps that took several datagrams", counts.batched),
-        ("requests repeated", counts.repeats),
+        ("timers of clients", counts.wakes),
         ("faults that found nobody", counts.skipped),
         ("older or empty disks put in place", counts.swapped),
-        ("replica managers refused for lost state", counts.refused),
+        ("replicas refused for lost state", counts.refused),
         ("copies that newcomers took", counts.copies),
         ("clients that waited for what was lost", counts.in_vain),
         ("recoveries in which power was lost", counts.recoveries_cut),
@@ -93,17 +95,17 @@ fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
     all
 }
 
-/// Runs these seeds. Ends early at the time limit, or at the first that fails if so wanted. The result
-/// depends on neither the threads nor their order, unless it ended early.
+/// Runs these seeds. Stops early at the time limit or, if requested, at the first failure. Apart from that,
+/// the result does not depend on the threads and their order.
 pub fn seeds(
-    seeds: std::ops::RangeInclusive<u64>,
+    (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
     large: bool,
     (slip, threads): (Option<Slip>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
 ) -> Sum {
     let begun = Instant::now();
-    // How many come before the next one: beyond the last seed there may be no number.
+    // Counts from the first seed, because there may be no number after the last one.
     let (next, over) = (AtomicU64::new(0), AtomicBool::new(false));
     let others = seeds.end() - seeds.start();
     let sum = Mutex::new(Sum::default());
@@ -115,6 +117,9 @@ pub fn seeds(
                     let before = next.fetch_add(1, Ordering::Relaxed);
                     if before > others {
                         return;
+                    }
+                    if !shard.has(before) {
+                        continue;
                     }
                     let seed = seeds.start() + before;
                     if is_over || over.load(Ordering::Relaxed) {
@@ -140,22 +145,22 @@ fn lock(sum: &Mutex<Sum>) -> std::sync::MutexGuard<'_, Sum> {
     sum.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// What became of a seeded bug.
+/// The result for a seeded bug.
 #[derive(Clone, Debug)]
 pub struct Hunted {
     /// Its name.
     pub name: &'static str,
-    /// Why nobody can tell it from what is right, if so.
+    /// The reason why it cannot be distinguished from the correct protocol, if this is the case.
     pub equivalent: Option<&'static str>,
-    /// The seed that found it, if one did, and what was broken.
+    /// The seed that found it, and the violated property.
     pub found: Option<(u64, String)>,
     /// Runs.
     pub runs: u64,
-    /// Virtual time of them, in milliseconds.
+    /// The virtual time of these runs, in milliseconds.
     pub virtual_ms: u64,
 }
 
-/// Looks for a seeded bug, seed by seed.
+/// Searches for a seeded bug, seed by seed.
 pub fn hunt(
     (name, slip, equivalent): (&'static str, Slip, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
@@ -174,7 +179,7 @@ pub fn hunt(
     hunted
 }
 
-/// Keeps panics of runs, which are findings, from the terminal.
+/// Does not print panics, because a panic during a run is a result.
 pub fn quiet_panics() {
     panic::set_hook(Box::new(|_| {}));
 }

@@ -1,122 +1,136 @@
-//! What judges a run: by every property over the checker's view (`few`), or by sums (`many`).
+//! The interface of the judges: `few` checks every property with the model checker's view, and `many` checks
+//! sums.
 
 use crate::{
+    driver::Driver,
     node::{Common, Notes},
     scenario::{Scenario, Task},
 };
-use chinwag::{Change, Destination, Group, Input, ManagerState, Message, ReplicaId, Service};
+use chinwag::{Change, FrontEndId, ManagerState, ReplicaId, Service, runtime::ClientSetup};
+use std::time::Duration;
 
-/// A client of a run: the protocol's front end, and what is remembered of what it did and saw.
+/// A client of a run: a deployed session, and notes about its requests and observations.
 pub trait Caller<S: Service> {
-    /// Something arrives, or a timer fires.
-    fn step(&mut self, input: Input<S>) -> Vec<(Destination, Message<S>)>;
+    /// Returns its session.
+    fn driver(&mut self) -> &mut Driver<S>;
 
-    /// The client does something.
-    fn ask(&mut self, task: Task) -> Vec<(Destination, Message<S>)>;
+    /// Processes the results of its session.
+    fn look(&mut self, now: Duration);
 
-    /// Its process ends, and another one goes on with its session in this cluster, under the next
-    /// incarnation; under the same one by a seeded bug. What was under way is abandoned.
-    fn renew(&mut self, group: Group, keeps_incarnation: bool) -> Vec<(Destination, Message<S>)>;
+    /// Starts a request, or a message to another client.
+    fn ask(&mut self, now: Duration, task: Task);
 
-    /// The numbers of its requests that were sent and not answered.
-    fn in_flight(&self) -> Vec<u64>;
+    /// Receives a message from another client in this datagram.
+    fn hear(&mut self, now: Duration, _from: FrontEndId, _body: &[u8], datagram: &[u8]) {
+        self.driver().handle_datagram(now, datagram);
+        self.look(now);
+    }
 
-    /// How many requests it has not asked, or not been answered.
+    /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
+    fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common);
+
+    /// Returns the number of requests that the client has not sent, or that have no result.
     fn left(&self) -> usize;
 
-    /// Nothing is left that it waits for.
-    fn is_through(&self) -> bool;
-
-    /// The number of its next request.
-    fn next_number(&mut self) -> &mut u64;
+    /// Returns whether all requests have a result.
+    fn is_through(&self) -> bool {
+        self.left() == 0
+    }
 }
 
-/// What a host did with a batch of inputs.
+/// The step of a host for a batch of inputs.
 pub struct Step<'a, S: Service> {
-    /// Which replica manager.
+    /// The replica.
     pub me: ReplicaId,
-    /// What it knows now.
+    /// Its state after the step.
     pub state: &'a ManagerState<S>,
-    /// What it was told, and what it says.
+    /// Its inputs and messages.
     pub notes: &'a Notes<S>,
-    /// What it asked its storage to write.
+    /// The changes for its storage.
     pub written: &'a [Vec<Change<S>>],
-    /// All that was written is said to be synced.
+    /// Whether the disk has reported all written data as synced.
     pub synced: bool,
-    /// It is.
+    /// Whether the written data is really synced.
     pub truly_synced: bool,
-    /// It stopped with an error: nothing is said, and of what was written anything may be left.
+    /// Whether it stopped with an error. Then it sends nothing, and any part of the written data can remain.
     pub stopped: bool,
 }
 
-/// What was read back after power loss or the end of a process.
+/// The recovered state after power loss or the end of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadBack {
-    /// All that it ever told of.
+    /// The state contains all updates that the replica has mentioned to others.
     Sound,
-    /// Less than it told of.
+    /// The state lacks updates that the replica has mentioned to others.
     Less,
-    /// Something that it never was.
+    /// The replica never had this state.
     Strange,
 }
 
-/// When a run is judged.
+/// The moment at which a run is judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Something happened.
+    /// After an event.
     Any,
-    /// All should be equal, though some links are severed.
+    /// When all replicas should be equal, although some links are severed.
     Spread,
-    /// All should be equal and nothing left to do.
+    /// When all replicas should be equal, with no work left.
     End,
 }
 
-/// Judges a run.
+/// Judges a run by the properties of the protocol. By default, it checks nothing.
 pub trait Judge {
-    /// What is replicated.
+    /// The replicated service.
     type Service: Service;
-    /// A client.
+    /// The type of the clients.
     type Caller: Caller<Self::Service>;
 
-    /// Before anything happens.
+    /// Creates a judge before the first event.
     fn new(scenario: &Scenario, common: &Common) -> Self;
 
-    /// This client, before it does anything.
-    fn caller(&self, client: u16) -> Self::Caller;
+    /// Creates this client before its first request.
+    fn caller(&self, client: u16, driver: Driver<Self::Service>) -> Self::Caller;
 
-    /// What somebody asks for who lies about its past. It is refused, so it never runs.
+    /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
+    /// applied.
     fn boast(&self) -> <Self::Service as Service>::Op;
 
-    /// A host has done something.
-    fn note(&mut self, step: Step<'_, Self::Service>);
+    /// Processes a step of a host.
+    fn note(&mut self, _step: Step<'_, Self::Service>) {}
 
-    /// A host was started, and this is what it knows.
-    fn read_back(&mut self, me: ReplicaId, state: &ManagerState<Self::Service>) -> ReadBack;
+    /// Compares the state with which a host was started with the states that it could have had.
+    fn read_back(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> ReadBack {
+        ReadBack::Sound
+    }
 
-    /// It is gone for good.
+    /// The replica is lost permanently.
     fn lost(&mut self, _me: ReplicaId) {}
 
-    /// It has recorded who was replaced.
+    /// The replica has recorded the replacement.
     fn recorded(&mut self, _me: ReplicaId) {}
 
-    /// A newcomer has a copy, and this is what it knows.
+    /// A new replica has copied this state.
     fn copied(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) {}
 
-    /// Does it wait for what only a lost replica manager had?
+    /// Returns whether the client waits for an update that was lost with a replica.
     fn waits_in_vain(&self, _caller: &Self::Caller) -> bool {
         false
     }
 
-    /// What is broken, if anything is. `vanished` clients need not be answered; a replica manager that is
-    /// not in `judged` is under suspicion. At the end, `judged` is everyone.
+    /// Returns the violated property, if any. `vanished` clients need no answer. `judged` omits replicas that
+    /// may have lost state, and contains all replicas at the end.
     fn broken(
         &mut self,
-        callers: &[Self::Caller],
-        vanished: &[bool],
-        judged: &[bool],
-        moment: Moment,
-    ) -> Option<String>;
+        _callers: &[Self::Caller],
+        _vanished: &[bool],
+        _judged: &[bool],
+        _moment: Moment,
+    ) -> Option<String> {
+        None
+    }
 
-    /// How many looks were taken.
-    fn looks(&self) -> u64;
+    /// Returns the number of checks.
+    fn looks(&self) -> u64 {
+        0
+    }
 }

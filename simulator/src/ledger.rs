@@ -1,8 +1,10 @@
-//! The service of runs of thousands of updates: one of the shipped services, and which updates have run.
+//! The service of runs with thousands of updates: one of the shipped services, with a list of the applied
+//! updates.
 
 use chinwag::{
-    Applied, FrontEndId, RequestId, Service,
-    services::{OrSetOp, Post, RegisterOp},
+    AppliedUpdate, FrontEndId, RequestId, Service,
+    services::BankOp,
+    services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
     application::{Act, Application, Op, name},
@@ -10,7 +12,7 @@ use chinwag_models::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Of each answer, so many updates are shown to the judge of histories.
+/// The history checker sees at most this many updates of each answer.
 pub const SHOWN: u32 = 24;
 
 /// A set of updates.
@@ -18,7 +20,7 @@ pub const SHOWN: u32 = 24;
 pub struct Tags(Vec<u8>);
 
 impl Tags {
-    /// With one more. Returns whether it was new.
+    /// Adds an update. Returns whether it was new.
     pub fn add(&mut self, tag: u32) -> bool {
         let (byte, bit) = (tag as usize / 8, 1 << (tag % 8));
         if self.0.len() <= byte {
@@ -29,19 +31,19 @@ impl Tags {
         is_new
     }
 
-    /// Without one.
+    /// Removes an update.
     pub fn remove(&mut self, tag: u32) {
         if let Some(byte) = self.0.get_mut(tag as usize / 8) {
             *byte &= !(1 << (tag % 8));
         }
     }
 
-    /// Is it a member?
+    /// Returns whether the update is in the set.
     pub fn has(&self, tag: u32) -> bool {
         self.0.get(tag as usize / 8).is_some_and(|byte| byte >> (tag % 8) & 1 == 1)
     }
 
-    /// With all of the other.
+    /// Adds all updates of the other set.
     pub fn merge(&mut self, other: &Self) {
         if self.0.len() < other.0.len() {
             self.0.resize(other.0.len(), 0);
@@ -49,42 +51,42 @@ impl Tags {
         self.0.iter_mut().zip(&other.0).for_each(|(byte, more)| *byte |= more);
     }
 
-    /// What is in both.
+    /// Returns the updates that are in both sets.
     pub fn meet(&self, other: &Self) -> Self {
         Self(self.0.iter().zip(&other.0).map(|(a, b)| a & b).collect())
     }
 
-    /// Is all of it in the other?
+    /// Returns whether all updates are in the other set.
     pub fn within(&self, other: &Self) -> bool {
         self.0.iter().enumerate().all(|(i, byte)| byte & !other.0.get(i).unwrap_or(&0) == 0)
     }
 
-    /// As bytes.
+    /// Returns the set as bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// From bytes.
+    /// Reads a set from bytes.
     pub fn of(bytes: &[u8]) -> Self {
         Self(bytes.to_vec())
     }
 }
 
-/// An update: its place among all, and what it does.
+/// An update, with its number among all updates of the run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entry {
-    /// Which one.
+    /// The number of the update.
     pub tag: u32,
-    /// What it does; the tag in it says nothing.
+    /// The operation. The tag inside has no meaning.
     pub op: Op,
 }
 
-/// The value.
+/// The value of the service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ledger {
-    /// What ran, in order.
+    /// The applied updates, in order.
     pub ran: Vec<u32>,
-    /// The service's value.
+    /// The value of the shipped service.
     pub value: Application,
 }
 
@@ -93,20 +95,20 @@ impl Service for Ledger {
     type Query = ();
     type Answer = Tags;
 
-    fn apply(&mut self, update: Applied<'_, Entry>) {
-        let Applied { op: Entry { tag, op }, id, prev, ts } = update;
+    fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
+        let AppliedUpdate { op: Entry { tag, op }, id, prev, ts } = update;
         self.ran.push(*tag);
-        self.value.apply(Applied { op, id, prev, ts });
+        self.value.apply(AppliedUpdate { op, id, prev, ts });
         self.value.order.clear();
     }
 
-    fn also_stamped(&mut self, update: Applied<'_, Entry>) {
-        let Applied { op: Entry { op, .. }, id, prev, ts } = update;
-        self.value.also_stamped(Applied { op, id, prev, ts });
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
+        let AppliedUpdate { op: Entry { op, .. }, id, prev, ts } = update;
+        self.value.merge_duplicate(AppliedUpdate { op, id, prev, ts });
     }
 
-    fn widen(&mut self, entries: usize) {
-        self.value.widen(entries);
+    fn resize_timestamps(&mut self, entries: usize) {
+        self.value.resize_timestamps(entries);
     }
 
     fn answer(&self, (): &()) -> Tags {
@@ -118,18 +120,21 @@ impl Service for Ledger {
     }
 }
 
-/// What the update of this tag does.
+/// Returns the update with this tag.
 pub fn entry(serves: Serves, tag: u32) -> Entry {
     let word = |tag: u32| format!("{}{}", name((tag % 26) as u8), tag % 50);
     let act = match serves {
-        Serves::Transcript | Serves::Bank => Act::Note,
+        Serves::Transcript | Serves::NaiveBank => Act::Note,
+        Serves::Bank if tag.is_multiple_of(3) => Act::Bank(BankOp::Deposit(5)),
+        Serves::Bank | Serves::Interest => Act::Bank(BankOp::Withdraw(3)),
         Serves::Counter => Act::Count(i64::from(tag) + 1),
         Serves::Set if tag % 3 == 2 => Act::Set(OrSetOp::Remove(word(tag - 1))),
         Serves::Set => Act::Set(OrSetOp::Add(word(tag))),
         Serves::Registers => {
             let key = if tag.is_multiple_of(9) { "x".to_owned() } else { word(tag) };
-            Act::Register(RegisterOp::Put { key, value: tag.to_string() })
+            Act::Register(StoreOp::Put { key, value: tag.to_string() })
         }
+        Serves::User(all) => Act::User(all[tag as usize % all.len()]),
         Serves::Board => {
             let first = RequestId { front_end: FrontEndId(0), serial: Default::default() };
             let text = tag.to_string();
@@ -143,7 +148,7 @@ pub fn entry(serves: Serves, tag: u32) -> Entry {
     Entry { tag, op: Op { tag: 0, act } }
 }
 
-/// A text as a number.
+/// Returns a hash of a text.
 pub fn fingerprint(text: &str) -> u64 {
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, mix)

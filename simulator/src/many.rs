@@ -1,18 +1,15 @@
-//! Judges runs of thousands of updates by sums that cost what changed, not what there is.
+//! Judges runs of thousands of updates by incremental sums, whose cost depends only on the changes.
 
 use crate::{
+    driver::Driver,
     judge::{Judge, Moment, ReadBack, Step},
     ledger::{Entry, Ledger, SHOWN, Tags, entry, fingerprint},
     node::Common,
     random::Random,
     scenario::{Scenario, Task},
-    slips::Slip,
 };
-use chinwag::{
-    FrontEnd, FrontEndId, ManagerState, Message, ReplicaId, Routing, Sender, Timestamp,
-    runtime::Durability,
-};
-use chinwag_models::history::{Outcome, Question, Recorder, Verdict, judge};
+use chinwag::{ManagerState, Message, ReplicaId, Sender, Timestamp, runtime::Durability};
+use chinwag_history::{Outcome, Question, Recorder, Verdict, judge};
 use std::{collections::VecDeque, rc::Rc};
 
 mod caller;
@@ -22,20 +19,20 @@ use caller::{Causes, Happening};
 #[derive(Clone)]
 struct Known {
     ran: Tags,
-    /// How much of the order was looked at.
+    /// The number of applied updates that were already checked.
     looked_at: usize,
     replica_ts: Timestamp,
     value_ts: Timestamp,
     discarded: Timestamp,
     table: Vec<Timestamp>,
     told: Timestamp,
-    /// At the end: the value as people see it, what is left in the log, what waits, what is in the table of
-    /// executed updates though it is acknowledged.
+    /// The final state: the visible value, the remaining log, the blocked requests, and the acknowledged
+    /// identifiers that remain in the deduplication table.
     shown: String,
     left: usize,
 }
 
-/// Judges by sums.
+/// Judges a run by sums.
 pub struct Many {
     scenario: Scenario,
     common: Common,
@@ -76,19 +73,13 @@ impl Judge for Many {
         entry(self.scenario.serves, 0)
     }
 
-    fn caller(&self, client: u16) -> ManyCaller {
-        let Scenario { set, errands, serves, .. } = &self.scenario;
+    fn caller(&self, client: u16, driver: Driver<Ledger>) -> ManyCaller {
+        let Scenario { errands, serves, .. } = &self.scenario;
         let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        let group = self.common.group;
-        let mut node = FrontEnd::new(FrontEndId(client.into()), 0, group, Routing::Any);
-        node.copies = set.copies as u16;
-        if let Some(Slip::Rules(mutant)) = self.common.slip {
-            node = node.with_rules(mutant.rules);
-        }
         ManyCaller {
-            state: node.start(group.zero()),
-            node,
+            state: driver.state().clone(),
+            driver,
             serves: *serves,
             tags: tags.collect(),
             causes: Rc::clone(&self.causes),
@@ -109,8 +100,13 @@ impl Judge for Many {
         let (me, replica) = (step.me.index(), &step.state.replica);
         let grows = replica.replica_ts().covers(&self.known[me].replica_ts)
             && replica.value_ts().covers(&self.known[me].value_ts)
-            && step.state.table.iter().zip(&self.known[me].table).all(|(is, was)| is.covers(was));
-        self.must(grows, "no timestamp goes down");
+            && step
+                .state
+                .known_by_peer
+                .iter()
+                .zip(&self.known[me].table)
+                .all(|(is, was)| is.covers(was));
+        self.must(grows, "timestamps never decrease");
         if step.synced {
             self.known[me].told = replica.replica_ts().clone();
         }
@@ -154,12 +150,13 @@ impl Judge for Many {
         let first = &self.known[0];
         let all = |holds: &dyn Fn(&Known) -> bool| self.known.iter().all(holds);
         let unfinished = [
-            (all(&|k| asked.within(&k.ran)), "every update ends up executed everywhere"),
-            (all(&|k| k.value_ts == first.value_ts), "when all is quiet, all are equal"),
-            (all(&|k| k.shown == first.shown), "equal updates mean equal answers"),
+            (all(&|k| asked.within(&k.ran)), "every update is eventually applied everywhere"),
+            (all(&|k| k.value_ts == first.value_ts), "idle replicas are equal"),
+            (all(&|k| k.shown == first.shown), "replicas with equal updates give equal answers"),
             (all(&|k| k.left == 0), "the logs and the executed table end up empty"),
         ];
-        // Who does not hear a peer keeps its log for it; of what is not at rest the answer is not taken.
+        // A replica that cannot hear a peer keeps its log for it. The answer is compared only if the replica
+        // is idle.
         let judged = if moment == Moment::Spread { 2 } else { unfinished.len() };
         let broken = unfinished[..judged].iter().find(|(holds, _)| !holds);
         broken.map(|(_, what)| (*what).to_owned()).or_else(|| self.history(callers))
@@ -177,7 +174,7 @@ impl Many {
         }
     }
 
-    /// Takes in what a replica manager knows, and looks at what has run since.
+    /// Reads the state of a replica, and checks the updates that it has applied since the last call.
     fn take(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) {
         let replica = &state.replica;
         let causes = Rc::clone(&self.causes);
@@ -191,7 +188,7 @@ impl Many {
         known.replica_ts = replica.replica_ts().clone();
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
-        known.table = state.table.clone();
+        known.table = state.known_by_peer.clone();
         let forgotten =
             replica.executed().keys().filter(|id| id.serial < replica.finished(id.front_end));
         known.left = replica.log().len() + replica.pending_count();
@@ -200,9 +197,9 @@ impl Many {
             known.shown = format!("{:x}", fingerprint(&replica.value().value.value.show()));
         }
         let within = known.replica_ts.covers(&known.value_ts);
-        self.must(once, "an update is executed at most once");
-        self.must(causal, "execution respects what clients had seen");
-        self.must(within, "the value never runs ahead of the log");
+        self.must(once, "an update is applied at most once");
+        self.must(causal, "updates are applied after everything their clients had seen");
+        self.must(within, "the value contains only received updates");
     }
 
     fn judge_sends(&mut self, step: &Step<'_, Ledger>) {
@@ -229,7 +226,7 @@ impl Many {
             }
             _ => true,
         });
-        self.must(answers, "a replica manager alone takes updates and answers");
+        self.must(answers, "an isolated replica still serves clients");
     }
 
     fn judge_pairs(&mut self, me: usize) {
@@ -241,12 +238,12 @@ impl Many {
             let matters = [me, j].iter().any(|i| group.is_updatable(ReplicaId(*i as u16)));
             everywhere &= !matters || theirs.replica_ts.covers(&mine.discarded);
         }
-        self.must(true_of, "knowledge of a peer is never overestimated");
-        self.must(everywhere, "a record leaves a log only when everyone has it");
+        self.must(true_of, "a replica never overestimates the data of a peer");
+        self.must(everywhere, "a log record is discarded only after every replica has it");
     }
 
-    /// Judged by what clients saw, without a look at timestamps. Where updates are independent, their
-    /// session promises no order.
+    /// Judges the observations of clients without timestamps. Where updates are independent, their session
+    /// promises no order.
     fn history(&self, callers: &[ManyCaller]) -> Option<String> {
         if self.scenario.errands.iter().any(|e| e.what == Task::Independent) {
             return None;

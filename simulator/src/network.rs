@@ -1,4 +1,5 @@
-//! What becomes of a datagram under way. Each link throws its own dice, by the count of its datagrams.
+//! The fate of a datagram in flight. Each link has its own random numbers, which depend on the number of its
+//! datagrams.
 
 use crate::{random::Random, scenario::Setting};
 use chinwag::{
@@ -7,39 +8,39 @@ use chinwag::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where datagrams come from and go to: replica managers first, then clients.
+/// A sender or receiver: replicas first, then clients.
 pub type Place = u16;
 
-/// A datagram takes at most so many milliseconds in calm weather.
+/// The longest transit of a datagram after the end of all faults, in milliseconds.
 const CALM_MS: u64 = 10;
 
-/// One that comes again late comes after a minute at the earliest and four at the latest.
+/// The delay of a late copy, in milliseconds: the shortest and the longest.
 const LATE_MS: (u64, u64) = (60_000, 240_000);
 
-/// How often each thing happened to a datagram.
+/// The number of datagrams, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// Sent.
+    /// Sent datagrams.
     pub sent: u64,
     /// Lost by chance.
     pub lost: u64,
     /// Lost at a partition.
     pub cut: u64,
-    /// Held up at a clogged link.
+    /// Delayed by a clogged link.
     pub clogged: u64,
-    /// Came twice, soon.
+    /// Arrived twice within a short time.
     pub twice: u64,
-    /// Came once more, minutes later.
+    /// Arrived again minutes later.
     pub late: u64,
-    /// Changed on its way.
+    /// Changed in transit.
     pub corrupt: u64,
-    /// Of these, so many could still be read, and were dropped as UDP's checksum would.
+    /// Changed datagrams that could still be decoded. They were dropped, as the checksum of UDP would do.
     pub checksum: u64,
-    /// Took up to a hundred times as long.
+    /// Took up to a hundred times as long as others.
     pub stray: u64,
 }
 
-/// The links between all.
+/// The links between all replicas and clients.
 #[derive(Debug)]
 pub struct Network {
     seed: u64,
@@ -48,16 +49,18 @@ pub struct Network {
     cut: BTreeMap<(Place, Place), u64>,
     clogged: BTreeMap<(Place, Place), u64>,
     severed: BTreeSet<(Place, Place)>,
-    /// Nothing goes wrong from or to these.
+    /// The exact delay of some links, in microseconds. Other links have random delays.
+    pub fixed: BTreeMap<(Place, Place), u64>,
+    /// Replicas and clients whose datagrams are not subject to faults.
     pub favoured: Vec<Place>,
-    /// Nothing goes wrong any more.
+    /// Whether the faults have ended.
     pub calm: bool,
-    /// What happened.
+    /// Numbers of events.
     pub weather: Weather,
 }
 
 impl Network {
-    /// With nothing under way.
+    /// Creates a network without datagrams.
     pub fn new(seed: u64, set: Setting) -> Self {
         Self {
             seed,
@@ -66,47 +69,48 @@ impl Network {
             cut: BTreeMap::new(),
             clogged: BTreeMap::new(),
             severed: BTreeSet::new(),
+            fixed: BTreeMap::new(),
             favoured: Vec::new(),
             calm: false,
             weather: Weather::default(),
         }
     }
 
-    /// Nothing passes this way until then.
+    /// Drops all datagrams on this link until the given time.
     pub fn cut(&mut self, link: (Place, Place), until: u64) {
         let known = self.cut.entry(link).or_default();
         *known = until.max(*known);
     }
 
-    /// What is sent this way waits until then.
+    /// Delays all datagrams on this link until the given time.
     pub fn clog(&mut self, link: (Place, Place), until: u64) {
         let known = self.clogged.entry(link).or_default();
         *known = until.max(*known);
     }
 
-    /// Nothing passes either way until [`Network::join`].
+    /// Drops all datagrams in both directions until [`Network::join`].
     pub fn sever(&mut self, (a, b): (Place, Place)) {
         self.severed.extend([(a, b), (b, a)]);
     }
 
-    /// All links are as they should be, but for those that are severed.
+    /// Repairs all links except severed ones.
     pub fn mend(&mut self) {
         self.calm = true;
         self.cut.clear();
         self.clogged.clear();
     }
 
-    /// Severed links are whole again. Were there any?
+    /// Repairs the severed links. Returns whether there were any.
     pub fn join(&mut self) -> bool {
         !std::mem::take(&mut self.severed).is_empty()
     }
 
-    /// Is a link severed?
+    /// Returns whether a link is severed.
     pub fn is_severed(&self) -> bool {
         !self.severed.is_empty()
     }
 
-    /// When what arrives, if anything does. Moments are in microseconds.
+    /// Returns the arrival times and contents of the copies, if any arrive. Times are in microseconds.
     pub fn send<S: Service>(
         &mut self,
         now: u64,
@@ -139,21 +143,21 @@ impl Network {
         let mut arrivals = Vec::new();
         if dice.chance(self.set.twice) {
             self.weather.twice += 1;
-            arrivals.push((free + self.delay(&mut dice), bytes.clone()));
+            arrivals.push((free + self.delay(link, &mut dice), bytes.clone()));
         }
         if dice.chance(self.set.late) {
             self.weather.late += 1;
             let after = dice.between(LATE_MS.0, LATE_MS.1) * 1_000;
             arrivals.push((free + after, bytes.clone()));
         }
-        let at = free + self.delay(&mut dice);
+        let at = free + self.delay(link, &mut dice);
         match dice.chance(self.set.corrupt) {
             false => arrivals.push((at, bytes)),
             true => {
                 self.weather.corrupt += 1;
                 let changed = corrupt(&mut dice, bytes);
-                // The wire has no checksum of its own: what is changed and can still be read is left to
-                // that of UDP.
+                // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
+                // are dropped here.
                 match codec.decode::<S>(&changed) {
                     Ok(_) => self.weather.checksum += 1,
                     Err(_) => arrivals.push((at, changed)),
@@ -163,7 +167,10 @@ impl Network {
         arrivals
     }
 
-    fn delay(&mut self, dice: &mut Random) -> u64 {
+    fn delay(&mut self, link: (Place, Place), dice: &mut Random) -> u64 {
+        if let Some(delay) = self.fixed.get(&link) {
+            return *delay;
+        }
         let usual = dice.between(100, self.set.delay_ms * 1_000);
         if !dice.chance(self.set.stray) {
             return usual;

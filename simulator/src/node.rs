@@ -1,4 +1,4 @@
-//! A replica manager of a run: the deployed host, its disk, its clock, and what waits to be handled.
+//! A replica of a run: the deployed host, its disk, its clock, and its waiting datagrams.
 
 use crate::{
     disk::{SimDisk, SimStorage, Written},
@@ -8,7 +8,7 @@ use chinwag::{
     Destination, Group, Message, ReplicaId, ReplicaManager, Sender, Service,
     runtime::{
         ClusterId, Codec, DropReason, Durability, FileStorage, Host, HostConfig, HostError,
-        Identity, Observer, Recorder, StorageError, TraceHeader, WIRE_VERSION, replacement,
+        Identity, Observer, Recorder, ServiceTypes, StorageError, TraceHeader, replacement,
         udp::START_GRACE,
     },
 };
@@ -18,20 +18,21 @@ use std::{
     rc::Rc, time::Duration,
 };
 
-/// The journal grows by so much at a time: little, so that its end is met often.
+/// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
+/// the reserved space.
 pub const EXTENT: usize = 2_048;
 
-/// Datagrams that wait for a node: what comes beyond is lost, as it is in a socket's buffer.
+/// Datagrams that can wait for a replica. The others are lost, as in the buffer of a socket.
 pub const INBOX_MAX: usize = 256;
 
-/// What a host did, since it was last looked at.
+/// The messages of a host since the last check.
 #[derive(Debug)]
 pub struct Notes<S: Service> {
-    /// Messages that its handlers took.
+    /// Messages that its handlers received.
     pub received: Vec<(Sender, Message<S>)>,
-    /// Messages that it released.
+    /// Messages that it sent.
     pub sent: Vec<(Destination, Message<S>)>,
-    /// Datagrams that it dropped as unreadable.
+    /// The number of datagrams that it dropped because they were unreadable.
     pub unreadable: u64,
 }
 
@@ -41,7 +42,7 @@ impl<S: Service> Default for Notes<S> {
     }
 }
 
-/// Sees what a host does.
+/// An observer that notes the messages of a host.
 #[derive(Clone, Debug)]
 pub struct Watch<S: Service>(pub Rc<RefCell<Notes<S>>>);
 
@@ -64,50 +65,50 @@ impl<S: Service> Observer<S> for Watch<S> {
 /// A host of a run.
 pub type SimHost<S> = Host<S, SimStorage<S>, (Watch<S>, Option<Recorder>)>;
 
-/// What all hosts of a run are told.
+/// The settings that all hosts of a run share.
 #[derive(Clone, Copy, Debug)]
 pub struct Common {
-    /// Who is in the cluster at first.
+    /// The members of the cluster at the beginning.
     pub group: Group,
-    /// Who is replaced, if anybody is.
+    /// The replica that is replaced, if any.
     pub replaced: Option<ReplicaId>,
-    /// What an acknowledgement means.
+    /// The durability of acknowledged updates.
     pub durability: Durability,
-    /// How many hold an update before its client is told.
+    /// The number of replicas that must hold an update before its client gets the reply.
     pub acknowledged_by: u16,
-    /// Gossip also after so many updates.
+    /// Gossip is also sent after this many updates.
     pub batch: u32,
-    /// Records in a datagram of gossip at most; as many as fit if zero.
+    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
     pub fragment: usize,
-    /// A seeded bug.
+    /// The seeded bug, if any.
     pub slip: Option<Slip>,
 }
 
 impl Common {
-    /// Who is in the cluster, by a configuration that says who was replaced, or by one that does not. Of the
-    /// first, the places are all that there ever are.
+    /// Returns the members of the cluster before or after the replacement. The group after it has a place for
+    /// every replica that ever takes part.
     pub fn group(&self, after: bool) -> Group {
         let old = self.replaced.filter(|_| after);
         old.and_then(|old| self.group.replacing(old)).unwrap_or(self.group)
     }
 
-    /// A seeded bug of clients' drivers.
+    /// Returns the seeded bug of the clients' sessions, if any.
     pub fn client_slip(&self) -> Option<ClientSlip> {
         if let Some(Slip::Client(slip)) = self.slip { Some(slip) } else { None }
     }
 
-    /// How datagrams look, by such a configuration.
+    /// Returns the codec before or after the replacement.
     pub fn codec(&self, after: bool) -> Codec {
         let group = self.group(after);
         let codec = Codec::new(ClusterId::of("simulated", "any", group), group);
         if self.fragment == 0 { codec } else { codec.cutting(self.fragment) }
     }
 
-    /// What the directory of a replica manager says of itself.
+    /// Returns the identity in the data directory of a replica, before or after the replacement.
     pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
         let (cluster, service) = ("simulated".to_owned(), "any".to_owned());
         let (cluster_id, group) = (self.codec(after).cluster, self.group(after));
-        Identity { cluster, service, cluster_id, group, replica }
+        Identity { cluster, service, cluster_id, group, replica, types: ServiceTypes::default() }
     }
 
     fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {
@@ -119,79 +120,76 @@ impl Common {
         node
     }
 
-    fn config(&self, id: ReplicaId, speaks: u8, after: bool) -> HostConfig {
+    fn config(&self, id: ReplicaId, after: bool) -> HostConfig {
         let node = self.manager(id, after);
         let alone = self.group.replicas == 1;
         let careless = matches!(self.slip, Some(Slip::Host(HostSlip::NoGrace)));
         HostConfig {
             node,
-            codec: self.codec(after).speaking(speaks),
+            codec: self.codec(after),
             gossip_every: Duration::from_millis(100),
             grace: if alone || careless { Duration::ZERO } else { START_GRACE },
             durability: self.durability,
             acknowledged_by: self.acknowledged_by,
-            paced: true,
         }
     }
 }
 
-/// Why a replica manager that is up is not judged.
+/// The reason why a running replica is not judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspect {
-    /// Another disk was put in place of its own.
+    /// Its disk was replaced by another one.
     Swapped,
-    /// Its disk lied, and lost what was told of.
+    /// Its disk lost data that was reported as synced, and a peer knows of this data.
     LiedTo,
 }
 
-/// A replica manager of a run.
+/// A replica of a run.
 pub struct Node<S: Service> {
-    /// Which one.
+    /// The number of the replica.
     pub id: ReplicaId,
-    /// The host, while it is up.
+    /// The host, while it is running.
     pub host: Option<SimHost<S>>,
-    /// The disk, while it is down.
+    /// The disk, while the host is not running.
     pub disk: Option<SimDisk>,
-    /// The right disk, while another one is in its place.
+    /// The replica's own disk, while it runs with another one.
     pub own_disk: Option<SimDisk>,
-    /// A copy that was put away.
+    /// A saved copy of the disk.
     pub backup: Option<SimDisk>,
-    /// What the host did.
+    /// The messages of the host.
     pub notes: Rc<RefCell<Notes<S>>>,
-    /// Where each start records its steps, if that is wanted.
+    /// The directory to which each start records its steps, if any.
     pub record: Option<PathBuf>,
-    /// What it wrote.
+    /// The changes that the host has written.
     pub written: Written<S>,
-    /// Datagrams that wait.
+    /// Datagrams that wait for the next step.
     pub inbox: VecDeque<(SocketAddr, Vec<u8>)>,
-    /// It is to be refused when it next hears what its peers know.
+    /// The reason why it must refuse to serve when it hears from its peers, if there is one.
     pub suspect: Option<Suspect>,
-    /// When the next step is due, by the run's clock; none if no event stands for it.
+    /// The time of the next step on the clock of the run. `None` if no step is scheduled.
     pub due: Option<u64>,
-    /// Does nothing before that.
+    /// The replica does nothing before this time.
     pub idle_until: u64,
-    /// Each step takes so long, until then.
+    /// Each step takes the first time, until the second one.
     pub slow: (u64, u64),
-    /// A power loss or failed sync was ordered: that it stops is no surprise.
+    /// Whether the host may stop with an error, because a power loss or a failed sync was scheduled.
     pub may_stop: bool,
-    /// How long it will be down.
+    /// The time until the next restart.
     pub down_ms: u64,
-    /// Power is lost at this step of the disk after its next start.
+    /// After the next start, power is lost at this step of the disk.
     pub start_fails: Option<u64>,
-    /// The version of the wire that its program speaks.
-    pub speaks: u8,
-    /// It has been up before.
+    /// Whether it has run before.
     pub was_up: bool,
-    /// It is none of the cluster: not yet, or not any more.
+    /// Whether it is not a member of the cluster: not yet, or not any more.
     pub absent: bool,
-    /// Its configuration says who was replaced.
+    /// Whether its configuration contains the replacement.
     pub knows: bool,
-    /// It is a newcomer, and waits for its copy.
+    /// Whether it is a new replica that waits for its copy.
     pub waits: bool,
     clock: Clock,
 }
 
-/// A node's own clock: so much at a moment of the run, and how fast it runs.
+/// The clock of a replica: its reading at a moment of the run, and its speed.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     at: u64,
@@ -200,7 +198,8 @@ struct Clock {
 }
 
 impl<S: Service> Node<S> {
-    /// One that has never started, with an empty disk. Its starts record to this directory, if there is one.
+    /// Creates a replica that has never started, with an empty disk. Each start records its steps to this
+    /// directory, if there is one.
     pub fn new(id: ReplicaId, record: Option<PathBuf>) -> Self {
         Self {
             id,
@@ -219,7 +218,6 @@ impl<S: Service> Node<S> {
             may_stop: false,
             down_ms: 0,
             start_fails: None,
-            speaks: WIRE_VERSION,
             was_up: false,
             absent: false,
             knows: false,
@@ -228,7 +226,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Opens the host on this disk, as the program would; `first` at the first start only.
+    /// Opens the host on this disk, as the program does. `first` is given only for the first start.
     pub fn open(
         &mut self,
         common: &Common,
@@ -241,7 +239,7 @@ impl<S: Service> Node<S> {
         self.inbox.clear();
         (self.due, self.slow) = (None, (0, 0));
         self.may_stop = disk.disk.fails_at.is_some();
-        // A process starts with a clock of its own.
+        // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
         let disk = if first.is_none() { self.record_replacement(common, disk)? } else { disk };
         let identity = common.identity(self.id, self.knows);
@@ -256,11 +254,13 @@ impl<S: Service> Node<S> {
             service: PhantomData,
         };
         let watch = Watch(Rc::clone(&self.notes));
-        let config = common.config(self.id, self.speaks, self.knows);
+        let config = common.config(self.id, self.knows);
         let group = config.node.group;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         group.members().for_each(|peer| host.set_peer(peer, address(peer)));
+        // The time of the start is unique, so it identifies the process.
+        host.identify((now ^ (now >> 16)) as u16);
         if self.knows {
             host.set_earlier(vec![common.codec(false)]);
         }
@@ -269,7 +269,8 @@ impl<S: Service> Node<S> {
         Ok(())
     }
 
-    /// As the program does at each start.
+    /// Records the replacement in the data directory if its identity is the earlier one, as the program does
+    /// at each start.
     fn record_replacement(&self, common: &Common, disk: SimDisk) -> Result<SimDisk, HostError> {
         let earlier = common.identity(self.id, false);
         let look = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
@@ -282,14 +283,15 @@ impl<S: Service> Node<S> {
         replacement::record_in::<S, _>(storage, &node, &next)
     }
 
-    /// Has a newcomer that waited for its copy got it by now?
+    /// Returns whether the new replica has received the copy for which it waited.
     pub fn got_copy(&self) -> bool {
         self.waits && self.host.as_ref().is_some_and(|host| !host.has_no_copy())
     }
 
     fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {
         let Some(directory) = &self.record else { return Ok(None) };
-        let header = TraceHeader::of(&config.node, config.codec.cluster, MODELS_SERVICE);
+        let service = (MODELS_SERVICE, 1);
+        let header = TraceHeader::of(&config.node, config.codec.cluster, service);
         let recorder = Recorder::create(directory, &header).map_err(|error| {
             let (doing, path) = ("record to", directory.clone());
             StorageError::Io { doing, path, error }
@@ -297,38 +299,38 @@ impl<S: Service> Node<S> {
         Ok(Some(recorder?))
     }
 
-    /// Says in its recording that it ends here, in good order.
+    /// Marks the end of the recording as regular.
     pub fn finish(&mut self) {
         if let Some(recorder) = self.host.as_mut().and_then(|host| host.observer_mut().1.as_mut()) {
             let _ = recorder.finish(); // If something is missing, the file says so.
         }
     }
 
-    /// What its clock shows.
+    /// Returns the reading of its clock.
     pub fn time(&self, now: u64) -> Duration {
         let Clock { at, shows, permille } = self.clock;
         Duration::from_micros(shows + (now - at) * permille / 1_000)
     }
 
-    /// When its clock will show that, by the run's.
+    /// Returns the time of the run at which the clock will show `time`.
     pub fn moment(&self, now: u64, time: Duration) -> u64 {
         let wait = time.saturating_sub(self.time(now)).as_micros() as u64;
         now + (wait * 1_000).div_ceil(self.clock.permille)
     }
 
-    /// The clock jumps forward.
+    /// Moves the clock forward.
     pub fn jump(&mut self, now: u64, micros: u64) {
         let shows = self.time(now).as_micros() as u64 + micros;
         self.clock = Clock { at: now, shows, ..self.clock };
     }
 
-    /// The clock runs at another speed.
+    /// Changes the speed of the clock.
     pub fn drift(&mut self, now: u64, permille: u64) {
         self.jump(now, 0);
         self.clock.permille = permille;
     }
 
-    /// The disk of a host that is up.
+    /// Returns the disk of a running host.
     pub fn disk(&mut self) -> Option<&mut SimDisk> {
         self.host.as_mut().map(|host| host.storage_mut().file.disk())
     }

@@ -1,12 +1,12 @@
-//! Chance, the same on every machine and in every version: the seed of a run is all that it depends on.
+//! Random numbers that depend only on the seed, and so are the same on every machine and in every version.
 
 /// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// Chance that depends on these numbers and on nothing else, so that to leave one thing out of a run
-    /// does not change what befalls the others.
+    /// Returns a generator that depends only on these numbers. Each part of a run has its own generator, so
+    /// removing one part does not change the others.
     pub fn of(numbers: &[u64]) -> Self {
         let mut random = Self(0);
         for number in numbers {
@@ -24,22 +24,23 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which is not zero. Not quite even, which does not matter here.
+    /// Returns a number below `bound`, which must not be zero. The distribution is slightly uneven, which
+    /// does not matter here.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// A number from `least` to `most`.
+    /// Returns a number from `least` to `most`.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
         least + self.below(most - least + 1)
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with this probability, in thousandths.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }
 
-    /// One of these, of which there is at least one.
+    /// Returns one of these elements. There must be at least one.
     pub fn one<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.below(all.len() as u64) as usize]
     }

@@ -1,4 +1,4 @@
-//! A whole run: faults, then calm, in which everything must end up right within a bound of virtual time.
+//! A complete run. After a phase with faults, the replicas must converge within a limit of virtual time.
 
 use crate::{
     cluster::Cluster,
@@ -12,87 +12,88 @@ use crate::{
 };
 use std::{collections::BTreeMap, panic, path::Path};
 
-/// How long it may take in calm until all is as it should be, or one more request is answered, in
-/// milliseconds of virtual time.
+/// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
+/// time.
 pub const CONVERGE_WITHIN_MS: u64 = 60_000;
 
-/// How often it is looked whether it is, in milliseconds.
+/// The interval between two checks for convergence, in milliseconds.
 const LOOK_EVERY_MS: u64 = 100;
 
-/// How long after that what is still under way may come, in milliseconds: what is late, and what strayed.
+/// The time after convergence in which late and misdirected datagrams can still arrive, in milliseconds.
 const LATEST_MS: u64 = 260_000;
 
-/// Events of a run of few updates, and of one of many. More are a loop without a pause.
+/// The limits of events for runs of few updates and of many. More events mean a loop in which the time does
+/// not advance.
 const EVENTS_MAX: [u64; 2] = [1_000_000, 20_000_000];
 
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Nothing was broken, and all ended up right.
+    /// No property was violated, and the replicas converged.
     Sound,
-    /// This is broken.
+    /// This property was violated.
     Broken(String),
-    /// A disk that lied lost what was told of, and this was found out: there the run ends.
+    /// A disk lost confirmed data, and a replica detected this. The run ends there.
     Refused,
-    /// A disk that lied lost what was told to clients alone, which nobody can find out: there the run ends.
+    /// A disk lost data that was confirmed only to clients, which no replica can detect. The run ends there.
     Excused,
 }
 
-/// What happened, by kind.
+/// Numbers of events, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Events.
     pub events: u64,
-    /// Rounds of a host.
+    /// Rounds of hosts.
     pub steps: u64,
-    /// Of these, with more than one datagram.
+    /// Rounds with more than one datagram.
     pub batched: u64,
-    /// What clients did.
+    /// Operations of clients.
     pub errands: u64,
-    /// Requests that were repeated.
-    pub repeats: u64,
-    /// Datagrams that could not be read.
+    /// Checks of the timers of clients.
+    pub wakes: u64,
+    /// Datagrams that could not be decoded.
     pub unreadable: u64,
-    /// Datagrams that found a buffer full.
+    /// Datagrams that were lost because a buffer was full.
     pub overflown: u64,
     /// Faults, by kind.
     pub faults: BTreeMap<Kind, u64>,
-    /// Faults that would have befallen who was down, or was being watched.
+    /// Faults that were skipped, because their replica was down or had just been restored.
     pub skipped: u64,
-    /// Disks that were replaced by others that had less.
+    /// Disks that were replaced by others with less data.
     pub swapped: u64,
-    /// Replica managers that were refused, as they had to be.
+    /// Replicas that correctly refused to serve, because they had lost state.
     pub refused: u64,
-    /// Copies that newcomers took.
+    /// Copies that new replicas received.
     pub copies: u64,
-    /// Clients that waited at the end for what was lost with a replica manager.
+    /// Clients that waited at the end for updates which were lost with a replica.
     pub in_vain: u64,
-    /// Recoveries in which power was lost.
+    /// Recoveries that were interrupted by a power loss.
     pub recoveries_cut: u64,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// How it ended.
     pub end: End,
-    /// All that happened, as one number.
+    /// A hash of all events.
     pub digest: u64,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// How long it took in calm until all was right, in milliseconds.
+    /// The time until convergence after the faults, in milliseconds.
     pub healed_ms: Option<u64>,
-    /// What happened.
+    /// Numbers of events.
     pub counts: Counts,
-    /// What happened to datagrams.
+    /// Numbers of datagrams, by their fate.
     pub weather: Weather,
-    /// How often all properties were looked at.
+    /// The number of checks of all properties.
     pub looks: u64,
-    /// What happened, in words, if it was asked for.
+    /// The events in words, if they were requested.
     pub story: Vec<String>,
 }
 
-/// Runs a scenario, with a seeded bug or without, and tells its story if wanted.
+/// Runs a scenario, with or without a seeded bug. If `tells` is set, the outcome contains the events as text.
 pub fn run(scenario: &Scenario, slip: Option<Slip>, tells: bool) -> Outcome {
     match scenario.set.large {
         1 => run_with::<Many>(scenario, slip, tells, None),
@@ -100,8 +101,8 @@ pub fn run(scenario: &Scenario, slip: Option<Slip>, tells: bool) -> Outcome {
     }
 }
 
-/// The same of few updates, where every replica manager records its steps to this directory as one over UDP
-/// does: `check trace` and `check explore` read it.
+/// Runs a scenario of few updates, and records the steps of every replica to this directory in the format of
+/// real replicas. `check conformance` and `check explore` read it.
 pub fn recorded(scenario: &Scenario, slip: Option<Slip>, tells: bool, directory: &Path) -> Outcome {
     run_with::<Few>(scenario, slip, tells, Some(directory))
 }
@@ -136,7 +137,7 @@ fn run_with<J: Judge>(
     }
 }
 
-/// Returns how long it took in calm until all was right.
+/// Runs until convergence. Returns how long this took after the faults.
 fn go<J: Judge>(cluster: &mut Cluster<J>, calm_at: u64) -> Option<u64> {
     while cluster.next(calm_at) {
         bounded(cluster);
@@ -150,7 +151,7 @@ fn go<J: Judge>(cluster: &mut Cluster<J>, calm_at: u64) -> Option<u64> {
         let joined = cluster.now;
         healed = healed.max(heal(cluster, joined)?);
     }
-    // What strays or comes late must not undo it.
+    // Late and misdirected datagrams must not change the result.
     let latest = cluster.now + LATEST_MS * 1_000;
     while cluster.under_way > 0 && cluster.now < latest && cluster.next(latest) {
         bounded(cluster);
@@ -162,7 +163,8 @@ fn go<J: Judge>(cluster: &mut Cluster<J>, calm_at: u64) -> Option<u64> {
 }
 
 fn heal<J: Judge>(cluster: &mut Cluster<J>, since: u64) -> Option<u64> {
-    // A client asks one thing after the other: what it has left to ask may take longer, but no request alone.
+    // A client sends one request after the other. All remaining requests together may take longer, but no
+    // single request.
     let (mut left, mut deadline) = (usize::MAX, 0);
     for look in 0.. {
         let until = since + look * LOOK_EVERY_MS * 1_000;
@@ -189,6 +191,6 @@ fn heal<J: Judge>(cluster: &mut Cluster<J>, since: u64) -> Option<u64> {
 
 fn bounded<J: Judge>(cluster: &mut Cluster<J>) {
     if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
-        cluster.fail("nothing goes round without a pause");
+        cluster.fail("no messages circulate without a pause");
     }
 }

@@ -1,43 +1,45 @@
-//! All that a run depends on. Drawn from a seed, and written as text that can be read back: what is left
-//! when a failing run was made smaller is still a scenario.
+//! The complete description of a run. It is drawn from a seed, and has a text form that can be read again. A
+//! reduced failing run is also a scenario.
 
 use crate::{
     draw,
     fault::{Fault, Kind},
+    users,
 };
 use chinwag::{ReplicaId, runtime::Level};
 use chinwag_models::model::Serves;
 use std::fmt;
 
-/// Replica managers of a run.
+/// The largest number of replicas.
 pub const REPLICAS_MAX: u16 = 9;
 
-/// Clients of a run.
+/// The largest number of clients.
 pub const CLIENTS_MAX: u16 = 12;
 
-/// What comes before a line that begins so is not the scenario, but what was said of the run it came from.
+/// The scenario begins after a line that begins with these words. The lines before it describe the original
+/// run.
 pub const SCENARIO_BEGINS: &str = "# the scenario";
 
-/// Lines of a scenario's text.
+/// The largest number of lines in the text of a scenario.
 pub const LINES_MAX: usize = 100_000;
 
-/// A moment, a length of time: no more than a day, in milliseconds.
+/// The largest time and duration, in milliseconds: one day.
 pub const MILLISECONDS_MAX: u64 = 86_400_000;
 
-/// All that a run depends on.
+/// The complete input of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
-    /// Throws the dice of the network and of power loss.
+    /// The seed of the network and of power losses.
     pub seed: u64,
-    /// A number for each: see [`Setting::NAMES`].
+    /// The numeric settings: see [`Setting::NAMES`].
     pub set: Setting,
     /// The service that is replicated.
     pub serves: Serves,
-    /// What an acknowledgement means.
+    /// The durability of acknowledged updates.
     pub level: Level,
-    /// What the clients do, in the order of time.
+    /// The operations of clients, by time.
     pub errands: Vec<Errand>,
-    /// What goes wrong, in the order of time.
+    /// The faults, by time.
     pub faults: Vec<Fault>,
 }
 
@@ -48,69 +50,69 @@ macro_rules! settings {
         pub struct Setting { $($(#[$doc])* pub $name: u64,)* }
 
         impl Setting {
-            /// Their names, and the least and the most that each may be.
+            /// The names of the settings, each with its smallest and largest value.
             pub const NAMES: &[(&str, u64, u64)] = &[$((stringify!($name), $least, $most),)*];
 
-            /// All, in the order of the names.
+            /// Returns all settings, in the order of the names.
             pub fn all(&mut self) -> Vec<&mut u64> { vec![$(&mut self.$name,)*] }
         }
     };
 }
 
 settings! {
-    /// Replica managers.
+    /// The number of replicas.
     replicas: 1..=9;
-    /// Of these, so many take updates.
+    /// The number of replicas that accept updates.
     updatable: 1..=9;
-    /// Clients.
+    /// The number of clients.
     clients: 1..=12;
-    /// To how many replica managers a client sends each update at once.
+    /// The number of replicas to which a client sends each update at once.
     copies: 1..=3;
-    /// Gossip also after so many updates; never if zero.
+    /// Gossip is also sent after this many updates. If zero, only the timer sends it.
     batch: 0..=64;
-    /// How many replica managers must hold an update before its client is told.
+    /// The number of replicas that must hold an update before its client gets the reply.
     acknowledged_by: 1..=9;
-    /// When nothing goes wrong any more, in milliseconds.
+    /// The end of all faults, in milliseconds.
     calm_ms: 0..=86_400_000;
-    /// Of a thousand datagrams, so many are lost.
+    /// Lost datagrams in a thousand.
     loss: 0..=1000;
-    /// So many come twice.
+    /// Datagrams in a thousand that arrive twice.
     twice: 0..=1000;
-    /// So many come once more, minutes later.
+    /// Datagrams in a thousand that arrive again minutes later.
     late: 0..=1000;
-    /// So many are changed or cut.
+    /// Datagrams in a thousand that are changed or cut.
     corrupt: 0..=1000;
-    /// So many take up to a hundred times as long as others.
+    /// Datagrams in a thousand that take up to a hundred times as long as others.
     stray: 0..=1000;
-    /// A datagram takes so many milliseconds at most, if it does not stray.
+    /// The longest transit of other datagrams, in milliseconds.
     delay_ms: 1..=10_000;
-    /// A datagram of gossip carries so many records at most; as many as fit if zero.
+    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
     fragment: 0..=64;
     /// 1: thousands of updates, judged by sums; 0: a few, judged by every property.
     large: 0..=1;
 }
 
-/// What a client does at a moment.
+/// An operation of a client at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Errand {
     /// When, in milliseconds.
     pub at_ms: u64,
     /// Which client.
     pub client: u16,
-    /// What.
+    /// The operation.
     pub what: Task,
 }
 
-/// What a client does.
+/// An operation of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// It asks for an update.
+    /// The client sends an update.
     Update,
-    /// For one that builds on none of its own that is under way.
+    /// The client sends an update that does not depend on its own outstanding updates.
     Independent,
-    /// It asks a question.
+    /// The client sends a query.
     Query,
-    /// It tells another client what it knows of.
+    /// The client sends its timestamp to another client.
     Tell(u16),
 }
 
@@ -120,30 +122,32 @@ const SERVICES: &[(Serves, &str)] = &[
     (Serves::Set, "set"),
     (Serves::Registers, "registers"),
     (Serves::Board, "board"),
+    (Serves::Bank, "bank"),
 ];
 
 const LEVELS: &[(Level, &str)] =
-    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Memory, "memory")];
+    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Memory, "os")];
 
 impl Scenario {
-    /// What this seed stands for, with thousands of updates or with a few.
+    /// Returns the scenario of this seed, with thousands of updates or with a few.
     pub fn of_seed(seed: u64, large: bool) -> Self {
-        draw::scenario(seed, large)
+        let scenario = draw::scenario(seed, large);
+        Self { serves: users::operations(seed).unwrap_or(scenario.serves), ..scenario }
     }
 
-    /// How many updates the clients ask for.
+    /// Returns the number of updates that the clients send.
     pub fn updates(&self) -> usize {
         let is_update = |e: &&Errand| matches!(e.what, Task::Update | Task::Independent);
         self.errands.iter().filter(is_update).count()
     }
 
-    /// Who is replaced, if anybody is.
+    /// Returns the replaced replica, if any.
     pub fn replaced(&self) -> Option<ReplicaId> {
         let fault = self.faults.iter().find(|fault| fault.kind == Kind::Replace);
         fault.map(|fault| ReplicaId(fault.who))
     }
 
-    /// Reads the text back.
+    /// Reads the text form.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut scenario = draw::scenario(0, false);
         (scenario.errands, scenario.faults) = (Vec::new(), Vec::new());
@@ -168,6 +172,11 @@ impl Scenario {
     fn line(&mut self, words: &[&str]) -> Result<(), String> {
         match words {
             [] => {}
+            ["service", "model", model] => {
+                let there = users::operations(whole(model, u64::MAX)?);
+                self.serves =
+                    there.ok_or("only the program of that service can run this scenario")?;
+            }
             ["service", name] => self.serves = known(SERVICES, name)?,
             ["durability", name] => self.level = known(LEVELS, name)?,
             ["seed", value] => self.seed = whole(value, u64::MAX)?,
@@ -204,7 +213,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// What one line alone does not show.
+    /// Checks the constraints between several lines.
     fn sound(&self) -> Result<(), String> {
         let Setting { replicas, updatable, clients, acknowledged_by, large, .. } = self.set;
         if updatable > replicas || acknowledged_by > updatable {
@@ -238,7 +247,8 @@ impl Scenario {
         }
     }
 
-    /// One at most, where all others can be reached and judged.
+    /// Checks the conditions of a replacement: there is at most one, and all other replicas can be reached
+    /// and judged.
     fn can_be_replaced(&self) -> Result<(), String> {
         let count = |kind| self.faults.iter().filter(|fault| fault.kind == kind).count();
         let Setting { replicas, updatable, large, .. } = self.set;
@@ -258,8 +268,8 @@ impl Scenario {
         Err(wrong.into())
     }
 
-    /// Links may be severed only where updates still reach everyone, and whoever must hold them. A read-only
-    /// replica manager passes nothing on.
+    /// Links may be severed only if updates still reach all replicas, and the replicas that must acknowledge
+    /// them. Read-only replicas forward nothing.
     fn is_connected(&self) -> Result<(), String> {
         let severed: Vec<_> = self.faults.iter().filter(|f| f.kind == Kind::Sever).collect();
         if severed.is_empty() {
@@ -289,7 +299,7 @@ impl Scenario {
         }
         match reached.len() == usize::from(replicas) {
             true => Ok(()),
-            false => Err("the links that are severed part the replica managers for good: leave \
+            false => Err("the links that are severed part the replicas for good: leave \
                           one of them"
                 .into()),
         }
@@ -312,7 +322,10 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
-        writeln!(f, "service {}", name(self.serves).unwrap_or("transcript"))?;
+        match self.serves {
+            Serves::User(_) => writeln!(f, "service model {}", users::number(self.serves))?,
+            serves => writeln!(f, "service {}", name(serves).unwrap_or("transcript"))?,
+        }
         writeln!(f, "durability {}", self.level)?;
         let mut set = self.set;
         for ((name, ..), value) in Setting::NAMES.iter().zip(set.all()) {

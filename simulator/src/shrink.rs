@@ -1,5 +1,5 @@
-//! Makes a failing run smaller: leaves out faults, errands, clients and replica managers, and calms the
-//! weather, as long as the same thing is broken (delta debugging, Zeller and Hildebrandt, TSE 2002).
+//! Reduces a failing run: removes faults, requests, clients and replicas, and reduces the faults of the
+//! network, as long as the same property is violated (delta debugging, Zeller and Hildebrandt, TSE 2002).
 
 use crate::{
     run::{End, run},
@@ -7,13 +7,13 @@ use crate::{
     slips::Slip,
 };
 
-/// Seeds that are tried for a smaller cluster: its own, and others.
+/// Seeds to try for a smaller cluster: the run's own, and others.
 const DICE: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(4)];
 
-/// Runs that are spent on it.
+/// The largest number of runs to reduce one failure.
 pub const RUNS_MAX: u64 = 600;
 
-/// The smallest scenario that was found to break the same, and how many runs that took.
+/// Returns the smallest scenario that violates the same property, and the number of runs.
 pub fn shrink(scenario: &Scenario, slip: Option<Slip>) -> (Scenario, u64) {
     let End::Broken(what) = run(scenario, slip, false).end else { return (scenario.clone(), 1) };
     let mut shrinker = Shrinker { best: scenario.clone(), slip, what: gist(&what), runs: 1 };
@@ -26,7 +26,7 @@ pub fn shrink(scenario: &Scenario, slip: Option<Slip>) -> (Scenario, u64) {
     }
 }
 
-/// The promise, without the particulars of this run.
+/// Returns the violated property, without the details of this run.
 fn gist(what: &str) -> String {
     what.split([':', '(']).next().unwrap_or_default().trim().to_owned()
 }
@@ -43,7 +43,7 @@ impl Shrinker {
         self.lists(|scenario| &mut scenario.faults);
         self.lists(|scenario| &mut scenario.errands);
         self.settings();
-        // The dice fall otherwise in a smaller cluster, so some are thrown anew.
+        // Random events differ in a smaller cluster, so several seeds are tried.
         for count in 1..self.best.set.replicas {
             if DICE.iter().any(|seed| self.with_replicas(count, *seed)) {
                 break;
@@ -52,7 +52,7 @@ impl Shrinker {
         while self.without_a_client() {}
     }
 
-    /// Is this one broken in the same way? Then it is the best one from now on.
+    /// Keeps this scenario as the best one if it fails in the same way. Returns whether it does.
     fn tries(&mut self, scenario: Scenario) -> bool {
         if self.runs >= RUNS_MAX || Scenario::parse(&scenario.to_string()).is_err() {
             return false;
@@ -66,7 +66,7 @@ impl Shrinker {
         same
     }
 
-    /// Leaves out longer and shorter pieces of a list.
+    /// Removes parts of a list, from long ones to short ones.
     fn lists<T: Clone>(&mut self, list: fn(&mut Scenario) -> &mut Vec<T>) {
         let mut size = list(&mut self.best).len();
         while size > 0 {
@@ -123,7 +123,7 @@ impl Shrinker {
         fewer.set.replicas = last;
         fewer.set.updatable = fewer.set.updatable.min(last);
         fewer.set.acknowledged_by = fewer.set.acknowledged_by.min(fewer.set.updatable);
-        // The newcomer comes after all others, however many they are.
+        // The new replica has the highest number, so its number changes with the size of the cluster.
         for fault in fewer.faults.iter_mut().filter(|fault| !fault.kind.is_clients()) {
             let is_newcomer = u64::from(fault.who) == self.best.set.replicas;
             fault.who = if is_newcomer { last as u16 } else { fault.who };
@@ -133,7 +133,7 @@ impl Shrinker {
         self.tries(fewer)
     }
 
-    /// Without one that does nothing; those after it move up.
+    /// Removes one client without requests, and renumbers the later ones. Returns whether there was one.
     fn without_a_client(&mut self) -> bool {
         let busy = |scenario: &Scenario, client: u16| {
             scenario

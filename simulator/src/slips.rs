@@ -1,5 +1,5 @@
-//! Seeded bugs outside the protocol: of hosts, of the wire, of storage and of disks. Those of the protocol
-//! are in the catalogue (`chinwag_models::mutants`).
+//! Seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
+//! `chinwag_models::mutants` contains those of the protocol.
 
 use chinwag::{
     Message, RequestId, Serial, Service, Timestamp,
@@ -8,118 +8,118 @@ use chinwag::{
 use chinwag_models::{
     mutants::{Fate, MUTANTS, Mutant},
     party::Disk,
+    properties::is_of_a_step,
 };
 
 /// A seeded bug of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskSlip {
-    /// Of two syncs, one does nothing.
+    /// Every second sync does nothing.
     SyncsEverySecondTime,
-    /// A directory that is synced is not.
+    /// A sync of the directory does nothing.
     NamesAreNotSynced,
 }
 
 /// A seeded bug between a host and its storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageSlip {
-    /// A sync does nothing.
+    /// A sync of the storage does nothing.
     NeverSyncs,
-    /// A batch is written when the next one comes.
+    /// A batch is written only when the next one arrives.
     WritesLater,
-    /// What gossip brought is not journalled.
+    /// Records from gossip are not written to the journal.
     ForgetsGossip,
-    /// Recovery takes the last batch for torn.
+    /// Recovery treats the last batch as incomplete.
     DropsTheLastBatch,
-    /// Recovery does not read the image.
+    /// Recovery ignores the image.
     ForgetsTheImage,
-    /// Recovery reads the image and no more.
+    /// Recovery ignores the journal if there is an image.
     ForgetsTheJournal,
-    /// Room for a batch is not looked for beforehand.
+    /// The storage does not check for free space before it writes a batch.
     ReservesNothing,
-    /// A checkpoint does nothing: the host takes for synced what it should have covered.
+    /// A checkpoint does nothing, but the host treats the data that it should contain as synced.
     SkipsCheckpoints,
-    /// Recovery empties the journal before it writes it once more.
+    /// Recovery empties the journal before it writes the same data again.
     RecoversByWritingAnew,
 }
 
-/// A seeded bug of a client's driver.
+/// A seeded bug of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientSlip {
-    /// A client that comes back numbers its requests from the beginning.
+    /// A client that returns numbers its requests from the beginning again.
     ForgetsItsNumbers,
-    /// A process that goes on with a session does so under the incarnation of the one before.
+    /// A process that continues a session keeps the incarnation of the previous process.
     KeepsItsIncarnation,
 }
 
 /// A seeded bug of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostSlip {
-    /// It does not ask its peers whether it has lost state.
+    /// The host does not ask its peers whether it has lost state.
     NoGrace,
-    /// It does not listen to what its peers know of it.
+    /// The host ignores the reports of its peers about its own updates.
     IgnoresKnown,
-    /// It never looks at its timers.
+    /// The host never checks its timers.
     NoTimers,
-    /// Of the datagrams that it should send, only the first leaves.
+    /// The host sends only the first of several datagrams.
     FirstDatagramOnly,
-    /// It stops when something cannot be read.
+    /// The host stops at an unreadable datagram.
     StopsAtGarbage,
 }
 
-/// A seeded bug of the wire: what it does to each packet that a node sends.
+/// A seeded bug of the wire format, which changes each packet that a node sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireSlip {
-    /// Every fragment of gossip is taken for a complete message.
+    /// Every fragment of gossip is marked as the last one.
     AllComplete,
-    /// The last fragment is not marked.
+    /// No fragment of gossip is marked as the last one.
     NoneComplete,
-    /// Nobody asks for a receipt.
+    /// Gossip never asks for a receipt.
     NobodyAsks,
-    /// The first record of a gossip message is left out.
+    /// The first record of each gossip message is missing.
     SkipsARecord,
-    /// What an update or a query builds on is left out.
+    /// The dependencies of updates and queries are missing.
     NoPast,
     /// An update acknowledges itself.
     AcknowledgesItself,
-    /// The timestamp of a reply is left out.
+    /// The timestamp of a reply is missing.
     NoReplyTimestamp,
-    /// The timestamp of an answer is left out.
+    /// The timestamp of an answer is missing.
     NoAnswerTimestamp,
-    /// The number of a request is cut to two bits.
+    /// The number of each request is reduced to two bits.
     ShortNumbers,
-    /// A timestamp's first two entries change places in a reply.
+    /// The first two entries of a reply's timestamp are exchanged.
     SwapsEntries,
-    /// The newest version is written to everyone.
-    NewestToAll,
 }
 
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
 pub enum Slip {
-    /// One of the catalogue's, of the protocol or of the driver.
+    /// A bug of the catalogue, in the protocol or in a client's session.
     Rules(&'static Mutant),
-    /// Of the host.
+    /// A bug of a host.
     Host(HostSlip),
-    /// Of the wire.
+    /// A bug of the wire format.
     Wire(WireSlip),
-    /// Of storage.
+    /// A bug of the storage.
     Storage(StorageSlip),
-    /// Of the disk.
+    /// A bug of a disk.
     Disk(DiskSlip),
-    /// Of a client.
+    /// A bug of a client.
     Client(ClientSlip),
 }
 
-/// Those that are not in the catalogue, by name; and why nobody can tell it from what is right, if so.
+/// The seeded bugs that are not in the catalogue, by name. The last field states why a bug has no observable
+/// effect, if it has none.
 #[rustfmt::skip]
 const OWN: &[(&str, Slip, Option<&str>)] = &[
     ("host: starts without a grace", Slip::Host(HostSlip::NoGrace), None),
-    ("host: ignores what peers know of it", Slip::Host(HostSlip::IgnoresKnown), None),
+    ("host: ignores its peers' reports", Slip::Host(HostSlip::IgnoresKnown), None),
     ("host: never looks at its timers", Slip::Host(HostSlip::NoTimers), None),
     ("host: sends one datagram of many", Slip::Host(HostSlip::FirstDatagramOnly), None),
     ("host: stops at garbage", Slip::Host(HostSlip::StopsAtGarbage), None),
     ("wire: every fragment is complete", Slip::Wire(WireSlip::AllComplete), None),
-    ("wire: no fragment is complete", Slip::Wire(WireSlip::NoneComplete), Some("gossip without records says the same later")),
+    ("wire: no fragment is complete", Slip::Wire(WireSlip::NoneComplete), None),
     ("wire: nobody asks for receipts", Slip::Wire(WireSlip::NobodyAsks), None),
     ("wire: leaves out a record", Slip::Wire(WireSlip::SkipsARecord), None),
     ("wire: leaves out the past", Slip::Wire(WireSlip::NoPast), None),
@@ -128,10 +128,9 @@ const OWN: &[(&str, Slip, Option<&str>)] = &[
     ("wire: leaves out answers' timestamps", Slip::Wire(WireSlip::NoAnswerTimestamp), None),
     ("wire: cuts numbers", Slip::Wire(WireSlip::ShortNumbers), None),
     ("wire: swaps entries", Slip::Wire(WireSlip::SwapsEntries), None),
-    ("wire: writes the newest version to all", Slip::Wire(WireSlip::NewestToAll), None),
     ("storage: never syncs", Slip::Storage(StorageSlip::NeverSyncs), None),
     ("storage: writes later", Slip::Storage(StorageSlip::WritesLater), None),
-    ("storage: forgets what gossip brought", Slip::Storage(StorageSlip::ForgetsGossip), None),
+    ("storage: forgets updates from gossip", Slip::Storage(StorageSlip::ForgetsGossip), None),
     ("storage: drops the last batch", Slip::Storage(StorageSlip::DropsTheLastBatch), None),
     ("storage: forgets the image", Slip::Storage(StorageSlip::ForgetsTheImage), None),
     ("storage: forgets the journal", Slip::Storage(StorageSlip::ForgetsTheJournal), None),
@@ -144,14 +143,18 @@ const OWN: &[(&str, Slip, Option<&str>)] = &[
     ("disk: does not sync names", Slip::Disk(DiskSlip::NamesAreNotSynced), None),
 ];
 
-/// All seeded bugs, by name, and why it is none, if so.
+/// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
 pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
-    let of_the_catalogue = MUTANTS.iter().map(|mutant| {
+    // `check` judges bugs that are visible in a single step. The simulator judges only the consequences of
+    // steps.
+    let shows = |m: &&Mutant| !matches!(m.fate, Fate::Dies { by, .. } if is_of_a_step(by));
+    let of_the_catalogue = MUTANTS.iter().filter(shows).map(|mutant| {
         let slip = match mutant.disk {
             Disk::Honest => Slip::Rules(mutant),
             Disk::Hasty => Slip::Storage(StorageSlip::WritesLater),
             Disk::Lying => Slip::Storage(StorageSlip::NeverSyncs),
             Disk::Forgetful => Slip::Storage(StorageSlip::ForgetsGossip),
+            Disk::Drops(_) => unreachable!("these are found out in single steps"),
         };
         let why = match mutant.fate {
             Fate::Equivalent(why) => Some(why),
@@ -164,17 +167,13 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
 }
 
 impl WireSlip {
-    /// The datagram as the bug would have it. What cannot be encoded any more is lost.
+    /// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
     pub fn change<S: Service>(self, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
-        if self == Self::NewestToAll {
-            return codec.towards(codec.speaks()).encode(sender, &packet).ok();
-        }
         let Packet::Message(message) = packet else { return Some(bytes) };
         let zero = codec.group.zero();
         let changed = self.message(message, &zero);
-        // In the form in which it was written: nothing else is changed.
-        codec.towards(codec.spoken(&bytes)).encode(sender, &Packet::Message(changed)).ok()
+        codec.encode(sender, &Packet::Message(changed)).ok()
     }
 
     fn message<S: Service>(self, message: Message<S>, zero: &Timestamp) -> Message<S> {
@@ -209,8 +208,8 @@ impl WireSlip {
                     Serial { number: update.id.serial.number + 1, ..update.id.serial };
                 Message::Update(update)
             }
-            (Self::NoReplyTimestamp, Message::UpdateReply { id, .. }) => {
-                Message::UpdateReply { id, ts: zero.clone() }
+            (Self::NoReplyTimestamp, Message::UpdateReply { id, decided, .. }) => {
+                Message::UpdateReply { id, ts: zero.clone(), decided }
             }
             (Self::NoAnswerTimestamp, Message::QueryReply { id, answer, .. }) => {
                 Message::QueryReply { id, ts: zero.clone(), answer }
@@ -219,10 +218,10 @@ impl WireSlip {
                 update.id = short(update.id);
                 Message::Update(update)
             }
-            (Self::SwapsEntries, Message::UpdateReply { id, ts }) if ts.len() > 1 => {
-                let entries: Vec<_> = ts.entries().map(|(_, count)| count).collect();
+            (Self::SwapsEntries, Message::UpdateReply { id, ts, decided }) if ts.len() > 1 => {
+                let entries: Vec<_> = ts.counts().collect();
                 let swapped = [entries[1], entries[0]].into_iter().chain(entries[2..].to_vec());
-                Message::UpdateReply { id, ts: swapped.collect() }
+                Message::UpdateReply { id, ts: swapped.collect(), decided }
             }
             (_, message) => message,
         }

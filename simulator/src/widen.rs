@@ -1,20 +1,20 @@
-//! What hosts of before a replacement did, told in the timestamps of after it: the judge sees one cluster, in
-//! which the newcomer's entry was there from the start and had counted nothing.
+//! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the judge
+//! sees one cluster, in which the new replica's entry always existed and was zero.
 
 use crate::{judge::Step, node::Notes};
-use chinwag::{Change, Gossip, Group, LogRecord, ManagerState, Message, Service, Timestamp};
+use chinwag::{Change, Gossip, Group, ManagerState, Message, Sequencing, Service};
 use std::sync::Arc;
 
-/// What a host did, in the timestamps of this group.
+/// The step of a host, in the timestamps of the new group.
 pub struct Wide<S: Service> {
-    /// What it knows.
+    /// The state after the step.
     pub state: ManagerState<S>,
     notes: Notes<S>,
     written: Vec<Vec<Change<S>>>,
 }
 
 impl<S: Service> Wide<S> {
-    /// Of this step.
+    /// Translates this step.
     pub fn of(step: &Step<'_, S>, group: Group) -> Self {
         let entries = usize::from(group.updatable);
         let received =
@@ -28,7 +28,7 @@ impl<S: Service> Wide<S> {
         }
     }
 
-    /// The step as it looks then.
+    /// Returns the translated step.
     pub fn step(&self, step: &Step<'_, S>) -> Step<'_, S> {
         let Step { me, synced, truly_synced, stopped, .. } = *step;
         let (state, notes, written) = (&self.state, &self.notes, &self.written[..]);
@@ -36,32 +36,28 @@ impl<S: Service> Wide<S> {
     }
 }
 
-/// What a replica manager knows, in the timestamps of this group.
+/// Translates the state of a replica into the timestamps of this group.
 pub fn state<S: Service>(state: &ManagerState<S>, group: Group) -> ManagerState<S> {
     let (entries, rows) = (usize::from(group.updatable), usize::from(group.replicas));
     let mut wide = state.clone();
     wide.replica = state.replica.widened(entries);
-    wide.table.iter_mut().for_each(|row| *row = row.widened(entries));
-    wide.table.resize(rows, group.zero());
-    wide.owed.resize(rows, false);
+    wide.known_by_peer.iter_mut().for_each(|row| *row = row.widened(entries));
+    wide.known_by_peer.resize(rows, group.zero());
+    wide.pending_acks.resize(rows, false);
     wide.waiting.values_mut().for_each(|query| query.prev = query.prev.widened(entries));
     wide
-}
-
-fn record<S: Service>(record: &Arc<LogRecord<S>>, entries: usize) -> Arc<LogRecord<S>> {
-    let mut wide = LogRecord::clone(record);
-    let all: [&mut Timestamp; 2] = [&mut wide.ts, &mut wide.update.prev];
-    all.into_iter().for_each(|ts| *ts = ts.widened(entries));
-    Arc::new(wide)
 }
 
 fn change<S: Service>(change: &Change<S>, entries: usize) -> Change<S> {
     match change {
         Change::Log { replica_ts, records } => Change::Log {
             replica_ts: replica_ts.widened(entries),
-            records: records.iter().map(|r| record(r, entries)).collect(),
+            records: records.iter().map(|r| Arc::new(r.widened(entries))).collect(),
         },
         Change::Discard { upto } => Change::Discard { upto: upto.widened(entries) },
+        Change::Join { view } => Change::Join { view: *view },
+        Change::RaiseBarrier { position } => Change::RaiseBarrier { position: *position },
+        Change::Accept { proposal } => Change::Accept { proposal: proposal.widened(entries) },
     }
 }
 
@@ -75,11 +71,21 @@ fn message<S: Service>(message: &Message<S>, entries: usize) -> Message<S> {
         | Message::Pull { replica_ts: ts }
         | Message::Query { prev: ts, .. } => *ts = ts.widened(entries),
         Message::Gossip(Gossip { log, ts, table, .. }) => {
-            log.iter_mut().for_each(|r| *r = record(r, entries));
+            log.iter_mut().for_each(|r| *r = Arc::new(r.widened(entries)));
             *ts = ts.widened(entries);
             table.iter_mut().for_each(|row| *row = row.widened(entries));
         }
         Message::Refused { .. } => {}
+        Message::Sequencing(vote) => match vote {
+            Sequencing::Forward(update) => update.prev = update.prev.widened(entries),
+            Sequencing::Joined { accepted: Some(proposal), .. } | Sequencing::Propose(proposal) => {
+                *proposal = proposal.widened(entries);
+            }
+            Sequencing::BarrierRaised { replica_ts, .. } => {
+                *replica_ts = replica_ts.widened(entries);
+            }
+            _ => {}
+        },
     }
     wide
 }

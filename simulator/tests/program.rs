@@ -1,4 +1,4 @@
-//! The program `simulate`: what its exit codes and its output promise.
+//! The exit codes and the output of the program `simulate`.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ fn simulate(words: &[&str]) -> Output {
 }
 
 #[test]
-fn seeds_that_do_not_exist_are_refused_and_not_counted_as_sound() {
+fn seeds_that_do_not_exist_are_rejected() {
     for words in [
         &["--seeds", "0"][..],
         &["--seed", "18446744073709551615", "--seeds", "2"],
@@ -25,7 +25,7 @@ fn seeds_that_do_not_exist_are_refused_and_not_counted_as_sound() {
 }
 
 #[test]
-fn a_failing_run_is_printed_as_a_scenario_that_fails_again() {
+fn failing_run_is_printed_as_a_failing_scenario() {
     let bug = "answers too early";
     let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -47,7 +47,7 @@ fn a_failing_run_is_printed_as_a_scenario_that_fails_again() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn what_cannot_be_said_is_no_success() {
+fn unwritable_output_is_an_error() {
     let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
     let output = command.args(["--seed", "7"]).stdout(full).output().expect("the binary exists");
@@ -57,7 +57,7 @@ fn what_cannot_be_said_is_no_success() {
 }
 
 #[test]
-fn the_last_seed_that_there_is_can_be_run() {
+fn last_possible_seed_can_be_run() {
     for (seed, seeds) in [("18446744073709551615", "1"), ("18446744073709551614", "2")] {
         let output = simulate(&["--seed", seed, "--seeds", seeds]);
         assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,11 +1,11 @@
-//! That a replica manager is replaced while clients go on, and what is lost with it.
+//! Replacement of a replica while clients continue, and the updates that are lost with it.
 
+use crate::support;
 use chinwag_simulator::{End, Outcome, Scenario, fault::Kind, run, shrink::shrink};
 
-mod support;
 use support::{broken, slip};
 
-/// Three replica managers, two clients that write and read before and after `rest`.
+/// Returns a scenario of three replicas and two clients that write and read before and after `rest`.
 fn set_of_three(rest: &str) -> Scenario {
     let text = format!(
         "seed 7\nservice set\ndurability fsync\nreplicas 3\nupdatable 3\nclients 2\ncopies 1\n\
@@ -21,7 +21,7 @@ fn told(outcome: &Outcome, what: &str) -> bool {
 }
 
 #[test]
-fn one_that_is_lost_is_replaced_and_sessions_go_on() {
+fn sessions_continue_after_a_replacement() {
     for old in 0..3 {
         let outcome = run(&set_of_three(&format!("fault 3000 replace {old} 0 1000")), None, true);
         assert_eq!(outcome.end, End::Sound, "rm{old}");
@@ -31,25 +31,25 @@ fn one_that_is_lost_is_replaced_and_sessions_go_on() {
 }
 
 #[test]
-fn one_that_runs_on_is_told_that_it_was_replaced_and_ends() {
-    // What it takes in meanwhile, it would say to those who do not hear it any more.
+fn replaced_replica_that_still_runs_stops() {
+    // The replica can send the updates that it accepts now only to peers that ignore it.
     let unheard = "do 3200 0 update\ndo 3250 0 update\nfault 3000 replace 0 1 1000";
     let outcome = run(&set_of_three(unheard), None, true);
     assert_eq!(outcome.end, End::Sound);
     assert!(told(&outcome, "rm0 stops") && told(&outcome, "was replaced"), "{:?}", outcome.story);
 }
 
-/// A mistake of the simulator's own: it went on to wait until the empty disk would be refused.
+/// A regression test of the simulator, which waited forever for the replica to detect its empty disk.
 #[test]
-fn one_that_runs_on_with_an_empty_disk_is_told_so_too() {
+fn replaced_replica_with_an_empty_disk_stops() {
     let wiped = "do 2900 0 update\nfault 3000 replace 0 1 5000\nfault 5000 wipe 0 0 1000";
     assert_eq!(run(&set_of_three(wiped), None, false).end, End::Sound);
 }
 
-/// At each step of the disk while each member records who was replaced, the power goes; and the newcomer
-/// takes its copy all the same.
+/// Power loss at each step of the disk while each member records the replacement. The new replica still gets
+/// its copy.
 #[test]
-fn power_that_is_lost_while_a_replacement_is_recorded_loses_nothing() {
+fn power_loss_during_a_replacement_loses_nothing() {
     let mut cut = 0;
     for step in 1..=32 {
         let fault = format!("fault 3000 replace 0 {} 1000", 2 * step);
@@ -61,9 +61,10 @@ fn power_that_is_lost_while_a_replacement_is_recorded_loses_nothing() {
     assert_eq!(cut, CUT, "of 64 recordings, so many are not over before their step");
 }
 
-const CUT: u64 = 52;
+const CUT: u64 = 36;
 
-/// While nobody but client 0 hears rm0, it has updates acknowledged by that one alone; then that one is lost.
+/// Only client 0 can reach rm0. It gets updates acknowledged by this replica alone, and then the replica is
+/// lost.
 fn unheard(acknowledged_by: u16) -> Scenario {
     set_of_three(&format!(
         "acknowledged_by {acknowledged_by}\ndo 2000 0 update\ndo 2100 0 update\n\
@@ -71,9 +72,10 @@ fn unheard(acknowledged_by: u16) -> Scenario {
     ))
 }
 
-/// Whatever it asks for from then on waits, and nobody makes it up. The other client is served.
+/// All later requests of the client that has seen the lost updates are blocked, and no replica invents an
+/// answer. The other client is served.
 #[test]
-fn who_has_seen_what_is_lost_waits_and_all_others_go_on() {
+fn only_clients_that_saw_lost_updates_are_blocked() {
     let lost = run(&unheard(1), None, false);
     let mut kept = unheard(1);
     kept.faults.retain(|fault| fault.kind != Kind::Partition);
@@ -83,13 +85,14 @@ fn who_has_seen_what_is_lost_waits_and_all_others_go_on() {
 }
 
 #[test]
-fn what_two_hold_when_it_is_acknowledged_is_not_lost_with_one() {
+fn update_on_two_replicas_survives_the_loss_of_one() {
     let outcome = run(&unheard(2), None, false);
     assert_eq!(outcome.end, End::Sound);
     assert_eq!(outcome.counts.in_vain, 0);
 }
 
-/// A process ends with an update under way; the next one goes on with its session, under another incarnation.
+/// The process of a client ends while an update is outstanding. The next process continues the session with
+/// another incarnation.
 #[test]
 fn sessions_go_on_in_other_processes() {
     let ends = "do 2000 1 update\nfault 2001 renew 1 0 0\ndo 2002 1 update\nfault 2500 renew 0 0 0";
@@ -104,14 +107,16 @@ fn sessions_go_on_in_other_processes() {
 fn a_failing_replacement_is_made_small() {
     let name = "does not count the new one";
     let (small, _) = shrink(&Scenario::of_seed(47, false), Some(slip(name)));
-    assert!(broken(&small, name).is_some_and(|what| what.contains("only when everyone has it")));
+    assert!(
+        broken(&small, name).is_some_and(|what| what.contains("only after every replica has it"))
+    );
     assert!(small.errands.len() <= 6 && small.set.replicas <= 3, "{small}");
     assert!(matches!(&small.faults[..], [only] if only.kind == Kind::Replace), "{small}");
     assert_eq!(run(&small, None, false).end, End::Sound);
 }
 
 #[test]
-fn where_nobody_can_be_replaced_the_scenario_says_why() {
+fn impossible_replacement_is_rejected_with_a_reason() {
     let text = set_of_three("fault 3000 replace 0 0 1000").to_string();
     let cases = [
         ("replicas 3", "replicas 4", "set updatable to replicas"),

@@ -1,17 +1,17 @@
-//! The scenarios of `tests/scenarios` on simulated hosts, beside the model.
+//! The scenarios of `models/scenarios` on simulated hosts, beside the model.
 
 use chinwag_models::scenario::{PROTOCOL, Script, Stop};
 use chinwag_simulator::{follow::Followers, slips::StorageSlip};
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// How many scenarios there are.
+/// The number of scenarios.
 const SCENARIOS: usize = 43;
 
-/// Those in which a replica manager crashes, once each, that holds something.
+/// Scenarios in which a replica with data crashes once.
 const CRASHES: [&str; 3] = ["c17_counter_survives", "c17b_gossip_is_journalled", "c19_phantom"];
 
 fn scenarios() -> BTreeMap<String, Script> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/scenarios");
     let files = fs::read_dir(directory).expect("the scenarios can be read");
     let paths = files.map(|file| file.expect("the scenarios can be read").path());
     let texts = paths.filter(|path| path.extension().is_some_and(|e| e == "txt"));
@@ -24,7 +24,7 @@ fn scenarios() -> BTreeMap<String, Script> {
     texts.map(read).collect()
 }
 
-/// In what simulated hosts differ from the model, if they do.
+/// Returns the difference between the simulated hosts and the model, if any.
 fn difference(script: &Script, hosts: &mut Followers) -> Option<String> {
     match script.run(PROTOCOL, hosts) {
         Ok((_, Some(Stop::Differs(why)))) | Err(why) => Some(why),
@@ -48,7 +48,7 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
 }
 
 #[test]
-fn a_simulated_host_that_never_syncs_is_found_out_where_there_is_a_crash() {
+fn crashes_reveal_a_host_that_never_syncs() {
     let mut found = Vec::new();
     for (name, script) in scenarios() {
         let mut hosts = Followers::with_slip(StorageSlip::NeverSyncs);
@@ -56,7 +56,7 @@ fn a_simulated_host_that_never_syncs_is_found_out_where_there_is_a_crash() {
             found.push(name);
         }
     }
-    // A copy that is put away is of what is synced.
+    // A backup contains only synced data.
     let [counter, gossip, phantom] = CRASHES;
     assert_eq!(found, [counter, gossip, "c18_restored_from_a_backup", phantom]);
 }

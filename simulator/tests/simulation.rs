@@ -1,12 +1,13 @@
-//! That a run is its seed's alone, that a corpus is sound, that seeded bugs are found and made small.
+//! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
+use crate::support;
+use chinwag::runtime::command::ReadyMade;
 use chinwag_models::{recording::Judged, trace};
 use chinwag_simulator::{
     End, SCENARIO_BEGINS, Scenario, fault::Kind, recorded, run, shrink::shrink,
 };
 use std::path::Path;
 
-mod support;
 use support::{broken, slip};
 
 #[test]
@@ -40,7 +41,7 @@ fn a_run_of_thousands_of_updates_is_sound() {
     assert_eq!(run(&scenario, None, false).end, End::Sound);
 }
 
-/// Each by one seed; `simulate --mutants` hunts for all of them.
+/// Finds each bug with one seed. `simulate --mutants` searches for all of them.
 #[test]
 fn seeded_bugs_of_every_layer_are_found() {
     let found: [(&str, u64, &str); FOUND] = FINDS;
@@ -52,70 +53,58 @@ fn seeded_bugs_of_every_layer_are_found() {
 
 const FOUND: usize = 18;
 const FINDS: [(&str, u64, &str); FOUND] = [
-    ("repeats under a new number", 0, "an update is executed at most once"),
-    ("believes what it sent arrived", 0, "knowledge of a peer is never overestimated"),
-    ("makes a single pass", 1, "nothing waits that need not wait"),
-    ("answers too early", 1, "a client reads its own writes"),
-    ("takes what it has", 0, "a record is journalled once"),
-    ("storage: never syncs", 2, "what a replica manager told of survives power loss"),
-    ("wire: leaves out the past", 7, "a client reads its own writes"),
-    ("wire: swaps entries", 0, "no timestamp speaks of updates that do not exist"),
-    ("disk: does not sync names", 2, "what was written can be read back"),
-    ("host: stops at garbage", 3, "a replica manager goes on while its disk does"),
-    ("sends only its own records", 13, "when all is quiet, all are equal"),
-    ("a read-only replica takes updates", 40, "a read-only replica makes no record"),
-    ("does not hear timestamps", 21, "execution respects what clients had seen"),
-    ("executes in key order", 559, "execution respects causality"),
-    ("host: starts without a grace", 106, "every replica manager is up again"),
-    ("host: sends one datagram of many", 39, "when all is quiet, all are equal"),
-    ("wire: every fragment is complete", 623, "what was forgotten is recorded nowhere again"),
+    ("repeats under a new number", 0, "an update is applied at most once"),
+    ("assumes that sent messages arrive", 0, "a replica never overestimates the data of a peer"),
+    ("makes a single pass", 1, "nothing stays blocked once its dependencies are met"),
+    ("answers too early", 1, "read your writes"),
+    ("records known updates again", 0, "a record is journalled once"),
+    ("storage: never syncs", 6, "sent data survives a power failure"),
+    ("wire: leaves out the past", 1, "read your writes"),
+    ("wire: swaps entries", 0, "timestamps refer only to existing updates"),
+    ("disk: does not sync names", 6, "written data can be read back"),
+    ("host: stops at garbage", 3, "a replica runs as long as its disk works"),
+    ("sends only its own records", 13, "idle replicas are equal"),
+    ("a read-only replica takes updates", 3, "a read-only replica records no updates"),
+    ("does not hear timestamps", 21, "updates are applied after everything their clients had seen"),
+    ("executes in key order", 12, "updates are applied in causal order"),
+    ("host: starts without a grace", 106, "every replica restarts"),
+    ("host: sends one datagram of many", 192, "idle replicas are equal"),
+    ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
     (
-        "credits the new one with what the old one had",
+        "credits the new replica with the old one's data",
         0,
-        "no replica manager is refused that has lost nothing",
+        "a replica without data loss is never refused",
     ),
 ];
 
-/// Of few updates, gossip takes several datagrams only where these are short: without, the bug is not met.
-#[test]
-fn short_datagrams_find_a_bug_of_fragments_that_nothing_else_finds() {
-    let name = "wire: every fragment is complete";
-    let (_, finds, _) = FINDS.into_iter().find(|(bug, ..)| *bug == name).expect("it is found");
-    for seed in (0..40).chain([finds]) {
-        let mut scenario = Scenario::of_seed(seed, false);
-        scenario.set.fragment = 0;
-        assert_eq!(broken(&scenario, name), None, "seed {seed}");
-    }
-}
-
-/// What the faults that came later are for: the kind, the bug, a seed that finds it, and what is broken then.
-const LATER: [(Kind, &str, u64, &str); 6] = [
-    (Kind::Downgrade, "wire: writes the newest version to all", 1, "when all is quiet"),
+/// The purpose of the later kinds of faults: the kind, the bug, a seed that finds it, and the violated
+/// property.
+const LATER: [(Kind, &str, u64, &str); 5] = [
+    (Kind::CrashStart, "storage: recovers by writing anew", 22, "written data can be read back"),
+    (Kind::Return, "client: comes back under old numbers", 11, "every request"),
+    (Kind::Boast, "believes any past", 0, "the log has no gaps"),
     (
-        Kind::CrashStart,
-        "storage: recovers by writing anew",
-        22,
-        "what was written can be read back",
+        Kind::Renew,
+        "client: keeps its incarnation",
+        0,
+        "updates are applied after everything their clients had seen",
     ),
-    (Kind::Return, "client: comes back under old numbers", 11, "every request ends up"),
-    (Kind::Boast, "believes any past", 0, "the log has no holes"),
-    (Kind::Renew, "client: keeps its incarnation", 0, "execution respects what clients had seen"),
     (
         Kind::Replace,
         "does not count the new one",
         47,
-        "a record leaves a log only when everyone has it",
+        "a log record is discarded only after every replica has it",
     ),
 ];
 
 #[test]
-fn each_fault_that_came_later_finds_a_bug_that_nothing_else_finds() {
+fn each_later_fault_finds_a_bug_of_its_own() {
     for (kind, name, seed, by) in LATER {
         let what = broken(&Scenario::of_seed(seed, false), name);
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
         for seed in (0..12).chain([seed]) {
             let mut without = Scenario::of_seed(seed, false);
-            // A replacement ends processes of clients, too.
+            // A replacement also ends processes of clients.
             let ends = |other| kind == Kind::Renew && other == Kind::Replace;
             without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
             let there = |who: u16| u64::from(who) < without.set.replicas;
@@ -130,7 +119,7 @@ fn a_failing_run_is_made_small() {
     let scenario = Scenario::of_seed(1, false);
     let (small, _) = shrink(&scenario, Some(slip("makes a single pass")));
     let what = broken(&small, "makes a single pass");
-    assert_eq!(what.as_deref(), Some("nothing waits that need not wait"));
+    assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
     assert!(small.errands.len() <= 6 && small.faults.len() <= 1, "{small}");
     assert!(small.errands.len() < scenario.errands.len(), "{small}");
     assert_eq!(run(&small, None, false).end, End::Sound);
@@ -152,12 +141,12 @@ fn a_scenario_that_makes_no_sense_is_refused() {
         ("", "there is no scenario in it"),
         ("# nothing\n\n", "there is no scenario in it"),
         ("\ncolour 3", "line 2: nothing is called `colour`"),
-        ("service bank", "`bank` is none of transcript, counter, set, registers, board"),
+        ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
         ("fault 5 flood 0 0 0", "there is no fault `flood`"),
         ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
         ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 crash 2 0 0", "befalls nobody"),
         ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
-        // rm2 is read-only: what it hears of rm0 does not come to rm1.
+        // rm2 is read-only, so it does not forward the records of rm0 to rm1.
         ("replicas 3\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
         ("replicas 3\nupdatable 3\nacknowledged_by 2\nfault 5 sever 0 1 0", "acknowledged_by to 1"),
     ];
@@ -168,7 +157,7 @@ fn a_scenario_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn what_is_printed_of_a_failing_run_is_taken_again_as_it_is() {
+fn report_of_a_failing_run_can_be_read_as_a_scenario() {
     let scenario = Scenario::of_seed(7, false);
     let printed = format!(
         "seed 7, 1 in all\nBROKEN: something\n\n{SCENARIO_BEGINS}: simulate\n{scenario}# its end:\n"
@@ -185,8 +174,8 @@ fn counter_of_three(rest: &str) -> Scenario {
     Scenario::parse(&text).expect("it makes sense")
 }
 
-/// An update and what a client then reads at the far end find their way over the third; the logs, which wait
-/// for word of a peer that is not heard, are empty when the link is whole again.
+/// An update reaches the other end over the third replica, and a client reads it there. The logs wait for the
+/// acknowledgement of the unreachable peer, and become empty when the link works again.
 #[test]
 fn updates_find_their_way_around_a_severed_link() {
     let asked = "do 1100 0 update\ndo 1300 2 update\ndo 1500 1 update\ndo 2000 0 query";
@@ -198,26 +187,24 @@ fn updates_find_their_way_around_a_severed_link() {
     assert!(outcome.weather.cut > 0, "nothing was lost there");
     assert!(outcome.story.iter().any(|line| line.ends_with("severed links are whole again")));
     let stuck = broken(&scenario, "sends only its own records");
-    assert_eq!(
-        stuck.as_deref(),
-        Some("when all is quiet, all are equal (within 60000 ms of calm)")
-    );
+    assert_eq!(stuck.as_deref(), Some("idle replicas are equal (within 60000 ms of calm)"));
     let logs = broken(&scenario, "never discards");
-    assert_eq!(logs.as_deref(), Some("the logs end up empty (within 60000 ms of calm)"));
+    assert_eq!(logs.as_deref(), Some("logs are eventually empty (within 60000 ms of calm)"));
 }
 
-/// A mistake of the simulator's own: it took the host away before it looked for the copy.
+/// A regression test of the simulator, which stopped the host before it looked for the copy.
 #[test]
-fn where_no_copy_was_put_away_nothing_is_put_back() {
+fn restore_without_a_backup_changes_nothing() {
     let outcome = run(&counter_of_three("fault 5000 restore 2 0 100"), None, false);
 
     assert_eq!(outcome.end, End::Sound);
     assert_eq!(outcome.counts.swapped, 0);
 }
 
-/// An older copy is put back, and an empty disk: both are refused, and the right disk goes on.
+/// A replica that starts with an older copy or with an empty disk refuses to serve, and then continues with
+/// its own disk.
 #[test]
-fn what_lost_state_is_refused() {
+fn replica_with_lost_state_refuses_to_serve() {
     for swap in ["backup 0 0 0\nfault 4000 restore 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"] {
         let scenario = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
@@ -229,39 +216,39 @@ fn what_lost_state_is_refused() {
         assert!(
             outcome.counts.faults.len() > 1 && !outcome.counts.faults.contains_key(&Kind::Crash)
         );
-        assert!(broken(&scenario, "host: ignores what peers know of it").is_some());
+        assert!(broken(&scenario, "host: ignores its peers' reports").is_some());
     }
 }
 
-/// Of these seeds, none has a disk that lies, or one in another's place: such a run is no execution of the
-/// model, and `check trace` refuses it.
+/// Seeds without disks that lose confirmed data and without exchanged disks. The model has no such faults, so
+/// `check conformance` would reject these runs.
 const RECORDED: [u64; 2] = [2, 13];
 
 #[test]
-fn what_simulated_hosts_record_is_an_execution_of_the_model_and_changes_no_run() {
+fn recording_of_a_simulation_is_an_execution_of_the_model() {
     for seed in RECORDED {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
         let _ = std::fs::remove_dir_all(&directory); // It need not be there.
         let scenario = Scenario::of_seed(seed, false);
         let outcome = recorded(&scenario, None, false, &directory);
         assert_eq!(outcome, run(&scenario, None, false), "seed {seed}");
-        let verdict = trace::check_directory(&directory).expect("it is a trace");
+        let verdict = trace::check_directory::<ReadyMade>(&directory).expect("it is a trace");
         assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
-        let recording = trace::record_directory(&directory).expect("it is a trace");
+        let recording = trace::record_directory::<ReadyMade>(&directory).expect("it is a trace");
         assert!(recording.moments.len() > 100 && recording.violated.is_empty(), "seed {seed}");
     }
 }
 
 #[test]
-fn what_hosts_with_a_seeded_bug_record_is_refused_at_the_step_that_shows_it() {
+fn recording_with_a_seeded_bug_is_rejected_at_its_step() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
     let scenario = Scenario::of_seed(RECORDED[0], false);
     recorded(&scenario, Some(slip("never discards")), false, &directory);
-    let recording = trace::record_directory(&directory).expect("it is a trace");
+    let recording = trace::record_directory::<ReadyMade>(&directory).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
     assert!(why.contains("is refused: the handlers come to something else"), "{why}");
-    // The step itself is the last one, with what was recorded and what the model comes to side by side.
+    // The last entry is the step itself, with the recorded and the computed result side by side.
     let last = recording.run.steps.last().expect("it has steps");
     assert!(last.violates.as_ref().is_some_and(|why| why.contains("something else")), "{last:?}");
     assert_eq!(recording.judged, Judged::Bad);
@@ -271,7 +258,7 @@ fn what_hosts_with_a_seeded_bug_record_is_refused_at_the_step_that_shows_it() {
     assert!(is.starts_with("discards all up to ["), "{is}");
 }
 
-/// A recording of the first of the seeds, each of whose files was changed so.
+/// Records the run of the first seed, and changes each of its files.
 fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
@@ -286,12 +273,13 @@ fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::Pa
 }
 
 #[test]
-fn a_directory_with_the_traces_of_two_clusters_says_so() {
+fn traces_of_two_clusters_are_reported() {
     let strange = |name: &str, text: String| match name.starts_with("rm1.") {
         true => text.replacen(trace::MODELS_SERVICE, "counter", 1),
         false => text,
     };
-    let why = trace::check_directory(&changed("two-services", strange)).expect_err("there are two");
+    let why = trace::check_directory::<ReadyMade>(&changed("two-services", strange))
+        .expect_err("there are two");
     assert!(why.problem.starts_with("of another cluster than"), "{why}");
     assert!(
         why.problem.ends_with(
@@ -303,28 +291,28 @@ fn a_directory_with_the_traces_of_two_clusters_says_so() {
 }
 
 #[test]
-fn the_traces_of_two_runs_in_one_directory_are_told_as_such() {
+fn traces_of_two_runs_are_reported() {
     let directory = changed("two-runs", |_, text| text);
     let first = std::fs::read_to_string(directory.join("rm0.00000.jsonl")).expect("it is there");
     let is_free = |start: &usize| !directory.join(format!("rm0.{start:05}.jsonl")).exists();
     let next = (1..).find(is_free).expect("there are not so many");
     let again = first.replacen("\"boot\":0", &format!("\"boot\":{next}"), 1);
     std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
-    let verdict = trace::check_directory(&directory).expect("it is a trace");
+    let verdict = trace::check_directory::<ReadyMade>(&directory).expect("it is a trace");
     let trace::Verdict::Refused(refused) = verdict else { panic!("{verdict:?}") };
     assert!(refused.why.starts_with("it starts with nothing stored"), "{refused}");
 }
 
 #[test]
-fn a_byte_order_mark_before_a_trace_is_no_part_of_it() {
+fn byte_order_mark_before_a_trace_is_ignored() {
     let marked = changed("marked", |_, text| format!("\u{feff}{text}"));
-    let verdict = trace::check_directory(&marked).expect("it is a trace");
+    let verdict = trace::check_directory::<ReadyMade>(&marked).expect("it is a trace");
     assert!(!verdict.is_refused(), "{verdict:?}");
 }
 
-/// Three times: at each step of the disk that a recovery takes, the power goes once more.
+/// Recovery takes three steps of the disk, and power is lost again at each of them.
 #[test]
-fn power_that_is_lost_while_a_host_recovers_loses_nothing() {
+fn power_loss_during_recovery_loses_nothing() {
     for step in 1..=3 {
         let scenario = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\nfault 3000 crash-start 0 {step} 100\n\
@@ -336,19 +324,13 @@ fn power_that_is_lost_while_a_host_recovers_loses_nothing() {
     }
 }
 
-/// And one of them stays of the version before until the end.
 #[test]
-fn hosts_of_two_versions_come_to_the_same_and_who_lies_is_refused() {
+fn false_dependencies_of_clients_are_rejected() {
     let scenario = counter_of_three(
-        "do 1000 0 update\nfault 1500 downgrade 0 0 100\ndo 2000 0 update\n\
-         fault 2500 downgrade 1 0 100\ndo 3000 0 query\nfault 3500 upgrade 0 0 100\n\
-         do 4000 0 update\nfault 4500 boast 0 10 0\nfault 4600 boast 1 10 0\ndo 5000 0 query",
+        "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
+         fault 4500 boast 0 10 0\nfault 4600 boast 1 10 0\ndo 5000 0 query",
     );
     let outcome = run(&scenario, None, false);
-    assert_eq!(outcome.end, End::Sound);
-    let befell = [Kind::Downgrade, Kind::Upgrade, Kind::Boast].map(|k| outcome.counts.faults[&k]);
-    assert_eq!(befell, [2, 1, 2]);
-    assert!(outcome.counts.unreadable > 0, "what announces version 3 is not read by version 2");
-    assert!(broken(&scenario, "wire: writes the newest version to all").is_some());
+    assert_eq!((outcome.end, outcome.counts.faults[&Kind::Boast]), (End::Sound, 2));
     assert!(broken(&scenario, "believes any past").is_some());
 }

@@ -1,4 +1,4 @@
-//! Parties, packets, and what a test can do with them.
+//! Replicas, clients and messages in flight, and the operations with which a test moves them.
 
 use super::{Transcript, ghost::Ghost, rules};
 use chinwag::{
@@ -9,7 +9,7 @@ use chinwag::{
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Msg = Message<Transcript>;
-/// Texts of updates.
+/// The texts of updates.
 pub type Texts = BTreeSet<String>;
 
 /// A message in flight.
@@ -18,7 +18,7 @@ pub struct Packet {
     pub from: Sender,
     pub to: Sender,
     pub message: Msg,
-    /// What the teller had seen, if somebody tells somebody something.
+    /// For a message between clients: the updates that the sender had seen.
     pub seen: Texts,
 }
 
@@ -43,7 +43,7 @@ impl Packet {
 #[derive(Clone)]
 pub struct Manager {
     pub party: ReplicaManager,
-    /// None while it is down.
+    /// `None` while the replica is down.
     pub state: Option<ManagerState<Transcript>>,
     pub journal: Vec<Change<Transcript>>,
 }
@@ -52,7 +52,7 @@ pub struct Manager {
 pub struct Client {
     pub party: FrontEnd,
     pub state: FrontEndState<Transcript>,
-    /// Answers to its queries, in the order in which they came.
+    /// The answers to its queries, in the order of arrival.
     pub answers: Vec<Vec<String>>,
     pub told: Vec<String>,
 }
@@ -64,18 +64,18 @@ pub struct Cluster {
     pub clients: Vec<Client>,
     /// Messages in flight, oldest first.
     pub network: Vec<Packet>,
-    /// How many messages of each kind were ever sent.
+    /// The number of messages sent so far, by kind.
     pub sent: BTreeMap<&'static str, usize>,
     pub events: Vec<(Sender, Event<Transcript>)>,
-    /// Managers that no other manager can reach, nor they it.
+    /// Replicas that exchange messages only with clients, and not with other replicas.
     pub isolated: BTreeSet<ReplicaId>,
-    /// Where `AnyReplica` and `AnyUpdatable` go.
+    /// The replica that receives the messages to `AnyReplica` and `AnyUpdatable`.
     pub choice: ReplicaId,
     ghost: Ghost,
 }
 
 impl Cluster {
-    /// Updatable managers, each of which gossips to all others by timer only.
+    /// Creates a cluster of updatable replicas that gossip to all others, and only by timer.
     pub fn of(replicas: u16) -> Self {
         Self::build(Group::of(replicas), |_| ())
     }
@@ -87,7 +87,11 @@ impl Cluster {
             let mut fx = Effects::default();
             let empty = Replica::empty(group.updatable.into());
             let state = Some(party.start(empty, &mut fx));
-            assert_eq!(fx.start.len(), usize::from(group.replicas) - 1, "a gossip timer a peer");
+            assert_eq!(
+                fx.start_timers.len(),
+                usize::from(group.replicas) - 1,
+                "a gossip timer a peer"
+            );
             Manager { party, state, journal: Vec::new() }
         };
         Self {
@@ -105,7 +109,7 @@ impl Cluster {
 
     // ---- clients ----
 
-    /// A client whose front end prefers this manager. Returns its number.
+    /// Adds a client that prefers this replica. Returns its number.
     pub fn client(&mut self, home: ReplicaId) -> usize {
         self.client_with(Routing::Home(home), |_| ())
     }
@@ -120,7 +124,7 @@ impl Cluster {
         self.clients.len() - 1
     }
 
-    /// The front end loses all it knew and comes back under its next incarnation.
+    /// The client loses its state and restarts with its next incarnation.
     pub fn restart_client(&mut self, client: usize) {
         let Client { party, state, .. } = &mut self.clients[client];
         party.incarnation += 1;
@@ -128,7 +132,7 @@ impl Cluster {
         self.ghost.new_session(client);
     }
 
-    /// The client's next request goes there.
+    /// Sends the client's next request to this replica.
     pub fn turn_to(&mut self, client: usize, manager: ReplicaId) {
         self.clients[client].state.contact = manager;
     }
@@ -144,19 +148,20 @@ impl Cluster {
         id
     }
 
-    /// Puts an update under way.
+    /// Sends an update, which stays in flight.
     pub fn update(&mut self, client: usize, text: &str) -> RequestId {
         self.request(client, Request::Update(text.into()))
     }
 
-    /// An update with its reply, while nothing else in the network moves.
+    /// Sends an update and delivers it and the reply, but no other message. Returns the timestamp of the
+    /// update.
     pub fn post(&mut self, client: usize, text: &str) -> Timestamp {
         let id = self.update(client, text);
         self.exchange(id);
         self.stamp(id).unwrap_or_else(|| panic!("{id:?} got no timestamp"))
     }
 
-    /// A query at the client's manager; the answer if it came at once.
+    /// Sends a query to the client's replica. Returns the answer if it comes at once.
     pub fn ask(&mut self, client: usize) -> Option<Vec<String>> {
         let count = self.clients[client].answers.len();
         let id = self.request(client, Request::Query(()));
@@ -169,13 +174,13 @@ impl Cluster {
         self.request(from, Request::Tell { to, body: body.into() });
     }
 
-    /// Delivers this request, and then what is answered.
+    /// Delivers this request, and then the reply.
     pub fn exchange(&mut self, id: RequestId) {
         self.deliver_where(|p| is_request(p, id));
         self.deliver_where(|p| is_response(p, id));
     }
 
-    /// The retry timer of every request in flight of this client fires.
+    /// Fires the retry timer of every outstanding request of this client.
     pub fn retry(&mut self, client: usize) {
         let numbers: Vec<_> = self.clients[client].state.in_flight.keys().copied().collect();
         for number in numbers {
@@ -191,7 +196,7 @@ impl Cluster {
         self.arrive(packet);
     }
 
-    /// Delivers what is in flight now and fits, oldest first; not what comes of it.
+    /// Delivers the selected messages in flight, oldest first. The messages that they cause stay in flight.
     pub fn deliver_where(&mut self, fits: impl Fn(&Packet) -> bool) -> usize {
         let taken = self.take_where(fits);
         let count = taken.len();
@@ -201,14 +206,14 @@ impl Cluster {
         count
     }
 
-    /// Takes out of the network what fits: lost, or held back and put back by the test.
+    /// Removes the selected messages from the network. The test can drop them, or deliver them later.
     pub fn take_where(&mut self, fits: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let (taken, left) = std::mem::take(&mut self.network).into_iter().partition(|p| fits(p));
         self.network = left;
         taken
     }
 
-    /// Delivers everything and what comes of it.
+    /// Delivers all messages, including those that they cause.
     pub fn deliver_all(&mut self) {
         for _ in 0..100_000 {
             if self.network.is_empty() {
@@ -219,7 +224,8 @@ impl Cluster {
         panic!("messages beget messages without end: {:?}", self.network.first());
     }
 
-    /// A packet reaches its destination. What goes to a crashed or isolated manager is lost.
+    /// Delivers a message. Crashed replicas receive nothing, and isolated ones exchange messages only with
+    /// clients.
     pub fn arrive(&mut self, packet: Packet) {
         let cut = |s| matches!(s, Sender::Replica(r) if self.isolated.contains(&r));
         if packet.between_managers() && (cut(packet.from) || cut(packet.to)) {
@@ -237,12 +243,12 @@ impl Cluster {
 
     // ---- gossip ----
 
-    /// The gossip timer fires; what is sent stays in flight.
+    /// Fires a gossip timer. The messages stay in flight.
     pub fn tick(&mut self, from: ReplicaId, to: ReplicaId) {
         self.step_manager(from, Input::Timer(Timer::Gossip { to }));
     }
 
-    /// The gossip timer fires and what is sent arrives.
+    /// Fires a gossip timer, and delivers the gossip.
     pub fn gossip(&mut self, from: ReplicaId, to: ReplicaId) {
         self.tick(from, to);
         self.deliver_where(|p| p.is("gossip") && p.goes(from, to));
@@ -253,7 +259,8 @@ impl Cluster {
         state.as_ref().is_some_and(|state| party.has_reason(state, to))
     }
 
-    /// Delivers all and lets timers fire until nobody has anything left to say. Returns the rounds of timers.
+    /// Delivers all messages and fires timers until no replica has a reason to gossip. Returns the number of
+    /// rounds.
     pub fn settle(&mut self) -> usize {
         for round in 0..100 {
             self.deliver_all();
@@ -272,12 +279,13 @@ impl Cluster {
 
     // ---- crashes ----
 
-    /// Stops a manager. All but its journal is lost.
+    /// Stops a replica, which keeps only its journal.
     pub fn crash(&mut self, manager: ReplicaId) {
         self.managers[manager.index()].state = None;
     }
 
-    /// Starts it again from its journal, which must give the replica that was.
+    /// Restarts a replica from its journal. The recovered state must equal the durable state before the
+    /// crash.
     pub fn recover(&mut self, manager: ReplicaId) {
         let Manager { party, state, journal } = &mut self.managers[manager.index()];
         let mut replica = Replica::empty(self.group.updatable.into());
@@ -297,7 +305,7 @@ impl Cluster {
         let mut fx = Effects::default();
         party.handle(state, input, &mut fx);
         self.ghost.manager_stepped(party, &before, state, &fx);
-        // The driver's law: first the journal, then the sends.
+        // As in every driver, journal entries are written before messages are sent.
         journal.append(&mut fx.journal);
         self.perform(Sender::Replica(manager), fx);
     }
@@ -336,7 +344,7 @@ impl Cluster {
         }
     }
 
-    // ---- looking ----
+    // ---- observations ----
 
     pub fn state(&self, manager: ReplicaId) -> &ManagerState<Transcript> {
         self.managers[manager.index()].state.as_ref().expect("the manager is up")
@@ -346,26 +354,26 @@ impl Cluster {
         &self.state(manager).replica
     }
 
-    /// What ran at a manager, in order.
+    /// Returns the updates that a replica has applied, in order.
     pub fn ran(&self, manager: ReplicaId) -> Vec<String> {
         self.replica(manager).value().0.clone()
     }
 
-    /// `(replica timestamp, value timestamp)`.
+    /// Returns `(replica timestamp, value timestamp)`.
     pub fn timestamps(&self, manager: ReplicaId) -> (Timestamp, Timestamp) {
         let replica = self.replica(manager);
         (replica.replica_ts().clone(), replica.value_ts().clone())
     }
 
-    /// The timestamps of all records that were ever made of an update.
+    /// Returns the timestamps of all records that any replica ever made for an update.
     pub fn records_of(&self, id: RequestId) -> Vec<Timestamp> {
         self.ghost.records_of(id)
     }
 
-    /// What the front end was told of its update.
+    /// Returns the timestamp that the client received for its update.
     pub fn stamp(&self, id: RequestId) -> Option<Timestamp> {
         self.events.iter().find_map(|(_, event)| match event {
-            Event::Stamped { id: stamped, ts } if *stamped == id => Some(ts.clone()),
+            Event::Stamped { id: stamped, ts, .. } if *stamped == id => Some(ts.clone()),
             _ => None,
         })
     }
@@ -378,7 +386,8 @@ impl Cluster {
         self.sent.values().sum()
     }
 
-    /// All managers have run the same, hold nothing back, and have collected all that can be.
+    /// Checks that all replicas have applied the same updates, that no update is blocked, and that logs and
+    /// deduplication tables are as small as possible.
     pub fn assert_converged(&self) {
         let all: Texts = self.ghost.recorded();
         for manager in self.group.members() {

@@ -1,4 +1,5 @@
-//! What an onlooker who sees everything demands after each step (PROTOCOL section 3).
+//! An observer that sees all messages and states, and checks the properties of `docs/properties.md` after
+//! each step.
 
 use super::{Texts, Transcript, entries};
 use chinwag::{
@@ -15,23 +16,24 @@ type Record = Arc<LogRecord<Transcript>>;
 #[derive(Clone)]
 pub struct Ghost {
     group: Group,
-    /// Every record that was ever made.
+    /// Every record that any replica ever made.
     records: BTreeMap<RecordKey, Record>,
     stamps: HashMap<Timestamp, RecordKey>,
-    /// Which of them each manager ever received.
+    /// The records that each replica has received.
     received: Vec<BTreeSet<RecordKey>>,
-    /// The fold of each manager's journal.
+    /// The durable state of each replica, computed from its journal.
     folded: Vec<Replica<Transcript>>,
-    /// Identifiers that left each manager's executed table.
+    /// The identifiers that each replica has removed from its deduplication table.
     forgotten: Vec<BTreeSet<RequestId>>,
     texts: BTreeMap<RequestId, String>,
-    /// What each client has seen.
+    /// The updates that each client has seen.
     seen: Vec<Texts>,
-    /// What each client asked for in its session, seen or not.
+    /// The updates that each client sent in its session, whether it has seen their effect or not.
     session: Vec<Texts>,
-    /// What goes with each word that a client has not got rid of yet.
+    /// For each message that a client will send to another client: the updates that its receiver then has
+    /// seen.
     words: Vec<VecDeque<Texts>>,
-    /// What must run before an update, or be in the answer to a query.
+    /// The updates that must be applied before an update, or be in the answer to a query.
     past: BTreeMap<RequestId, Texts>,
 }
 
@@ -87,7 +89,8 @@ impl Ghost {
         self.seen[client].extend(seen.iter().cloned());
     }
 
-    /// A client speaks: all that it had seen or asked for before goes along.
+    /// A client sends a message to another client. Returns the updates that the message's timestamp must
+    /// cover.
     pub fn speaks(&mut self, client: FrontEndId) -> Texts {
         self.words[client.0 as usize].pop_front().expect("it was asked to")
     }
@@ -99,20 +102,20 @@ impl Ghost {
         after: &FrontEndState<Transcript>,
         fx: &Effects<Transcript>,
     ) {
-        assert!(after.ts.covers(&before.ts), "P12: client {client} forgot what it had seen");
+        assert!(after.ts.covers(&before.ts), "client {client} forgot what it had seen");
         for event in &fx.events {
             match event {
-                Event::Stamped { id, ts } => {
-                    assert!(after.ts.covers(ts), "P20: client {client} does not see its update");
+                Event::Stamped { id, ts, .. } => {
+                    assert!(after.ts.covers(ts), "client {client} does not see its update");
                     let recorded = self.records.values().any(|record| record.update.id == *id);
-                    assert!(recorded, "P9b: {id:?} got a timestamp and no record");
+                    assert!(recorded, "{id:?} got a timestamp and no record");
                     self.seen[client].insert(self.texts[id].clone());
                 }
                 Event::Answered { id, answer, ts } => {
-                    assert!(after.ts.covers(ts), "P12: client {client} does not see its answer");
+                    assert!(after.ts.covers(ts), "client {client} does not see its answer");
                     let got: Texts = answer.iter().cloned().collect();
                     let lacks: Vec<_> = self.past[id].difference(&got).collect();
-                    assert!(lacks.is_empty(), "P10: the answer to {id:?} lacks {lacks:?}");
+                    assert!(lacks.is_empty(), "the answer to {id:?} lacks {lacks:?}");
                     self.seen[client].extend(got);
                 }
                 Event::Told { .. } | Event::StateLost { .. } => {}
@@ -120,7 +123,7 @@ impl Ghost {
         }
     }
 
-    // ---- managers ----
+    // ---- replicas ----
 
     pub fn recovered(&self, manager: ReplicaId, replica: &Replica<Transcript>) {
         assert_eq!(&self.folded[manager.index()], replica, "{manager:?} is not its journal");
@@ -139,6 +142,7 @@ impl Ghost {
             match change {
                 Change::Log { records, .. } => self.logged(me, records),
                 Change::Discard { upto } => self.discarded(me, upto, &after.replica),
+                Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
             }
         }
         assert_eq!(self.folded[me.index()], after.replica, "{me:?} changed beside its journal");
@@ -157,14 +161,14 @@ impl Ghost {
         for record in records {
             let (key, id) = (record.key(), record.update.id);
             let first = self.records.entry(key).or_insert_with(|| Arc::clone(record));
-            assert_eq!(first, record, "P3: two records are {key:?}");
+            assert_eq!(first, record, "two records are {key:?}");
             let same = *self.stamps.entry(record.ts.clone()).or_insert(key);
-            assert_eq!(same, key, "P3: two records have the timestamp {:?}", record.ts);
-            assert!(record.update.prev < record.ts, "P3: {record:?} is not after its past");
+            assert_eq!(same, key, "two records have the timestamp {:?}", record.ts);
+            assert!(record.update.prev < record.ts, "{record:?} is not after its past");
             let new = self.received[me.index()].insert(key);
             assert!(new, "C16: {me:?} logs {key:?} again");
             let late = self.forgotten[me.index()].contains(&id);
-            assert!(!late, "P26: {me:?} logs {record:?}, which it had forgotten");
+            assert!(!late, "{me:?} logs {record:?}, which it had forgotten");
         }
     }
 
@@ -173,11 +177,11 @@ impl Ghost {
             for peer in self.group.members() {
                 let matters = self.group.is_updatable(me) || self.group.is_updatable(peer);
                 let holds = self.received[peer.index()].contains(key);
-                assert!(holds || !matters, "P13: {me:?} discards {key:?}, which {peer:?} lacks");
+                assert!(holds || !matters, "{me:?} discards {key:?}, which {peer:?} lacks");
             }
             let record = &self.records[key];
-            assert!(replica.value().0.contains(&record.update.op), "P14: {record:?} never ran");
-            assert!(replica.value_ts().covers(&record.ts), "P14: {record:?} is not reflected");
+            assert!(replica.value().0.contains(&record.update.op), "{record:?} never ran");
+            assert!(replica.value_ts().covers(&record.ts), "{record:?} is not reflected");
         }
     }
 
@@ -188,18 +192,18 @@ impl Ghost {
         after: &ManagerState<Transcript>,
     ) {
         let (old, new) = (&before.replica, &after.replica);
-        assert!(new.replica_ts().covers(old.replica_ts()), "P12: replica timestamp of {me:?}");
-        assert!(new.value_ts().covers(old.value_ts()), "P12: value timestamp of {me:?}");
+        assert!(new.replica_ts().covers(old.replica_ts()), "replica timestamp of {me:?}");
+        assert!(new.value_ts().covers(old.value_ts()), "value timestamp of {me:?}");
         for peer in self.group.members() {
-            let known = &after.table[peer.index()];
-            assert!(known.covers(&before.table[peer.index()]), "P12: table of {me:?}");
+            let known = &after.known_by_peer[peer.index()];
+            assert!(known.covers(&before.known_by_peer[peer.index()]), "table of {me:?}");
             let really = self.folded[peer.index()].replica_ts();
-            assert!(really.covers(known), "P12: {me:?} takes {peer:?} to hold {known:?}");
-            assert!(new.replica_ts().covers(known), "P12: {me:?} has {known:?} in its table");
+            assert!(really.covers(known), "{me:?} takes {peer:?} to hold {known:?}");
+            assert!(new.replica_ts().covers(known), "{me:?} has {known:?} in its table");
         }
         for (k, n) in new.replica_ts().entries() {
             let made = self.folded[k.index()].replica_ts().get(k);
-            assert!(n <= made, "P2: {me:?} holds {n} of {k:?}, which made {made}");
+            assert!(n <= made, "{me:?} holds {n} of {k:?}, which made {made}");
         }
     }
 
@@ -210,24 +214,24 @@ impl Ghost {
         for text in &new[old.len()..] {
             let id = self.texts.iter().find(|(_, t)| *t == text).expect("someone asked for it").0;
             let early: Vec<_> = self.past[id].difference(&ran).collect();
-            assert!(early.is_empty(), "P8: {me:?} runs {text} before {early:?}");
-            assert!(ran.insert(text.clone()), "P9: {me:?} runs {text} again");
+            assert!(early.is_empty(), "{me:?} runs {text} before {early:?}");
+            assert!(ran.insert(text.clone()), "{me:?} runs {text} again");
         }
     }
 
     fn holds_together(&self, me: ReplicaId, state: &ManagerState<Transcript>) {
         let replica = &state.replica;
         let (held, reflected) = (replica.replica_ts(), replica.value_ts());
-        assert!(held.covers(reflected), "P4: {me:?} reflects {reflected:?} and holds {held:?}");
+        assert!(held.covers(reflected), "{me:?} reflects {reflected:?} and holds {held:?}");
 
         let all = || self.received[me.index()].iter();
         for (origin, n) in held.entries() {
             let seqs: Vec<_> = all().filter(|k| k.origin == origin).map(|k| k.seq).collect();
-            assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "P5: {me:?} says {held:?}");
+            assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "{me:?} says {held:?}");
         }
         let logged: Vec<_> = replica.log().map(|record| record.key()).collect();
         let kept = |k: &&RecordKey| k.seq > replica.discarded().get(k.origin);
-        assert_eq!(logged, all().filter(kept).copied().collect::<Vec<_>>(), "P5: log of {me:?}");
+        assert_eq!(logged, all().filter(kept).copied().collect::<Vec<_>>(), "log of {me:?}");
 
         let waiting: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
         let mut ran = Timestamp::zero(held.len());
@@ -237,50 +241,51 @@ impl Ghost {
             told.insert((record.update.op.clone(), entries(&record.ts)));
         }
         assert_eq!(replica.value().1, told, "C10: timestamps that the service at {me:?} knows");
-        assert_eq!(*reflected, ran, "P6: value timestamp of {me:?}");
+        assert_eq!(*reflected, ran, "value timestamp of {me:?}");
         for record in self.records.values().filter(|r| reflected.covers(&r.ts)) {
-            assert!(replica.value().0.contains(&record.update.op), "P6: {me:?} lacks {record:?}");
+            assert!(replica.value().0.contains(&record.update.op), "{me:?} lacks {record:?}");
         }
         for record in replica.pending() {
             assert!(!reflected.covers(&record.update.prev), "{me:?} lets {record:?} wait");
         }
         for (id, query) in &state.waiting {
-            assert!(!reflected.covers(&query.prev), "P17: {me:?} lets {id:?} wait");
+            assert!(!reflected.covers(&query.prev), "{me:?} lets {id:?} wait");
         }
     }
 
     fn said(&self, me: ReplicaId, replica: &Replica<Transcript>, message: &Message<Transcript>) {
         match message {
-            Message::UpdateReply { id, ts } => {
+            Message::UpdateReply { id, ts, .. } => {
                 for key in &self.received[me.index()] {
                     let record = &self.records[key];
                     let covers = record.update.id != *id || ts.covers(&record.ts);
-                    assert!(covers, "P20: {me:?} answers {ts:?} to {id:?}, and holds {record:?}");
+                    assert!(covers, "{me:?} answers {ts:?} to {id:?}, and holds {record:?}");
                 }
             }
             Message::QueryReply { ts, .. } => {
-                assert_eq!(ts, replica.value_ts(), "P11: the stamp of an answer of {me:?}");
+                assert_eq!(ts, replica.value_ts(), "the stamp of an answer of {me:?}");
             }
             Message::Gossip(gossip) => {
                 let fits = replica.replica_ts().covers(&gossip.ts);
-                assert!(fits, "P5: {me:?} claims {:?} in gossip", gossip.ts);
+                assert!(fits, "{me:?} claims {:?} in gossip", gossip.ts);
             }
             Message::Update(_)
             | Message::Query { .. }
             | Message::Refused { .. }
+            | Message::Sequencing(_)
             | Message::Pull { .. }
             | Message::Tell { .. } => {}
         }
     }
 
-    // ---- looking ----
+    // ---- observations ----
 
     pub fn records_of(&self, id: RequestId) -> Vec<Timestamp> {
         let records = self.records.values().filter(|record| record.update.id == id);
         records.map(|record| record.ts.clone()).collect()
     }
 
-    /// The texts of all updates that some manager recorded.
+    /// Returns the texts of all updates that any replica has recorded.
     pub fn recorded(&self) -> Texts {
         self.records.values().map(|record| record.update.op.clone()).collect()
     }

@@ -1,7 +1,7 @@
-//! A cluster in memory, driven by the real handlers, whose network the test plays.
+//! A cluster in memory that runs the real handlers. The test plays the network.
 //!
-//! Every step is judged by [`ghost`]; what a test asserts comes on top. There is no time here: a test fires
-//! the timers it wants.
+//! [`ghost`] checks every step, and each test adds its own assertions. There is no clock, so a test fires the
+//! timers that it needs.
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
@@ -16,17 +16,17 @@ pub use transcript::*;
 
 use chinwag::{Group, ReplicaId, Timestamp};
 
-/// A replica manager.
+/// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {
     ReplicaId(n)
 }
 
-/// A timestamp.
+/// Returns a timestamp with these entries.
 pub fn ts<const N: usize>(entries: [u64; N]) -> Timestamp {
     entries.into_iter().collect()
 }
 
-/// Every replica manager of a group and every other one.
+/// Returns all ordered pairs of different replicas.
 pub fn pairs(group: Group) -> Vec<(ReplicaId, ReplicaId)> {
     let all = || group.members();
     all().flat_map(|a| all().filter(move |b| a != *b).map(move |b| (a, b))).collect()

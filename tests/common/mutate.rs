@@ -1,29 +1,30 @@
-//! Datagrams of every kind, and small damage to them: what the fuzzer and the tests feed to the decoder.
+//! Datagrams of every kind, and small changes that damage them. The fuzzer and the tests pass them to the
+//! decoder.
 
 use chinwag::{
     FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Serial,
     Timestamp, Update,
     runtime::{
-        AnswerPart, COPY_DIGEST_BYTES, ClusterId, Codec, CopyPart, Level, Packet, Status, Versions,
-        WIRE_VERSION, WIRE_VERSION_BEFORE,
+        AnswerPart, COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Level, LostPeer,
+        Obstacle, Packet, Proposal, Rejection, Status,
     },
-    services::{RegisterAnswer, RegisterMap, RegisterOp, RegisterQuery},
+    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
 use std::sync::Arc;
 
-/// Of which cluster the datagrams are.
+/// The cluster of the datagrams.
 pub const GROUP: Group = Group::of(3).and_read_only(1);
 
-/// How they look.
+/// Returns the codec of this cluster.
 pub fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
 }
 
-/// A source of chance that is the same on every machine (SplitMix64).
+/// A random number generator with the same numbers on every machine (SplitMix64).
 pub struct Chance(pub u64);
 
 impl Chance {
-    /// The next number.
+    /// Returns the next number.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -32,39 +33,42 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// One below this.
+    /// Returns a number below the limit.
     pub fn below(&mut self, limit: usize) -> usize {
         (self.next() % limit.max(1) as u64) as usize
     }
 }
 
-/// One datagram of each kind at least, with its name, in the newest version and in the one before.
+/// Returns at least one datagram of each kind, with its name.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
-    let mut seeds = Vec::new();
-    for version in [WIRE_VERSION, WIRE_VERSION_BEFORE] {
-        for (name, sender, packet) in packets() {
-            let datagram = codec().towards(version).encode(sender, &packet).expect("it is small");
-            seeds.push((name.to_string(), datagram));
-        }
-    }
-    seeds
+    let datagram = |(name, sender, packet): (&str, Sender, Packet<Store>)| {
+        (name.to_string(), codec().encode(sender, &packet).expect("it is small"))
+    };
+    packets().into_iter().map(datagram).collect()
 }
 
-fn packets() -> Vec<(&'static str, Sender, Packet<RegisterMap>)> {
+fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let front_end = FrontEndId(0x1234_5678_9abc_def0);
     let id = RequestId { front_end, serial: Serial { incarnation: 1, number: 300 } };
     let ts = Timestamp::from_iter([5, 700, 2]);
     let (replica, client) = (Sender::Replica(ReplicaId(1)), Sender::FrontEnd(front_end));
-    let values = vec!["open".to_string(), String::new(), "ü".into()];
-    let answer = RegisterAnswer::Values(values);
-    let query = RegisterQuery::Get("door".into());
+    let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
+    let answer = StoreAnswer::Values(values);
+    let query = StoreQuery::Get("door".into());
     let part = AnswerPart { id, ts: ts.clone(), part: 1, parts: 3, bytes: vec![7; 40] };
     let (digest, bytes) = ([3; COPY_DIGEST_BYTES], vec![7; 40]);
     let copy = CopyPart { digest, total: 1_000, offset: 900, last: true, bytes };
+    let proposal = Proposal { backup: 1 << 60, start: 1 << 51, agreed: false, asks: true };
+    let other = Some(([10, 0, 0, 1], 4_001).into());
+    let rejected = Packet::Rejected { why: Rejection::SecondProcess, other };
     let message = Packet::Message;
     vec![
         ("update", client, message(Message::Update(update(300)))),
-        ("update-reply", replica, message(Message::UpdateReply { id, ts: ts.clone() })),
+        (
+            "update-reply",
+            replica,
+            message(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
+        ),
         ("query", client, message(Message::Query { id, prev: ts.clone(), query })),
         ("answer", replica, message(Message::QueryReply { id, ts: ts.clone(), answer })),
         ("refused", replica, message(Message::Refused { id, reason: Refusal::Overloaded })),
@@ -77,27 +81,34 @@ fn packets() -> Vec<(&'static str, Sender, Packet<RegisterMap>)> {
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest),
         ("status", replica, Packet::Status(status(&ts))),
-        ("speaks", replica, Packet::Speaks { asks: true }),
         ("joining", replica, Packet::Joining { replica_ts: ts.clone() }),
-        ("known", replica, Packet::Known { replica_ts: ts }),
+        ("known", replica, Packet::Known { replica_ts: ts, newest: Some(id) }),
         (
             "copy-request",
             replica,
             Packet::CopyRequest { digest: [3; COPY_DIGEST_BYTES], offset: 900 },
         ),
-        ("copy-part", replica, Packet::CopyPart(copy)),
+        ("copy-part", replica, Packet::CopyPart(copy.clone())),
+        (
+            "backup-request",
+            client,
+            Packet::BackupRequest { digest: [3; COPY_DIGEST_BYTES], offset: 900 },
+        ),
+        ("backup-part", replica, Packet::BackupPart(copy)),
+        ("restored", replica, Packet::Restored(proposal)),
         ("replaced", replica, Packet::Replaced),
+        ("rejected", replica, rejected),
     ]
 }
 
-fn update(number: u64) -> Update<RegisterMap> {
+fn update(number: u64) -> Update<Store> {
     let serial = Serial { incarnation: 1, number };
     let id = RequestId { front_end: FrontEndId(77), serial };
-    let op = RegisterOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
+    let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
     Update { id, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
 }
 
-fn gossip(records: u64, with_table: bool) -> Gossip<RegisterMap> {
+fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
         let (update, origin) = (update(seq), ReplicaId(0));
@@ -128,15 +139,20 @@ fn status(ts: &Timestamp) -> Status {
         durability: Level::Fsync,
         acknowledged_by: 2,
         full: true,
+        log_full: true,
+        was_full: true,
         joining: true,
         updates: 1,
         queries: 2,
         lag: vec![0, 3],
-        versions: Some(Versions { speaks: 3, with: vec![3, 2] }),
+        service_version: 2,
+        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: Obstacle::Silent }],
+        conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
     }
 }
 
-/// Damages a datagram in one to four places. Mostly leaves the first 12 bytes, which would end it at once.
+/// Damages a datagram in one to four places. These are mostly after the first 12 bytes, because the decoder
+/// rejects any damage before them at once.
 pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
     for _ in 0..=chance.below(4) {
         let from = if bytes.len() > 12 && chance.below(16) != 0 { 12 } else { 0 };
@@ -152,7 +168,7 @@ pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
             3 => drop(bytes.remove(at)),
             4 => bytes.insert(at, chance.next() as u8),
             5 => bytes.truncate(at),
-            // The longest numbers, and one that is longer still.
+            // Long numbers, including one that is longer than any valid one.
             6 => drop(bytes.splice(at..at, std::iter::repeat_n(0xff, 1 + chance.below(11)))),
             7 => {
                 let end = (at + 1 + chance.below(40)).min(bytes.len());
@@ -164,11 +180,11 @@ pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
             }
         }
     }
-    // The kind, too.
+    // Sometimes, the kind of the message changes.
     if chance.below(8) == 0 && bytes.len() > 3 {
         bytes[3] = chance.below(20) as u8;
     }
-    // And the form.
+    // Sometimes, the version of the format changes.
     if chance.below(8) == 0 && bytes.len() > 3 {
         bytes[2] = [0x01, 0x02, 0x31, 0x32, 0x33, 0x43, 0x23, 0xff][chance.below(8)];
     }

@@ -1,8 +1,8 @@
-//! A strict reader of OpenMetrics text, as far as chinwag uses it.
+//! A strict parser for the part of OpenMetrics that chinwag uses.
 
 use std::collections::BTreeMap;
 
-/// The samples by name and labels. Panics at the first thing that the standard forbids.
+/// Returns the samples by name and labels. Panics if the text violates the standard.
 pub fn read(text: &str) -> BTreeMap<String, f64> {
     let body = text.strip_suffix("# EOF\n").expect("it ends with # EOF");
     let mut samples = BTreeMap::new();

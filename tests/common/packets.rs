@@ -1,18 +1,20 @@
-//! Any packet that a node can send, as strategies of proptest.
+//! Strategies of proptest for every packet that a node can send.
 
 use chinwag::{
-    FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Serial,
-    Timestamp, Update,
+    Ballot, FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender,
+    Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
     runtime::{
-        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart,
-        Level, Packet, Status, Versions, WIRE_VERSION, WIRE_VERSION_BEFORE,
+        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
+        CopyPart, Level, LostPeer, Obstacle, Packet, Proposal, Rejection, Status,
     },
-    services::{RegisterAnswer, RegisterMap, RegisterOp, RegisterQuery},
+    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
 
 pub const GROUP: Group = Group::of(3).and_read_only(1);
+
+const TYPES: ServiceTypes = ServiceTypes { version: 2, fingerprint: 7 };
 
 pub fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
@@ -23,7 +25,12 @@ pub fn count() -> impl Strategy<Value = u64> {
 }
 
 pub fn timestamp() -> impl Strategy<Value = Timestamp> {
-    vec(count(), 3).prop_map(Timestamp::from_iter)
+    (vec(count(), 3), prop_oneof![Just(0), count()])
+        .prop_map(|(counts, ordered)| sequenced(&Timestamp::from_iter(counts), ordered))
+}
+
+fn sequenced(ts: &Timestamp, ordered: u64) -> Timestamp {
+    ts.with(ReplicaId::SEQUENCER, ordered)
 }
 
 pub fn serial() -> impl Strategy<Value = Serial> {
@@ -35,14 +42,14 @@ pub fn request_id() -> impl Strategy<Value = RequestId> {
         .prop_map(|(front_end, serial)| RequestId { front_end: FrontEndId(front_end), serial })
 }
 
-pub fn op() -> impl Strategy<Value = RegisterOp> {
+pub fn op() -> impl Strategy<Value = StoreOp> {
     prop_oneof![
-        ("[a-z]{0,8}", ".{0,20}").prop_map(|(key, value)| RegisterOp::Put { key, value }),
-        "[a-z]{0,8}".prop_map(RegisterOp::Delete),
+        ("[a-z]{0,8}", ".{0,20}").prop_map(|(key, value)| StoreOp::Put { key, value }),
+        "[a-z]{0,8}".prop_map(StoreOp::Delete),
     ]
 }
 
-pub fn update() -> impl Strategy<Value = Update<RegisterMap>> {
+pub fn update() -> impl Strategy<Value = Update<Store>> {
     (request_id(), serial(), timestamp(), op()).prop_map(|(id, acknowledged, prev, op)| Update {
         id,
         acknowledged: acknowledged.min(id.serial),
@@ -51,16 +58,16 @@ pub fn update() -> impl Strategy<Value = Update<RegisterMap>> {
     })
 }
 
-pub fn record() -> impl Strategy<Value = Arc<LogRecord<RegisterMap>>> {
-    (update(), 0..3u16, 1..100u64).prop_map(|(mut update, origin, seq)| {
-        let origin = ReplicaId(origin);
+pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
+    (update(), 0..4u16, 1..100u64).prop_map(|(mut update, origin, seq)| {
+        let origin = if origin == 3 { ReplicaId::SEQUENCER } else { ReplicaId(origin) };
         let before = update.prev.get(origin) % seq;
         update.prev.set(origin, before);
         Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), update })
     })
 }
 
-pub fn gossip() -> impl Strategy<Value = Gossip<RegisterMap>> {
+pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
     let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 4)];
     (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table).prop_map(
         |(mut log, ts, complete, asks, table)| {
@@ -77,12 +84,64 @@ pub fn gossip() -> impl Strategy<Value = Gossip<RegisterMap>> {
     )
 }
 
-pub fn from_replica() -> impl Strategy<Value = Packet<RegisterMap>> {
-    let reasons = [Refusal::ReadOnly, Refusal::UnknownPast, Refusal::Overloaded, Refusal::NoSpace];
+fn ballot() -> impl Strategy<Value = Ballot> {
+    (0..1_000u64, 0..3u16, 1..1_000u64).prop_map(|(round, leader, count)| Ballot {
+        view: View { round, leader: ReplicaId(leader) },
+        count,
+    })
+}
+
+fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
+    let proposal = || {
+        (ballot(), vec(update(), 1..5), 0..99u64).prop_map(|(ballot, updates, held)| {
+            let records = (held..).zip(updates).map(|(before, mut update)| {
+                update.prev = sequenced(&update.prev, before);
+                let ts = sequenced(&update.prev, before + 1);
+                Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update })
+            });
+            Arc::new(chinwag::Proposal { ballot, records: records.collect() })
+        })
+    };
+    prop_oneof![
+        update().prop_map(Sequencing::Forward),
+        ballot().prop_map(|ballot| Sequencing::NewView { view: ballot.view }),
+        (ballot(), proptest::option::of(proposal()), 0..99u64).prop_map(
+            |(ballot, accepted, barrier)| Sequencing::Joined {
+                view: ballot.view,
+                accepted,
+                barrier
+            }
+        ),
+        proposal().prop_map(Sequencing::Propose),
+        ballot().prop_map(|ballot| Sequencing::Accepted { ballot }),
+        ballot().prop_map(|ballot| Sequencing::Chosen { ballot }),
+        (0..99u64).prop_map(|position| Sequencing::RaiseBarrier { position }),
+        (0..99u64, timestamp())
+            .prop_map(|(position, replica_ts)| Sequencing::BarrierRaised { position, replica_ts }),
+    ]
+}
+
+fn lost_peer(seconds: u32) -> LostPeer {
+    let address = ([2, 0, 0, 1, 0, 0, 0, seconds as u16], 7_400).into();
+    LostPeer { peer: ReplicaId(300), seconds, obstacle: Obstacle::OtherAddress(address) }
+}
+
+pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
+    let reasons = [
+        Refusal::ReadOnly,
+        Refusal::MissingDependency,
+        Refusal::Overloaded,
+        Refusal::DiskFull,
+        Refusal::Restored,
+        Refusal::OtherVersion { client: TYPES, replica: TYPES },
+    ];
     let message = prop_oneof![
-        (request_id(), timestamp()).prop_map(|(id, ts)| Message::UpdateReply { id, ts }),
+        (request_id(), timestamp(), proptest::option::of(op()))
+            .prop_map(|(id, ts, decided)| Message::UpdateReply { id, ts, decided }),
+        sequencing().prop_map(Message::Sequencing),
         (request_id(), timestamp(), vec(".{0,9}", 0..4)).prop_map(|(id, ts, values)| {
-            Message::QueryReply { id, ts, answer: RegisterAnswer::Values(values) }
+            let values = values.into_iter().map(StoreValue::from).collect();
+            Message::QueryReply { id, ts, answer: StoreAnswer::Values(values) }
         }),
         (request_id(), prop::sample::select(reasons.to_vec()))
             .prop_map(|(id, reason)| Message::Refused { id, reason }),
@@ -109,27 +168,39 @@ pub fn from_replica() -> impl Strategy<Value = Packet<RegisterMap>> {
                 durability: [Level::Fsync, Level::Interval, Level::Memory][dropped as usize % 3],
                 acknowledged_by: pending as u16,
                 full: waiting % 2 == 1,
+                log_full: true,
+                was_full: true,
                 joining: executed % 2 == 1,
                 updates: executed,
                 queries: waiting,
                 lag: vec![log as u32; (pending % 64) as usize],
-                versions: Some(Versions {
-                    speaks: WIRE_VERSION,
-                    with: vec![dropped as u8; (log % 64) as usize],
-                }),
+                service_version: log as u32,
+                lost: vec![lost_peer(log as u32); (executed % 8) as usize],
+                conflicts: vec![
+                    (ReplicaId(log as u16), Conflict::OtherDirectory);
+                    (dropped % 64) as usize
+                ],
             })
         },
     );
     let start = prop_oneof![
         timestamp().prop_map(|replica_ts| Packet::Joining { replica_ts }),
-        timestamp().prop_map(|replica_ts| Packet::Known { replica_ts }),
-        any::<bool>().prop_map(|asks| Packet::Speaks { asks }),
+        (timestamp(), proptest::option::of(request_id()))
+            .prop_map(|(replica_ts, newest)| Packet::Known { replica_ts, newest }),
     ];
     let copy = prop_oneof![
         (any::<[u8; COPY_DIGEST_BYTES]>(), count())
             .prop_map(|(digest, offset)| Packet::CopyRequest { digest, offset }),
         copy_part().prop_map(Packet::CopyPart),
+        copy_part().prop_map(Packet::BackupPart),
+        (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
+            Packet::Restored(Proposal { backup, start, agreed, asks })
+        }),
         Just(Packet::Replaced),
+        any::<Option<(u32, u16)>>().prop_map(|other| Packet::Rejected {
+            why: Rejection::Checking,
+            other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
+        }),
     ];
     prop_oneof![5 => message.prop_map(Packet::Message), 1 => status, 1 => start, 1 => copy]
 }
@@ -149,20 +220,22 @@ pub fn copy_part() -> impl Strategy<Value = CopyPart> {
         })
 }
 
-pub fn from_front_end() -> impl Strategy<Value = Packet<RegisterMap>> {
+pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
     prop_oneof![
         update().prop_map(|update| Packet::Message(Message::Update(update))),
         (request_id(), timestamp(), "[a-z]{0,8}").prop_map(|(id, prev, key)| {
-            Packet::Message(Message::Query { id, prev, query: RegisterQuery::Get(key) })
+            Packet::Message(Message::Query { id, prev, query: StoreQuery::Get(key) })
         }),
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
         Just(Packet::StatusRequest),
+        (any::<[u8; COPY_DIGEST_BYTES]>(), count())
+            .prop_map(|(digest, offset)| Packet::BackupRequest { digest, offset }),
     ]
 }
 
-/// A packet and someone who may send it.
-pub fn packet() -> impl Strategy<Value = (Sender, Packet<RegisterMap>)> {
+/// Returns a packet and a possible sender.
+pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
     prop_oneof![
         (0..4u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
         (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
@@ -174,19 +247,4 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet<RegisterMap>)> {
             (Sender::FrontEnd(front_end), packet)
         }),
     ]
-}
-
-/// Towards somebody who speaks the newest version, or the one before.
-pub fn either() -> impl Strategy<Value = Codec> {
-    (WIRE_VERSION_BEFORE..=WIRE_VERSION).prop_map(|version| codec().towards(version))
-}
-
-/// What is left of a packet in the form of this version.
-pub fn as_told(codec: Codec, mut packet: Packet<RegisterMap>) -> Packet<RegisterMap> {
-    if let (Packet::Status(status), true) =
-        (&mut packet, codec == codec.towards(WIRE_VERSION_BEFORE))
-    {
-        status.versions = None;
-    }
-    packet
 }

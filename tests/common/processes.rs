@@ -1,4 +1,4 @@
-//! A cluster of real processes on loopback, and calls of the program.
+//! A cluster of real processes on loopback, and functions that run the program's commands.
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
@@ -6,7 +6,7 @@ use chinwag::{
     ReplicaId, Service,
     runtime::{
         ClientConfig, Config, DurabilityConfig, ReplicaConfig, Route, Status,
-        command::CliService,
+        command::Syntax,
         udp::{self, UdpClient},
     },
 };
@@ -18,10 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often they gossip, unless a test says otherwise.
+/// The interval between gossip messages, unless a test sets another one.
 const GOSSIP_INTERVAL_MS: u64 = 20;
 
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
@@ -32,7 +32,7 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// A cluster of processes. They end with it.
+/// A cluster of processes, which end when this value is dropped.
 pub struct Cluster {
     pub directory: tempfile::TempDir,
     pub config: Config,
@@ -40,11 +40,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn start<S: CliService>(replicas: u16, read_only: u16) -> Self {
+    pub fn start<S: Syntax>(replicas: u16, read_only: u16) -> Self {
         Self::start_at::<S>(replicas, read_only, DurabilityConfig::default())
     }
 
-    pub fn start_at<S: CliService>(
+    pub fn start_at<S: Syntax>(
         replicas: u16,
         read_only: u16,
         durability: DurabilityConfig,
@@ -52,7 +52,7 @@ impl Cluster {
         Self::start_with::<S>(replicas, read_only, durability, GOSSIP_INTERVAL_MS)
     }
 
-    pub fn start_with<S: CliService>(
+    pub fn start_with<S: Syntax>(
         replicas: u16,
         read_only: u16,
         durability: DurabilityConfig,
@@ -63,8 +63,8 @@ impl Cluster {
         Self::start_in::<S>(directory, size, durability, gossip_interval_ms, None)
     }
 
-    /// With a key ring, as on any network but loopback.
-    pub fn start_sealed<S: CliService>(replicas: u16) -> Self {
+    /// Starts a cluster with a key ring, which is required on all networks except loopback.
+    pub fn start_sealed<S: Syntax>(replicas: u16) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ring = directory.path().join("ring");
         text(&chinwag().arg("keygen").arg(&ring).output().unwrap());
@@ -72,7 +72,7 @@ impl Cluster {
         Self::start_in::<S>(directory, (replicas, 0), durability, GOSSIP_INTERVAL_MS, Some(ring))
     }
 
-    fn start_in<S: CliService>(
+    fn start_in<S: Syntax>(
         directory: tempfile::TempDir,
         (replicas, read_only): (u16, u16),
         durability: DurabilityConfig,
@@ -82,9 +82,8 @@ impl Cluster {
         let count = replicas + read_only;
         let addresses = udp::free_addresses(count).unwrap();
         let config = Config {
-            speaks: None,
             cluster: "test".into(),
-            service: S::NAME.into(),
+            service: S::name().into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             updatable: Some(replicas),
@@ -125,7 +124,7 @@ impl Cluster {
         wait_until("a replica answers", || self.status::<S>(id).is_some());
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self, id: u16) {
         let mut child = self.children[usize::from(id)].take().unwrap();
         child.kill().unwrap();
@@ -168,7 +167,7 @@ impl Cluster {
     pub fn answers<S: Service>(&self, query: &S::Query) -> Vec<S::Answer> {
         let ask = |id| {
             let mut client = self.client::<S>(PATIENCE);
-            client.route(Route::Only(ReplicaId(id)));
+            client.set_route(Route::Only(ReplicaId(id)));
             client.query(query.clone()).unwrap()
         };
         (0..self.children.len() as u16).map(ask).collect()

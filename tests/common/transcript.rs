@@ -1,22 +1,22 @@
-//! The service of the tests: its value is the order in which its updates ran.
+//! The service of the tests. Its value lists the applied updates in order.
 
-use chinwag::{Applied, Service, Timestamp};
+use chinwag::{AppliedUpdate, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What ran, first to last, and every timestamp that the service was told of. Tests give every update a text
-/// of its own.
+/// The applied updates in order, and all timestamps of which the service was informed. Each update of a test
+/// has a different text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Transcript(pub Vec<String>, pub BTreeSet<(String, Vec<u64>)>);
 
 impl Transcript {
-    fn stamp(&mut self, Applied { op, ts, .. }: Applied<'_, String>) {
+    fn stamp(&mut self, AppliedUpdate { op, ts, .. }: AppliedUpdate<'_, String>) {
         let new = self.1.insert((op.clone(), entries(ts)));
         assert!(new, "told twice of {op} at {ts:?}");
     }
 }
 
-/// A timestamp as something that has an order.
+/// Returns the entries of a timestamp, because timestamps themselves have no total order.
 pub fn entries(ts: &Timestamp) -> Vec<u64> {
     ts.entries().map(|(_, n)| n).collect()
 }
@@ -26,12 +26,12 @@ impl Service for Transcript {
     type Query = ();
     type Answer = Vec<String>;
 
-    fn apply(&mut self, update: Applied<'_, String>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, String>) {
         self.0.push(update.op.clone());
         self.stamp(update);
     }
 
-    fn also_stamped(&mut self, update: Applied<'_, String>) {
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, String>) {
         assert!(self.0.contains(update.op), "{} has not run", update.op);
         self.stamp(update);
     }

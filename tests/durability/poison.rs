@@ -1,8 +1,9 @@
 //! An operation that makes the service panic (fault 48).
 
 use super::{GROUP, MS, address, codec, config, request};
+use crate::hosts;
 use chinwag::{
-    Applied, Message, RecordKey, ReplicaId, RequestId, Sender, Service, Timestamp, Update,
+    AppliedUpdate, Message, RecordKey, ReplicaId, RequestId, Sender, Service, Timestamp, Update,
     runtime::{
         Counters, Host, HostConfig, HostError, Input, MemoryStorage, PANIC_TEXT_MAX, Packet,
     },
@@ -10,7 +11,7 @@ use chinwag::{
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A sum that cannot bear a zero.
+/// A sum that panics when zero is added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Fragile(u8);
 
@@ -19,7 +20,7 @@ impl Service for Fragile {
     type Query = ();
     type Answer = u8;
 
-    fn apply(&mut self, update: Applied<'_, u8>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
         self.0 += 1;
         assert_ne!(*update.op, 0, "{}", "no zero, please! ".repeat(100));
     }
@@ -34,12 +35,10 @@ type FragileHost = Host<Fragile, MemoryStorage, Counters>;
 fn open(id: u16, storage: MemoryStorage) -> FragileHost {
     let gossip_every = MS;
     let config = HostConfig { gossip_every, ..config(id) };
-    let mut host = Host::open(config, storage, Counters::default(), Duration::ZERO).unwrap();
-    GROUP.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
-    host
+    hosts::open(config, storage, Duration::ZERO)
 }
 
-/// A front end's update arrives.
+/// Delivers an update of a client.
 fn give(host: &mut FragileHost, number: u64, op: u8, prev: Timestamp) -> Result<(), HostError> {
     let (id, acknowledged) = (request(number), request(number).serial);
     let update = Update::<Fragile> { id, acknowledged, prev, op };
@@ -51,7 +50,7 @@ fn take(host: &mut FragileHost, bytes: &[u8]) -> Result<(), HostError> {
     host.take(Duration::ZERO, Input::Datagram { from: address(9), bytes })
 }
 
-/// What `from` gossips to `to`, in one message.
+/// Returns the gossip from `from` to `to`, in one message.
 fn gossip(from: &mut FragileHost, to: u16) -> Vec<u8> {
     from.gossip(Duration::ZERO, ReplicaId(to)).unwrap();
     let sent = from.commit(Duration::ZERO).unwrap().datagrams;
@@ -78,18 +77,18 @@ fn stopped_at<T>(result: Result<T, HostError>) -> (RequestId, RecordKey) {
 fn an_operation_that_panics_is_named_and_stops_every_replica_manager_before_it_tells() {
     let record = |seq| RecordKey { origin: ReplicaId(0), seq };
 
-    // With one that is harmless in the same batch: neither is durable.
+    // The batch also contains a harmless update. Neither update becomes durable.
     let mut rm0 = open(0, MemoryStorage::default());
     give(&mut rm0, 1, 7, GROUP.zero()).unwrap();
     assert_eq!(stopped_at(give(&mut rm0, 2, 0, GROUP.zero())), (request(2), record(2)));
     let mut rm0 = open(0, rm0.into_storage());
     assert_eq!(*rm0.state().replica.replica_ts(), GROUP.zero());
 
-    // Recorded before its past is there, it does no harm until that comes.
+    // A blocked record does no harm until its dependencies arrive.
     let mut rm1 = open(1, MemoryStorage::default());
     give(&mut rm1, 1, 7, GROUP.zero()).unwrap();
     let past = gossip(&mut rm1, 0);
-    // Nor is it mistaken for another one, which waits for what never comes.
+    // It is also not confused with a record that waits for a dependency that never arrives.
     give(&mut rm0, 3, 7, [0, 5].into_iter().collect()).unwrap();
     give(&mut rm0, 2, 0, [0, 1].into_iter().collect()).unwrap();
     rm0.commit(Duration::ZERO).unwrap();
@@ -97,7 +96,7 @@ fn an_operation_that_panics_is_named_and_stops_every_replica_manager_before_it_t
     let mut rm0 = open(0, rm0.into_storage());
     assert_eq!(*rm0.state().replica.replica_ts(), [2, 0].into_iter().collect());
 
-    // Whoever hears of it stops as well, by the same name.
+    // A replica that receives the record stops as well, with the same error.
     let poison = gossip(&mut rm0, 1);
     assert_eq!(stopped_at(take(&mut rm1, &poison)), (request(2), record(2)));
     let rm1 = open(1, rm1.into_storage());

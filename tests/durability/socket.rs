@@ -1,4 +1,4 @@
-//! Errors of the system where datagrams are sent and received (fault 14).
+//! Errors of the operating system when datagrams are sent or received (fault 14).
 
 use super::{address, config, is_reply, open, update};
 use chinwag::{
@@ -7,6 +7,7 @@ use chinwag::{
         DropReason, MemoryStorage, Transport,
         udp::{RECEIVE_FAILURES_MAX, ServeError, SystemClock, serve},
     },
+    services::Counter,
 };
 use std::{
     collections::VecDeque,
@@ -19,11 +20,12 @@ use std::{
     time::Duration,
 };
 
-/// What Linux reports at a UDP socket: a refused port, a filter, no buffers, too large, no route, a signal.
+/// The errors that Linux reports for a UDP socket: a refused port, a filter, no buffers, too large, no route,
+/// a signal.
 const ERRORS: [i32; 6] = [111, 1, 105, 90, 101, 4];
 
-/// A socket that meets these errors and datagrams in turn, then stops who serves; each error of sending comes
-/// once.
+/// A socket that alternates between errors and datagrams, and then stops the server. Each error of sending
+/// occurs once.
 struct Struck<'a> {
     arrives: VecDeque<Result<Vec<u8>, i32>>,
     fails: VecDeque<i32>,
@@ -64,7 +66,7 @@ fn errors_of_the_socket_are_counted_and_only_a_second_of_nothing_else_ends_it() 
     let stop = AtomicBool::new(false);
     let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
     let clock = SystemClock::default();
-    let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
+    let mut host = open::<Counter, _>(config(0), MemoryStorage::default(), Duration::ZERO);
 
     let each = ERRORS.into_iter().map(Err);
     let arrives = (1..=9).flat_map(|n| each.clone().chain([Ok(update(n))])).collect();

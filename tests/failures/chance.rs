@@ -1,4 +1,5 @@
-//! Dice: the same throws for the same seed. What they are thrown for depends on the machine's timing.
+//! Random numbers that depend only on the seed. The effect of a choice also depends on the timing of the
+//! machine.
 
 use proptest::{
     prelude::RngExt,
@@ -8,12 +9,12 @@ use proptest::{
 /// The seed of all scenarios, unless the environment names another one.
 const SEED: u64 = 20_261_127;
 
-/// Throws dice.
+/// A random number generator.
 #[derive(Clone, Debug)]
 pub struct Chance(TestRng);
 
 impl Chance {
-    /// Depends on these numbers only.
+    /// Creates a generator that depends only on these numbers.
     pub fn of<const N: usize>(numbers: [u64; N]) -> Self {
         const { assert!(N <= 4, "a seed has 32 bytes") };
         let mut seed = [0; 32];
@@ -23,18 +24,19 @@ impl Chance {
         Self(TestRng::from_seed(RngAlgorithm::ChaCha, &seed))
     }
 
-    /// From `least` to `most`, both included.
+    /// Returns a number from `least` to `most`.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
         self.0.random_range(least..=most)
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with this probability, in thousandths.
     pub fn permille(&mut self, chance: u64) -> bool {
         self.between(1, 1_000) <= chance
     }
 }
 
-/// The seed: `CHINWAG_FAULTS_SEED`, or always the same. It is printed, which is shown of a test that fails.
+/// Returns the seed: `CHINWAG_FAULTS_SEED`, or always the same one. The function prints it, and the test
+/// runner shows the output of failed tests.
 pub fn seed() -> u64 {
     let given = std::env::var("CHINWAG_FAULTS_SEED");
     let seed = given.map_or(SEED, |text| text.parse().expect("CHINWAG_FAULTS_SEED is a number"));

@@ -1,11 +1,11 @@
-//! Replica managers, each a process, that reach each other and their clients only through [`Network`].
+//! Replicas in separate processes. They reach each other and their clients only through [`Network`].
 
 use super::proxy::{End, Network};
 use chinwag::{
-    ReplicaId,
+    ReplicaId, Service,
     runtime::{
-        ClientConfig, Config, ReplicaConfig, Route, Status, WIRE_VERSION_BEFORE,
-        command::CliService,
+        ClientConfig, Config, ReplicaConfig, Route, Status,
+        command::ReadyMade,
         udp::{self, UdpClient},
     },
     services::OrSet,
@@ -23,16 +23,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Everything that is waited for happens within this, or the test fails.
+/// The time limit for every expected event. After it, the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Replica managers of a cluster.
+/// The number of replicas in a cluster.
 pub const REPLICAS: u16 = 3;
 
-/// Clients of a cluster.
+/// The number of clients of a cluster.
 pub const CLIENTS: usize = 3;
 
-/// Outside of the ports that systems give out by themselves: what was killed finds its port free again.
+/// The first port. It is outside the range that the system assigns by itself, so the port of a killed replica
+/// stays free.
 const FIRST_PORT: u16 = 21_000;
 
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
@@ -43,28 +44,25 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// The processes, and the network between them. They end with it.
+/// The processes and the network between them. They end when this value is dropped.
 pub struct Cluster {
     directory: tempfile::TempDir,
-    /// By the addresses of the replica managers themselves: not through the network.
+    /// The configuration with the real addresses of the replicas, which bypasses the network.
     direct: Config,
     pub network: Network,
-    /// Clients that speak the version of the wire before.
-    pub clients_before: Vec<usize>,
     children: Vec<Option<Child>>,
 }
 
 impl Cluster {
-    /// Not started yet.
+    /// Creates a cluster without starting its replicas.
     pub fn new(seed: u64, sealed: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses = addresses();
         let keys = sealed.then(|| directory.path().join("ring"));
         let direct = Config {
-            speaks: None,
-            // Its own: what another run left behind may send to a port that is ours now.
+            // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", addresses[0].ip()),
-            service: OrSet::NAME.into(),
+            service: OrSet::name().into(),
             replicas: addresses.iter().map(SocketAddr::to_string).collect(),
             replaced: Vec::new(),
             updatable: None,
@@ -81,8 +79,7 @@ impl Cluster {
             (0..CLIENTS).for_each(|client| network.link((End::Client(client), None), (end, *at)));
         }
         let children = (0..REPLICAS).map(|_| None).collect();
-        let clients_before = Vec::new();
-        let cluster = Self { directory, direct, network, clients_before, children };
+        let cluster = Self { directory, direct, network, children };
         if sealed {
             let made = chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap();
             assert!(made.status.success(), "{made:?}");
@@ -91,7 +88,7 @@ impl Cluster {
         cluster
     }
 
-    /// Started, and ready.
+    /// Creates a cluster, and starts it. Returns when all replicas are ready.
     pub fn start(seed: u64, sealed: bool) -> Self {
         let mut cluster = Self::new(seed, sealed);
         (0..REPLICAS).for_each(|id| cluster.run(id, true));
@@ -99,7 +96,7 @@ impl Cluster {
         cluster
     }
 
-    /// Writes the file of a replica manager.
+    /// Writes the configuration file of a replica.
     pub fn configure(&self, id: u16, data_dir: &Path) {
         let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20\nrecord = 'trace'");
         let replica: ReplicaConfig = toml::from_str(&text).unwrap();
@@ -108,22 +105,21 @@ impl Cluster {
         fs::write(self.path(&format!("rm{id}.toml")), toml::to_string(&config).unwrap()).unwrap();
     }
 
-    /// The configuration by which an end reaches the replica managers through the network.
+    /// Returns the configuration with which a client or replica reaches the others through the network.
     pub fn as_seen_by(&self, end: End) -> Config {
         let door = |id| match End::Replica(id) {
             me if me == end => self.direct.replicas[usize::from(id)].clone(),
             other => self.network.door(end, other).to_string(),
         };
-        let before = |end| matches!(end, End::Client(n) if self.clients_before.contains(&n));
-        let speaks = before(end).then_some(WIRE_VERSION_BEFORE);
-        Config { speaks, replicas: (0..REPLICAS).map(door).collect(), ..self.direct.clone() }
+        Config { replicas: (0..REPLICAS).map(door).collect(), ..self.direct.clone() }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// What starts a replica manager; `through` is a program that starts what follows it.
+    /// Returns the command that starts a replica. `through` is a program that runs the rest of its arguments
+    /// as a command.
     pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
         let chinwag = env!("CARGO_BIN_EXE_chinwag");
         let words = [through, &[chinwag, "replica", "--config"]].concat();
@@ -133,7 +129,7 @@ impl Cluster {
         command
     }
 
-    /// Where it says what it has to say.
+    /// Opens the log file of a replica.
     pub fn log(&self, id: u16) -> File {
         let log = self.path(&format!("rm{id}.log"));
         File::options().create(true).append(true).open(log).unwrap()
@@ -148,16 +144,16 @@ impl Cluster {
         self.children[usize::from(id)] = Some(command.spawn().unwrap());
     }
 
-    /// Once all have been up, updates are taken.
+    /// Waits until every replica is ready. They accept updates only after all have been reachable.
     pub fn wait_until_ready(&self) {
         (0..REPLICAS).for_each(|id| {
-            wait_until("a replica manager takes updates", || {
+            wait_until("a replica takes updates", || {
                 self.status(id).is_some_and(|status| !status.joining)
             });
         });
     }
 
-    /// Where it is, past the network.
+    /// Returns the real address of a replica, which bypasses the network.
     pub fn address(&self, id: u16) -> SocketAddr {
         self.direct.replicas[usize::from(id)].parse().unwrap()
     }
@@ -172,14 +168,14 @@ impl Cluster {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self, id: u16) {
         let mut child = self.children[usize::from(id)].take().expect("it runs");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Until it ends by itself.
+    /// Waits until the process ends by itself.
     pub fn wait_for_end(&mut self, id: u16) -> ExitStatus {
         let mut child = self.children[usize::from(id)].take().expect("it runs");
         let mut ended = None;
@@ -190,28 +186,24 @@ impl Cluster {
         ended.expect("it was waited for")
     }
 
-    /// What the system says of its memory, in KiB.
+    /// Returns a memory figure of the process from the operating system, in KiB.
     pub fn memory(&self, id: u16, which: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid(id))).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix(which)).unwrap();
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
-    /// A client that is not disturbed.
+    /// Returns a client that bypasses the network and its faults.
     pub fn client(&self) -> UdpClient<OrSet> {
         connect(&self.direct, PATIENCE)
-    }
-
-    /// The same, of a program that speaks this version.
-    pub fn client_of(&self, speaks: Option<u8>) -> UdpClient<OrSet> {
-        connect(&Config { speaks, ..self.direct.clone() }, PATIENCE)
     }
 
     pub fn status(&self, id: u16) -> Option<Status> {
         self.client().status(ReplicaId(id), Duration::from_millis(500))
     }
 
-    /// Until all hold the same, have run it, and have no log left; then what they answer.
+    /// Waits until all replicas have applied the same updates and their logs are empty. Returns their
+    /// answers.
     pub fn wait_until_quiet(&self) -> Vec<BTreeSet<String>> {
         let mut client = self.client();
         let mut last = String::new();
@@ -236,7 +228,7 @@ impl Cluster {
         }
     }
 
-    /// SIGTERM or SIGINT to all. What they recorded must be an execution of the model, from beginning to end.
+    /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
     pub fn stop_and_check_trace(mut self) -> Summary {
         (0..REPLICAS).for_each(|id| self.signal(id, ["-TERM", "-INT"][usize::from(id) % 2]));
         (0..REPLICAS).for_each(|id| assert_eq!(self.wait_for_end(id).code(), Some(0)));
@@ -244,9 +236,9 @@ impl Cluster {
     }
 }
 
-/// What was recorded here must be an execution of the model, from beginning to end.
+/// Checks that the recording in this directory is a complete execution of the model.
 pub fn accepted(trace: &Path) -> Summary {
-    match trace::check_directory(trace).unwrap() {
+    match trace::check_directory::<ReadyMade>(trace).unwrap() {
         Verdict::Accepted(summary) => {
             assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
             assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
@@ -256,29 +248,30 @@ pub fn accepted(trace: &Path) -> Summary {
     }
 }
 
-/// What a replica manager answers, in time.
+/// Returns the answer of a replica. Panics after the time limit.
 pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
-    client.route(Route::Only(ReplicaId(id)));
-    client.query(()).expect("undisturbed replica managers answer")
+    client.set_route(Route::Only(ReplicaId(id)));
+    client.query(()).expect("undisturbed replicas answer")
 }
 
-/// A new session.
+/// Starts a new session.
 pub fn connect(config: &Config, patience: Duration) -> UdpClient<OrSet> {
     let name = (udp::random_front_end().unwrap(), 0);
     udp::connect(config, name, config.group().zero(), patience).unwrap()
 }
 
-/// What starts a program after `script`, in namespaces of its own that end with it.
+/// Returns the start of a command that runs `script` and then a program in separate namespaces. The
+/// namespaces end with the program.
 pub fn in_own_namespaces<'a>(which: &'a str, script: &'a str) -> [&'a str; 6] {
     ["unshare", which, "sh", "-c", script, "sh"]
 }
 
-/// May programs be started through this? Says aloud what is not tried if not.
+/// Returns whether programs can be started with this command. If not, prints the name of the omitted test.
 pub fn may(through: &[&str], what: &str) -> bool {
     let tried = Command::new(through[0]).args(&through[1..]).arg("true").output();
     let may = tried.is_ok_and(|tried| tried.status.success());
     if !may {
-        // Not by `eprintln`, which is hidden when a test succeeds.
+        // Does not use `eprintln`, because the test runner hides its output when a test succeeds.
         let said =
             writeln!(io::stderr(), "NOT TRIED: {what}; `{}` fails here", through[..2].join(" "));
         said.expect("standard error is open");
@@ -290,7 +283,7 @@ fn chinwag() -> Command {
     Command::new(env!("CARGO_BIN_EXE_chinwag"))
 }
 
-/// At an address of loopback that is this cluster's own: Linux has all of 127.0.0.0/8.
+/// Returns addresses that only this cluster uses. Linux assigns all of 127.0.0.0/8 to loopback.
 fn addresses() -> Vec<SocketAddr> {
     static CLUSTERS: AtomicU32 = AtomicU32::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();

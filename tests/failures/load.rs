@@ -1,8 +1,8 @@
-//! What clients do while everything fails, what they saw of it, and whether that is as promised.
+//! Clients that work during the faults, and the check of their observations.
 //!
-//! Clients add to a set, each element once, and read the whole set at replica managers that they choose by
-//! chance. To the checker of histories each element is a key that is written once, and a read is a
-//! transaction that reads all keys.
+//! Clients add elements to a set, each element once, and read the whole set from random replicas. For the
+//! history checker, each element is a key that is written once, and a read is a transaction that reads all
+//! keys.
 
 use super::{
     chance::Chance,
@@ -14,7 +14,7 @@ use chinwag::{
     runtime::{ClientError, Config, Route},
     services::OrSetOp,
 };
-use chinwag_models::history::{Outcome, Question, Recorder, judge};
+use chinwag_history::{Outcome, Question, Recorder, judge};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -25,23 +25,23 @@ use std::{
     time::Duration,
 };
 
-/// How long an update may take before its client goes on without knowing.
+/// The time limit of an update. After it, the client continues without knowing the outcome.
 const UPDATE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a client waits for an answer of a replica manager that may be out of reach.
+/// The time limit of a query. It is short, because the replica may be unreachable.
 const READ_PATIENCE: Duration = Duration::from_millis(250);
 
-/// Something that a session did.
+/// An operation of a session, with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Added(String, Outcome),
     Read(BTreeSet<String>),
 }
 
-/// What each session did, in order.
+/// The operations of each session, in order.
 pub type Sessions = Vec<Vec<Event>>;
 
-/// What clients have done so far.
+/// The operations of all clients so far.
 #[derive(Debug, Default)]
 pub struct Progress {
     stop: AtomicBool,
@@ -54,14 +54,14 @@ impl Progress {
         self.acknowledged[client].load(SeqCst)
     }
 
-    /// Until a client was answered so many more times.
+    /// Waits until a client has received this many more answers.
     pub fn wait_to_read(&self, client: usize, more: usize) {
         let read = || self.read[client].load(SeqCst);
         let before = read();
         super::cluster::wait_until("a client is answered", || read() >= before + more);
     }
 
-    /// Until each of these clients has so many more updates acknowledged.
+    /// Waits until each of these clients has this many more acknowledged updates.
     pub fn wait(&self, clients: &[usize], more: usize) {
         let before: Vec<_> = clients.iter().map(|client| self.acknowledged(*client)).collect();
         super::cluster::wait_until("updates are acknowledged", || {
@@ -80,8 +80,8 @@ impl Drop for StopsClients<'_> {
     }
 }
 
-/// Lets clients work while the cluster is disturbed, then calms the network, and lets each session read once
-/// more everywhere.
+/// Runs clients while `disturb` causes faults. Then ends the faults of the network, and lets each session
+/// read once more from every replica.
 pub fn under_load(
     seed: u64,
     cluster: &mut Cluster,
@@ -113,37 +113,39 @@ fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<E
         let element = format!("{number}.{count}");
         let outcome = match client.update(OrSetOp::Add(element.clone())) {
             Ok(_) => Outcome::Committed,
-            Err(ClientError::Indefinite { .. }) => Outcome::Unknown,
+            Err(ClientError::OutcomeUnknown { .. }) => Outcome::Unknown,
             Err(_) => Outcome::Failed,
         };
         events.push(Event::Added(element, outcome));
         let counted = usize::from(outcome == Outcome::Committed);
         progress.acknowledged[number].fetch_add(counted, SeqCst);
         if chance.permille(400) {
-            client.patience(READ_PATIENCE);
-            client.route(Route::Only(ReplicaId(chance.between(0, u64::from(REPLICAS) - 1) as u16)));
+            client.set_timeout(READ_PATIENCE);
+            client.set_route(Route::Only(ReplicaId(
+                chance.between(0, u64::from(REPLICAS) - 1) as u16
+            )));
             if let Ok(answer) = client.query(()) {
                 events.push(Event::Read(answer));
                 progress.read[number].fetch_add(1, SeqCst);
             }
-            client.route(Route::Fastest);
-            client.patience(UPDATE_PATIENCE);
+            client.set_route(Route::Fastest);
+            client.set_timeout(UPDATE_PATIENCE);
         }
         thread::sleep(Duration::from_millis(chance.between(2, 8)));
     }
-    client.patience(PATIENCE);
+    client.set_timeout(PATIENCE);
     events.extend((0..REPLICAS).map(|id| Event::Read(read_at(&mut client, id))));
     events
 }
 
-/// What clients were told, and what the replica managers answer in the end: as promised?
+/// Checks the replies to clients and the final answers of the replicas.
 ///
-/// Nothing acknowledged is lost, nothing is there that nobody asked for, all answer alike, and the history is
-/// causally consistent and keeps all session guarantees.
+/// No acknowledged update is lost, every element was added by a client, and all answers are equal. The
+/// history is causally consistent and keeps all session guarantees.
 pub fn verdict(sessions: &Sessions, answers: &[BTreeSet<String>]) -> Result<(), String> {
     if let Some(other) = answers.iter().find(|answer| **answer != answers[0]) {
         let differ: Vec<_> = other.symmetric_difference(&answers[0]).collect();
-        return Err(format!("replica managers differ in {differ:?}"));
+        return Err(format!("replicas differ in {differ:?}"));
     }
     let lost: Vec<_> =
         added(sessions, |o| o == Outcome::Committed).filter(|e| !answers[0].contains(*e)).collect();
@@ -165,14 +167,14 @@ fn added(sessions: &Sessions, fits: fn(Outcome) -> bool) -> impl Iterator<Item =
     })
 }
 
-/// The verdict of the project's checker of histories.
+/// Returns the result of the history checker.
 fn judged(sessions: &Sessions) -> Result<(), String> {
     let all: BTreeSet<_> = added(sessions, |o| o != Outcome::Failed).collect();
     let mut recorder = Recorder::new();
     for (number, session) in sessions.iter().enumerate() {
         let name = format!("client {number}");
-        // What a session has read it need not read again: the write is in its past for ever. So only what is
-        // absent is told each time.
+        // A write that a session has read once stays in its dependencies, so the history lists only the
+        // missing elements of each read.
         let mut met = BTreeSet::new();
         for (line, event) in (1..).zip(session) {
             match event {

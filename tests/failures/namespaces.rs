@@ -1,10 +1,11 @@
-//! Replica managers with a network stack each: see `namespaces.sh`.
+//! Replicas with separate network stacks: see `namespaces.sh`.
 
 use super::cluster::{accepted, may};
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
-/// Partitions by the kernel: a cable that is out, an interface that is down, a route that is prohibited one
-/// way, a line too thin. The system's refusals to send are counted, and lose nothing (fault 14).
+/// The kernel causes the partitions: an unplugged cable, an interface that is down, a prohibited route in one
+/// direction, and a slow line. The system then rejects some datagrams. The replicas count these errors, and
+/// no update is lost (fault 14).
 #[test]
 fn replica_managers_that_the_kernel_parts_serve_and_agree_when_it_is_over() {
     let through = ["unshare", "--kill-child", "-rnmpf"];
@@ -24,7 +25,7 @@ fn replica_managers_that_the_kernel_parts_serve_and_agree_when_it_is_over() {
     assert_eq!(of(answer), of(acknowledged));
     assert_eq!(of(answer).len(), 19);
     let log = fs::read_to_string(directory.path().join("rm0.log")).unwrap();
-    assert!(log.contains("the system did not send it"), "{log}");
+    assert!(log.contains("the system did not send to"), "{log}");
     assert!(log.contains("stopped, with"), "{log}");
     accepted(&directory.path().join("trace"));
 }

@@ -1,8 +1,8 @@
-# Replica managers with a network stack each, joined by a bridge; what cuts them off is the kernel.
+# Replicas with a network stack each, joined by a bridge; what cuts them off is the kernel.
 #
 #   unshare --kill-child -rnmpf bash namespaces.sh CHINWAG DIRECTORY
 #
-# Prints what was acknowledged, a line for each element, then `all: ` and what each replica manager answers.
+# Prints what was acknowledged, a line for each element, then `all: ` and what each replica answers.
 # All of it is in namespaces that end with this process. Nothing leaves the machine: there is no way out.
 set -euo pipefail
 chinwag=$1
@@ -38,14 +38,14 @@ for id in 0 1 2; do
 done
 trap 'kill -9 "${pids[@]}" 2>/dev/null || true' EXIT
 
-# A client beside replica manager $1, which asks $2; elements that are acknowledged are printed.
+# A client beside replica $1, which asks $2; elements that are acknowledged are printed.
 add() {
   inside "$1" "$chinwag" update --config cluster.toml --session "client$1" --at "$2" add "$3" >/dev/null
   echo "$3"
 }
 answer() { inside "$1" "$chinwag" query --config cluster.toml --session "client$1" --at "$2" | tr '\n' ' '; }
 
-# Until every replica manager answers the same, asked from beside each.
+# Until every replica answers the same, asked from beside each.
 agree() {
   for _ in $(seq 200); do
     if [[ $(answer 0 0) == "$(answer 1 1)" && $(answer 1 1) == "$(answer 2 2)" ]]; then return; fi

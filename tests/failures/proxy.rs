@@ -1,8 +1,8 @@
-//! The network between processes: loses, repeats, delays and cuts datagrams, each link by its own dice.
+//! The network between the processes. It loses, repeats, delays and drops datagrams. Each link has its own
+//! random numbers.
 //!
-//! A link between two ends is two sockets. Each faces one end, and that end knows the other end by it: what
-//! comes in at one socket goes out of the other one. So replies, and proofs of addresses, find their way
-//! back.
+//! A link between two ends is two sockets. Each socket represents the other end: a datagram that arrives at
+//! one socket leaves through the other one. Replies and address validation therefore work.
 
 use super::chance::Chance;
 use std::{
@@ -18,10 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a thread waits at most before it looks whether it should end.
+/// The longest time until a thread checks whether it should end.
 const POLL: Duration = Duration::from_millis(50);
 
-/// More than any datagram has.
+/// More than the size of any datagram.
 const BUFFER_BYTES: usize = 65_536;
 
 /// An end of a link.
@@ -31,25 +31,26 @@ pub enum End {
     Client(usize),
 }
 
-/// What happens to the datagrams of one direction of a link. Chances are in a thousand.
+/// The faults of one direction of a link. Probabilities are in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// Nothing passes.
+    /// Whether the link drops all datagrams.
     pub cut: bool,
-    /// A datagram is lost.
+    /// The probability that a datagram is lost.
     pub lost: u64,
-    /// It arrives twice, with a delay for each copy.
+    /// The probability that it arrives twice, with a separate delay for each copy.
     pub twice: u64,
-    /// It also arrives once more, [`LATE`] after the first time.
+    /// The probability that a further copy arrives [`LATE`] after the first one.
     pub late: u64,
-    /// Milliseconds that it takes at most. They differ from one to the next, so they overtake each other.
+    /// The longest delay in milliseconds. Delays vary, so datagrams overtake each other.
     pub delay_ms: u64,
 }
 
-/// How long after its time a late copy comes: in milliseconds, from and to. Longer than any timeout here.
+/// The shortest and the longest delay of a late copy, in milliseconds. This is longer than any timeout of
+/// these tests.
 pub const LATE: (u64, u64) = (1_000, 2_500);
 
-/// What happened to datagrams so far.
+/// The numbers of datagrams so far, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub passed: u64,
@@ -57,7 +58,7 @@ pub struct Counts {
     pub lost: u64,
     pub twice: u64,
     pub late: u64,
-    /// They left before one that had come in before them.
+    /// Datagrams that left before an earlier one.
     pub overtaking: u64,
 }
 
@@ -66,19 +67,19 @@ struct Way {
     weather: Mutex<Weather>,
     chance: Mutex<Chance>,
     out: UdpSocket,
-    /// Where it leads; a client's address is known once it has sent something.
+    /// The address of the receiver. A client's address is unknown until it sends something.
     to: Mutex<Option<SocketAddr>>,
     counts: [AtomicU64; 6],
-    /// The number of the datagram that came in last, and the highest that left.
+    /// The number of the latest datagram that arrived, and the highest number that left.
     last_in: AtomicU64,
     last_out: AtomicU64,
 }
 
-/// A datagram on its way.
+/// A datagram in transit.
 struct Flight {
     leaves_at: Instant,
     way: Arc<Way>,
-    /// Which one of its way.
+    /// Its number in this direction of the link.
     number: u64,
     bytes: Vec<u8>,
 }
@@ -87,7 +88,7 @@ struct Flight {
 pub struct Network {
     seed: u64,
     ways: BTreeMap<(End, End), Arc<Way>>,
-    /// By whom a socket is used to reach whom: its address.
+    /// The address of the socket for each sender and receiver.
     doors: BTreeMap<(End, End), SocketAddr>,
     flights: Sender<Flight>,
     stop: Arc<AtomicBool>,
@@ -95,7 +96,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Without links yet.
+    /// Creates a network without links.
     pub fn new(seed: u64) -> Self {
         let (flights, taken_off) = channel();
         let stop = Arc::new(AtomicBool::new(false));
@@ -104,7 +105,7 @@ impl Network {
         Self { seed, ways, doors, flights, stop, threads }
     }
 
-    /// A link between an end, at this address if it is known yet, and a replica manager at this one.
+    /// Adds a link between a replica and another end, whose address may still be unknown.
     pub fn link(&mut self, a: (End, Option<SocketAddr>), b: (End, SocketAddr)) {
         let bind =
             || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are ports on loopback");
@@ -119,7 +120,7 @@ impl Network {
         self.listen(facing_b, to_a, None);
     }
 
-    /// Where `from` sends what is for `to`.
+    /// Returns the address to which `from` sends datagrams for `to`.
     pub fn door(&self, from: End, to: End) -> SocketAddr {
         self.doors[&(from, to)]
     }
@@ -142,14 +143,16 @@ impl Network {
         way
     }
 
-    /// What comes in here takes that way; whoever sent it last is where the way back leads, if it moves.
+    /// Forwards the datagrams that arrive at this socket. The opposite direction leads to the latest sender,
+    /// because clients can change their address.
     fn listen(&mut self, socket: UdpSocket, way: Arc<Way>, back: Option<Arc<Way>>) {
         let (stop, flights) = (Arc::clone(&self.stop), self.flights.clone());
         socket.set_read_timeout(Some(POLL)).expect("it is no zero");
         self.threads.push(thread::spawn(move || {
             let mut buffer = vec![0; BUFFER_BYTES];
             while !stop.load(Relaxed) {
-                // Nothing came, or nobody was there when something was sent on (ICMP).
+                // No datagram arrived in time, or the system reported an absent receiver of an earlier one
+                // (ICMP).
                 let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
                 if let Some(back) = &back {
                     *back.to.lock().unwrap() = Some(from);
@@ -159,19 +162,19 @@ impl Network {
         }));
     }
 
-    /// From now on the weather is like this, link by link.
+    /// Sets the faults of each direction of each link.
     pub fn set(&self, weather: impl Fn(End, End) -> Weather) {
         for ((from, to), way) in &self.ways {
             *way.weather.lock().unwrap() = weather(*from, *to);
         }
     }
 
-    /// From now on everything passes at once.
+    /// Ends all faults.
     pub fn calm(&self) {
         self.set(|_, _| Weather::default());
     }
 
-    /// What happened on all ways that fit.
+    /// Returns the sum over all selected directions.
     pub fn counts(&self, fits: impl Fn(End, End) -> bool) -> Counts {
         let mut sum = Counts::default();
         for ((_, _), way) in self.ways.iter().filter(|((from, to), _)| fits(*from, *to)) {
@@ -199,7 +202,7 @@ impl Drop for Network {
 }
 
 impl Way {
-    /// A datagram comes in. What becomes of it?
+    /// Decides the fate of an arriving datagram.
     fn enter(self: &Arc<Self>, bytes: &[u8], flights: &Sender<Flight>) {
         let number = self.last_in.fetch_add(1, Relaxed) + 1;
         let weather = *self.weather.lock().unwrap();
@@ -230,7 +233,7 @@ impl Way {
                 ms => {
                     let leaves_at = now + Duration::from_millis(ms);
                     let (way, bytes) = (Arc::clone(self), bytes.to_vec());
-                    // Nobody flies any more when the network ends.
+                    // This fails only while the network is being dropped.
                     let _ = flights.send(Flight { leaves_at, way, number, bytes });
                 }
             }
@@ -243,13 +246,13 @@ impl Way {
         }
         let to = *self.to.lock().unwrap();
         if let Some(to) = to {
-            // Full buffers and absent receivers lose it.
+            // A full buffer or an absent receiver loses the datagram.
             let _: Result<usize, io::Error> = self.out.send_to(bytes, to);
         }
     }
 }
 
-/// Lets each datagram leave when its time has come.
+/// Sends each datagram when its delay is over.
 fn fly(taken_off: &Receiver<Flight>) {
     let mut flights = BTreeMap::new();
     for place in 0u64.. {

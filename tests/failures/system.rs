@@ -1,4 +1,5 @@
-//! A system that gives no more memory, no more descriptors, or no directory to write to (faults 21, 34).
+//! An operating system without memory, file descriptors or a writable directory for a replica (faults 21,
+//! 34).
 
 use super::{
     ALL,
@@ -12,27 +13,27 @@ use chinwag::{
 };
 use std::{fs, os::unix::fs::symlink, process::Command, time::Duration};
 
-/// Sets a limit of a running process, as `prlimit` names it.
+/// Sets a limit of a running process, by the name that `prlimit` uses.
 fn limit(cluster: &Cluster, id: u16, what: &str) {
     let pid = cluster.pid(id).to_string();
     assert!(Command::new("prlimit").args(["--pid", &pid, what]).status().unwrap().success());
 }
 
-/// Has the first replica manager write until it ends; then what it said last, and how it ended.
+/// Sends updates to the first replica until it ends. Returns its exit code and its last message.
 fn wear_out(cluster: &mut Cluster) -> (Option<i32>, String) {
     let mut client = cluster.client();
-    client.route(Route::Only(ReplicaId(0)));
-    client.patience(Duration::from_secs(1));
-    // Nothing is there to remove, so that the value does not tell of it.
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.set_timeout(Duration::from_secs(1));
+    // These operations remove an element that does not exist, so the value does not depend on their number.
     let long = || OrSetOp::Remove("x".repeat(900));
     let failed = (0..20_000).find_map(|_| client.update(long()).err());
-    assert!(matches!(failed, Some(ClientError::Indefinite { .. })), "{failed:?}");
+    assert!(matches!(failed, Some(ClientError::OutcomeUnknown { .. })), "{failed:?}");
     let status = cluster.wait_for_end(0);
     (status.code(), fs::read_to_string(cluster.path("rm0.log")).unwrap())
 }
 
-/// The first replica manager ends when it has come up against its limit, by this code and with these
-/// words; it comes back with all it had.
+/// The first replica reaches its limit and ends with this code and this message. Then it restarts with all
+/// its data.
 fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32>, words: &[&str]) {
     let (_, cluster) = survives(false, |cluster, progress| {
         progress.wait(&ALL, 5);
@@ -50,7 +51,7 @@ fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32
 #[test]
 fn a_replica_manager_that_gets_no_more_memory_ends_and_has_lost_nothing() {
     let limits = |cluster: &Cluster| format!("--as={}", cluster.memory(0, "VmSize:") << 10);
-    // By a signal.
+    // No exit code, because a signal ends the process.
     ends_and_comes_back(limits, None, &["memory allocation of"]);
 }
 
@@ -70,7 +71,7 @@ fn a_directory_that_cannot_be_used_is_named_before_it_serves() {
         cluster.spawn(0, command);
         let code = cluster.wait_for_end(0).code();
         let said = fs::read_to_string(log).unwrap();
-        assert!(code == Some(2) && said.contains("rm0") && said.contains(why), "{code:?}: {said}");
+        assert!(code == Some(4) && said.contains("rm0") && said.contains(why), "{code:?}: {said}");
     };
     fs::write(&directory, "a file").unwrap();
     refused(&[], "Not a directory");

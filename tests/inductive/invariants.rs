@@ -1,14 +1,14 @@
-//! What holds before and after each step, and for each of these a bug that breaks it.
+//! The inductive invariants, and for each of them a seeded bug that violates it.
 
-use crate::sample::{Act, Ran};
+use super::sample::{Act, Ran};
 use chinwag::{
     Input, ManagerState, Message, RecordKey, ReplicaId, ReplicaManager, RequestId, Rules,
-    rules::FAITHFUL,
+    rules::STANDARD,
 };
+use chinwag_models::mutants;
 use std::collections::BTreeSet;
 
-/// A step of one replica manager; `before` and `after` are the same, and nothing happens, where a state alone
-/// is judged.
+/// A step of one replica. To judge a single state, `before` and `after` are equal and nothing happens.
 #[derive(Clone, Copy)]
 pub struct Step<'a> {
     pub manager: &'a ReplicaManager,
@@ -20,9 +20,17 @@ pub struct Step<'a> {
 pub struct Invariant {
     pub name: &'static str,
     pub holds: fn(Step<'_>) -> bool,
-    /// What the seeded bug does.
+    /// The name of a seeded bug that violates the invariant.
     pub slip: &'static str,
-    pub bug: Rules,
+    /// The rules of the bug, if it is not one of `models/mutants.rs`.
+    pub bug: Option<Rules>,
+}
+
+impl Invariant {
+    pub fn broken_rules(&'static self) -> &'static Rules {
+        let known = || mutants::find(self.slip).expect("the seeded bug exists").rules;
+        self.bug.as_ref().unwrap_or_else(known)
+    }
 }
 
 pub static INVARIANTS: &[Invariant] = &[
@@ -30,38 +38,31 @@ pub static INVARIANTS: &[Invariant] = &[
         name: "the value reflects no more than was received",
         holds: |s| s.after.replica.replica_ts().covers(s.after.replica.value_ts()),
         slip: "executes before the past",
-        bug: Rules { awaits: |_, _, _| None, ..FAITHFUL },
+        bug: None,
     },
     Invariant {
         name: "the log has what was received and not discarded, without holes",
         holds: has_no_holes,
-        slip: "believes what gossip claims",
-        bug: Rules { reached: |contiguous, claimed| contiguous.max(claimed), ..FAITHFUL },
+        slip: "believes claims without records",
+        bug: None,
     },
     Invariant {
         name: "a stamp is the past with one new count in it",
         holds: stamps_are_the_past_plus_one,
         slip: "stamps with all it holds",
-        bug: Rules { stamp: |_, me, seq, held| held.with(me, seq), ..FAITHFUL },
+        bug: None,
     },
     Invariant {
         name: "exactly those records wait whose past is not reflected",
         holds: exactly_the_unstable_wait,
         slip: "makes a single pass",
-        bug: Rules { goes_on: || false, ..FAITHFUL },
+        bug: None,
     },
     Invariant {
         name: "the value reflects the stamp of every record that does not wait",
         holds: what_does_not_wait_is_reflected,
         slip: "skips a duplicate's timestamp",
-        bug: Rules {
-            reflect: |value_ts, ts, fresh, _| {
-                if fresh {
-                    value_ts.merge(ts);
-                }
-            },
-            ..FAITHFUL
-        },
+        bug: None,
     },
     Invariant {
         name: "the value reflects what the executed table answers",
@@ -70,93 +71,74 @@ pub static INVARIANTS: &[Invariant] = &[
             replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         },
         slip: "reflects only the past",
-        bug: Rules { reflect: |_, _, _, _| (), ..FAITHFUL },
+        bug: Some(Rules { reflect: |_, _, _, _| (), ..STANDARD }),
     },
     Invariant {
         name: "what ran is in the executed table or acknowledged",
         holds: what_ran_is_known,
         slip: "forgets with the record",
-        bug: Rules { forgets: |f| f.everywhere && f.candidate <= f.record, ..FAITHFUL },
+        bug: None,
     },
     Invariant {
         name: "nothing in the executed table runs again",
         holds: nothing_known_runs_again,
         slip: "executes duplicates",
-        bug: Rules { is_fresh: |_, _, _| true, ..FAITHFUL },
+        bug: None,
     },
     Invariant {
         name: "the value reflects what was discarded",
         holds: |s| s.after.replica.value_ts().covers(s.after.replica.discarded()),
-        slip: "discards what has not run",
-        bug: Rules {
-            discardable: |known, _, executed| {
-                let all = known.iter().copied().cloned();
-                let floor = all.reduce(|mut floor, row| {
-                    floor.meet(&row);
-                    floor
-                });
-                floor.unwrap_or_else(|| executed.clone())
-            },
-            ..FAITHFUL
-        },
+        slip: "discards records before it applies them",
+        bug: None,
     },
     Invariant {
         name: "what was discarded is known to be held by all who need it",
         holds: discarded_is_known_everywhere,
-        slip: "discards what only it knows",
-        bug: Rules { discardable: |_, _, executed| executed.clone(), ..FAITHFUL },
+        slip: "discards records that peers lack",
+        bug: None,
     },
     Invariant {
         name: "no row of the table is ahead of the replica's timestamp",
-        holds: |s| s.after.table.iter().all(|row| s.after.replica.replica_ts().covers(row)),
+        holds: |s| s.after.known_by_peer.iter().all(|row| s.after.replica.replica_ts().covers(row)),
         slip: "learns across a gap",
-        bug: Rules {
-            learn: |known, ts, _, _| {
-                let mut known = known.clone();
-                known.merge(ts);
-                known
-            },
-            ..FAITHFUL
-        },
+        bug: None,
     },
     Invariant {
-        name: "no timestamp goes down",
+        name: "timestamps never decrease",
         holds: timestamps_grow,
-        slip: "overwrites what it knew",
-        bug: Rules {
-            learn: |known, ts, complete, covered| {
-                if complete && covered { ts.clone() } else { known.clone() }
-            },
-            ..FAITHFUL
-        },
+        slip: "overwrites its knowledge of a peer",
+        bug: None,
     },
     Invariant {
         name: "a receipt is owed only where there is no news",
         holds: |s| {
-            let quiet = ManagerState { owed: vec![false; s.after.owed.len()], ..s.after.clone() };
+            let quiet = ManagerState {
+                pending_acks: vec![false; s.after.pending_acks.len()],
+                ..s.after.clone()
+            };
             let newsworthy = |peer: ReplicaId| s.manager.has_reason(&quiet, peer);
-            peers(s.manager).all(|peer| !(s.after.owed[peer.index()] && newsworthy(peer)))
+            peers(s.manager).all(|peer| !(s.after.pending_acks[peer.index()] && newsworthy(peer)))
         },
         slip: "finds nothing new",
-        bug: Rules { has_news: |_, _, _| false, ..FAITHFUL },
+        bug: Some(Rules { has_news: |_, _, _| false, ..STANDARD }),
     },
     Invariant {
         name: "no query waits that the value is not behind",
         holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
         slip: "holds every query back",
-        bug: Rules { may_answer: |_, _, _| false, ..FAITHFUL },
+        bug: Some(Rules { may_answer: |_, _, _| false, ..STANDARD }),
     },
     Invariant {
         name: "a query that the value is behind waits, unless all of them are lost in a crash",
         holds: what_is_behind_waits,
-        slip: "forgets queries that cannot be answered yet",
-        bug: Rules { holds_back: || false, ..FAITHFUL },
+        slip: "drops queries that must wait",
+        bug: None,
     },
     Invariant {
         name: "nothing is taken of those who have recorded other replacements",
         holds: others_are_not_heard,
         slip: "hears everyone",
-        bug: Rules { hears: |_, _| true, ..FAITHFUL },
+        bug: Some(Rules { accepts_epoch: |_, _| true, ..STANDARD }),
     },
 ];
 
@@ -165,13 +147,13 @@ pub fn peers(manager: &ReplicaManager) -> impl Iterator<Item = ReplicaId> + use<
     manager.group.members().filter(move |peer| *peer != me)
 }
 
-/// A read-only replica keeps nothing for another one.
+/// Returns whether the replica keeps records for the peer. A read-only replica keeps none for another one.
 fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
     manager.group.is_updatable(manager.id) || manager.group.is_updatable(peer)
 }
 
-/// It has said that it holds what was discarded here. A newcomer has it from whom it copied, who has not said
-/// so of it.
+/// The peer has acknowledged the records that were discarded here. A replacement replica has them from the
+/// replica that it copied, and has not acknowledged them itself.
 pub fn has_told_of_what_is_gone(manager: &ReplicaManager, peer: ReplicaId) -> bool {
     keeps_records_for(manager, peer) && !manager.group.is_newcomer(peer)
 }
@@ -213,7 +195,7 @@ fn what_ran_is_known(s: Step<'_>) -> bool {
     replica.value().0.iter().all(known)
 }
 
-/// By the table before the step: what was forgotten since then is another invariant's business.
+/// Uses the table before the step, because another invariant covers the identifiers that this step removes.
 fn nothing_known_runs_again(s: Step<'_>) -> bool {
     let ran = &s.after.replica.value().0[s.before.replica.value().0.len()..];
     let mut known: BTreeSet<_> = s.before.replica.executed().keys().collect();
@@ -222,14 +204,14 @@ fn nothing_known_runs_again(s: Step<'_>) -> bool {
 
 fn discarded_is_known_everywhere(s: Step<'_>) -> bool {
     let mut needy = peers(s.manager).filter(|peer| has_told_of_what_is_gone(s.manager, *peer));
-    needy.all(|peer| s.after.table[peer.index()].covers(s.after.replica.discarded()))
+    needy.all(|peer| s.after.known_by_peer[peer.index()].covers(s.after.replica.discarded()))
 }
 
 fn timestamps_grow(s: Step<'_>) -> bool {
     let (old, new) = (&s.before.replica, &s.after.replica);
-    // What others said is not durable.
+    // The acknowledgements of peers are not durable.
     let starts = matches!(s.act, Some(Act::StartAgain));
-    let mut rows = s.after.table.iter().zip(&s.before.table).filter(|_| !starts);
+    let mut rows = s.after.known_by_peer.iter().zip(&s.before.known_by_peer).filter(|_| !starts);
     new.value_ts().covers(old.value_ts())
         && new.replica_ts().covers(old.replica_ts())
         && new.discarded().covers(old.discarded())
@@ -242,7 +224,7 @@ fn what_is_behind_waits(s: Step<'_>) -> bool {
         Some(Act::Handle(Input::Message(_, Message::Query { id, prev, .. }))) => Some((id, prev)),
         _ => None,
     };
-    // Of two of the same name, the last is the one that somebody waits for.
+    // If two queries have the same identifier, the client waits for the later one.
     let waited = s.before.waiting.iter().map(|(id, query)| (id, &query.prev));
     let waited = waited.filter(|(id, _)| came.is_none_or(|(came, _)| came != *id));
     let mut due = waited.chain(came).filter(|(_, prev)| !s.after.replica.value_ts().covers(prev));

@@ -1,22 +1,23 @@
 //! Arbitrary states that satisfy the invariants, and arbitrary inputs.
 //!
-//! A replica is what its journal makes of it: all records at once, with arbitrary pasts (also such that no
-//! manager ever issued, or that wait for each other), identifiers and acknowledgements, then an arbitrary
-//! part of what ran discarded. What it knows of others is arbitrary below what it holds.
+//! A replica is built from its journal. The records have arbitrary dependencies (also impossible or circular
+//! ones), identifiers and acknowledgements, and an arbitrary part of the applied records is discarded. Its
+//! knowledge of its peers is arbitrary, but covers only records that it holds.
 //!
-//! Of inputs it is assumed only what the wire refuses otherwise, or what the same invariants say of their
-//! sender: a record's timestamp is its past with one new count; a relayed row is not ahead of the relay.
+//! Inputs satisfy only the checks of the decoder and the same invariants at their sender: a record's
+//! timestamp equals its dependencies with one higher count, and a relayed row is not ahead of the relaying
+//! replica.
 
-use crate::invariants::{has_told_of_what_is_gone, peers};
+use super::invariants::{has_told_of_what_is_gone, peers};
 use chinwag::{
-    Applied, Change, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState, Message,
-    Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Serial, Service, Timer,
-    Timestamp, Update, WaitingQuery, rules::FAITHFUL,
+    AppliedUpdate, Change, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState,
+    Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Serial, Service, Timer,
+    Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
 
-/// What ran, in order.
+/// The applied updates, in order.
 #[derive(
     Clone,
     Debug,
@@ -35,21 +36,21 @@ impl Service for Ran {
     type Op = ();
     type Query = ();
     type Answer = ();
-    fn apply(&mut self, update: Applied<'_, ()>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, ()>) {
         self.0.push(update.id);
     }
     fn answer(&self, (): &()) {}
 }
 
-/// What can happen to a replica manager.
+/// An input of a replica.
 #[derive(Clone, Debug)]
 pub enum Act {
     Handle(Input<Ran>),
-    /// It crashes, and starts again with what is durable.
+    /// It crashes, and restarts from its durable state.
     StartAgain,
 }
 
-/// A state, and what happens to it.
+/// A state and an input.
 #[derive(Clone, Debug)]
 pub struct Case {
     pub manager: ReplicaManager,
@@ -88,7 +89,7 @@ fn below(g: &mut Gen, bound: u64) -> u64 {
 
 fn manager(g: &mut Gen) -> ReplicaManager {
     let mut group = Group::of(2 + below(g, 2) as u16).and_read_only(below(g, 3) as u16);
-    // One was lost, if there is no read-only one.
+    // Sometimes, a replica was lost and replaced. This is only possible without read-only replicas.
     if bool::arbitrary(g) {
         group = group.replacing(ReplicaId(below(g, 2) as u16)).unwrap_or(group);
     }
@@ -100,7 +101,7 @@ fn manager(g: &mut Gen) -> ReplicaManager {
     manager
 }
 
-/// Any vector, mostly small.
+/// Returns any timestamp, mostly with small entries.
 fn vector(g: &mut Gen, entries: usize) -> Timestamp {
     (0..entries).map(|_| below(g, 4)).collect()
 }
@@ -114,10 +115,10 @@ fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
     let id = id(g);
     let mut acknowledged = Serial { number: below(g, id.serial.number + 1), ..id.serial };
     if id.serial.incarnation > 0 && below(g, 3) == 0 {
-        // In the life before.
+        // An acknowledgement from the client's previous incarnation.
         acknowledged = Serial { incarnation: 0, number: below(g, 4) };
     }
-    // Half of them build on little, so that something runs.
+    // Half of the records have few dependencies, so that some updates can be applied.
     let mut prev = vector(g, entries);
     if bool::arbitrary(g) {
         prev.meet(&vector(g, entries));
@@ -147,10 +148,10 @@ fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
     let mut replica = Replica::empty(entries);
     let replica_ts = vector(g, entries);
     let records = records(g, &group.zero(), &replica_ts);
-    replica.commit(&FAITHFUL, &Change::Log { replica_ts, records });
+    replica.commit(&STANDARD, &Change::Log { replica_ts, records });
     let mut upto = replica.executed_prefix();
     upto.meet(&vector(g, entries));
-    replica.commit(&FAITHFUL, &Change::Discard { upto });
+    replica.commit(&STANDARD, &Change::Discard { upto });
     replica
 }
 
@@ -163,7 +164,7 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
         if peer != manager.id && has_told_of_what_is_gone(manager, peer) {
             row.merge(state.replica.discarded());
         }
-        state.table[peer.index()] = row;
+        state.known_by_peer[peer.index()] = row;
     }
     for _ in 0..below(g, 4) {
         let (id, prev) = (id(g), vector(g, entries));
@@ -172,7 +173,7 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
         }
     }
     for peer in peers(manager) {
-        state.owed[peer.index()] = !manager.has_reason(&state, peer) && bool::arbitrary(g);
+        state.pending_acks[peer.index()] = !manager.has_reason(&state, peer) && bool::arbitrary(g);
     }
     state.unsent = below(g, u64::from(manager.batch).max(1)) as u32;
     state
@@ -198,14 +199,14 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
     }
 }
 
-/// From anywhere up to anywhere: it may leave a gap, repeat what is there, and claim more than it carries.
+/// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
 fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
     let entries = usize::from(manager.group.updatable);
     let held = state.replica.replica_ts();
     let mut from = if bool::arbitrary(g) { held.clone() } else { vector(g, entries) };
     let mut ts = vector(g, entries);
     if bool::arbitrary(g) && manager.group.is_updatable(manager.id) {
-        // Else it mostly tells this manager that it has lost its state.
+        // Otherwise, most gossip would tell this replica that it has lost its state.
         ts.set(manager.id, ts.get(manager.id).min(held.get(manager.id)));
     }
     if bool::arbitrary(g) {
@@ -222,7 +223,7 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
     if below(g, 4) == 0 && !log.is_empty() {
         log.remove(below(g, log.len() as u64) as usize);
     }
-    // Nearly all have recorded the same.
+    // Nearly all replicas have recorded the same number of replacements.
     let epoch = manager.group.epoch + u16::from(below(g, 6) == 0);
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, epoch }
 }

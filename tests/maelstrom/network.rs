@@ -1,4 +1,4 @@
-//! Plays Maelstrom's part: starts the nodes as processes, and is the network between them.
+//! Simulates Maelstrom: starts the nodes as processes, and transports the messages between them.
 
 use serde_json::{Value, json};
 use std::{
@@ -11,19 +11,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long an answer may take, on the busiest machine.
+/// The time limit for an answer, for a machine under heavy load.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What happens to messages between nodes. Those of clients always arrive.
+/// The faults of messages between nodes. Messages of clients always arrive.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Of a hundred messages, so many are lost.
+    /// Percentage of lost messages.
     pub lost: u64,
-    /// Of a hundred messages, so many arrive twice.
+    /// Percentage of messages that arrive twice.
     pub doubled: u64,
-    /// Milliseconds that a message takes at most.
+    /// The longest delay of a message, in milliseconds.
     pub delay_ms: u64,
-    /// Nodes that hear of no other, nor others of them: the halves of a partition.
+    /// Nodes on one side of a partition.
     pub apart: Vec<usize>,
 }
 
@@ -31,13 +31,13 @@ pub struct Faults {
 pub struct Cluster {
     nodes: Vec<(Child, ChildStdin)>,
     from_nodes: Receiver<Value>,
-    /// What is under way, by when it arrives; the number keeps equal times in order.
+    /// Messages in flight, by time of arrival. The number keeps messages with equal times in order.
     under_way: BinaryHeap<Reverse<(Instant, u64, usize, String)>>,
     replies: BTreeMap<(String, u64), Value>,
     next: u64,
     chance: u64,
     pub faults: Faults,
-    /// Messages between nodes: sent, and lost.
+    /// The numbers of sent and lost messages between nodes.
     pub sent: usize,
     pub lost: usize,
 }
@@ -46,7 +46,7 @@ pub struct Cluster {
 pub type Call<'a> = (usize, &'a str, Value);
 
 impl Cluster {
-    /// So many nodes of this workload, initialised. The seed decides what is lost and delayed.
+    /// Starts this many nodes for a workload. The seed determines losses and delays.
     pub fn start(workload: &str, count: usize, seed: u64, faults: Faults) -> Self {
         let (to_us, from_nodes) = channel();
         let nodes = (0..count).map(|_| spawn(workload, to_us.clone())).collect();
@@ -70,12 +70,12 @@ impl Cluster {
         cluster
     }
 
-    /// A request, and its answer.
+    /// Sends a request, and returns the answer.
     pub fn call(&mut self, node: usize, client: &str, body: Value) -> Value {
         self.call_all(vec![(node, client, body)]).remove(0)
     }
 
-    /// Requests that are under way together, and their answers.
+    /// Sends several requests at once, and returns their answers.
     pub fn call_all(&mut self, calls: Vec<Call<'_>>) -> Vec<Value> {
         let mut wanted = Vec::new();
         for (node, client, mut body) in calls {
@@ -93,7 +93,7 @@ impl Cluster {
         wanted.iter().map(|key| self.replies.remove(key).expect("it was just there")).collect()
     }
 
-    /// Lets time pass.
+    /// Runs the network for this time.
     pub fn run_for(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -101,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// Takes in what nodes sent, and delivers what is due.
+    /// Accepts the messages of the nodes, and delivers those that are due.
     fn turn(&mut self, wait: Duration) {
         if let Ok(message) = self.from_nodes.recv_timeout(wait) {
             self.take(message);
@@ -144,7 +144,7 @@ impl Cluster {
         writeln!(self.nodes[node].1, "{line}").expect("the node takes what it is told");
     }
 
-    /// A number below `bound`: SplitMix64.
+    /// Returns a random number below `bound` (SplitMix64).
     fn chance(&mut self, bound: u64) -> u64 {
         self.chance = self.chance.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.chance;
@@ -183,7 +183,7 @@ fn spawn(workload: &str, to_us: Sender<Value>) -> (Child, ChildStdin) {
     (child, input.expect("it was asked for"))
 }
 
-/// What Maelstrom calls its nodes.
+/// Returns the name of a node in Maelstrom.
 pub fn name(node: usize) -> String {
     format!("n{node}")
 }

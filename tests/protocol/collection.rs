@@ -1,16 +1,16 @@
-//! What may go, and when: C11, C11b, C13, C14, C23.
+//! When a replica may discard log records and identifiers: C11, C13, C14, C23.
 
 use crate::common::*;
 use chinwag::{
     Change, FrontEndId, Group, LogRecord, Replica, RequestId, Routing, Serial, Timestamp, Update,
-    rules::FAITHFUL,
+    rules::STANDARD,
 };
 use std::sync::Arc;
 
-/// C11: a copy of a request comes when its record and its identifier are gone, at a manager that never
-/// had it from the front end.
+/// C11: a copy of a request arrives after its record and its identifier were removed. It arrives at a replica
+/// that had never received it from the client.
 #[test]
-fn a_copy_that_comes_after_both_collections_makes_no_record() {
+fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {
         let mut cluster = Cluster::of(3);
         let ann = cluster.client(rm(0));
@@ -32,10 +32,10 @@ fn a_copy_that_comes_after_both_collections_makes_no_record() {
     }
 }
 
-/// C11: while some manager does not know the acknowledgement it would still record a copy, so everyone
-/// keeps the identifier.
+/// C11: while some replica does not know the acknowledgement, it would record a copy of the request. So all
+/// replicas keep the identifier.
 #[test]
-fn an_identifier_stays_while_one_manager_might_record_it_again() {
+fn identifier_stays_while_a_replica_could_record_it_again() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     let id = cluster.update(ann, "a");
@@ -55,11 +55,12 @@ fn an_identifier_stays_while_one_manager_might_record_it_again() {
     cluster.isolated.clear();
     cluster.settle();
 
-    // The onlooker has seen it run once everywhere.
+    // The observer has checked that every replica applied the update once.
     cluster.assert_converged();
 }
 
-/// C11b: with messages of the front end lost again and again, nothing stays behind but its last update.
+/// C11: even if messages of the client are lost repeatedly, the replicas keep only the identifier of its last
+/// update.
 #[test]
 fn lost_replies_leave_nothing_behind() {
     let mut cluster = Cluster::of(2);
@@ -77,7 +78,7 @@ fn lost_replies_leave_nothing_behind() {
     assert_eq!(cluster.replica(rm(0)).executed().len(), 1);
 }
 
-/// C13: one manager out of reach pins every log, and gets all when it is back.
+/// C13: an unreachable replica makes all others keep their logs, and receives all records when it returns.
 #[test]
 fn a_record_is_kept_for_whoever_is_out_of_reach() {
     let mut cluster = Cluster::of(3);
@@ -97,7 +98,7 @@ fn a_record_is_kept_for_whoever_is_out_of_reach() {
     cluster.assert_converged();
 }
 
-/// P14: a record whose past died with a manager stays where it waits.
+/// A blocked record stays in the log while the only replica with its dependency is down.
 #[test]
 fn a_record_stays_while_it_waits_for_its_past() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
@@ -108,7 +109,7 @@ fn a_record_stays_while_it_waits_for_its_past() {
     cluster.gossip(rm(1), rm(2));
     cluster.gossip(rm(2), rm(1));
     cluster.gossip(rm(1), rm(0));
-    cluster.crash(rm(0)); // Before it can pass on a.
+    cluster.crash(rm(0)); // Before rm0 can send the record of a.
 
     assert_eq!(cluster.replica(rm(2)).log().len(), 1);
     assert_eq!(cluster.ran(rm(2)), [""; 0]);
@@ -117,7 +118,7 @@ fn a_record_stays_while_it_waits_for_its_past() {
     cluster.assert_converged();
 }
 
-/// C14a: after the last update everyone hears what everyone holds.
+/// After the last update, every replica learns that all replicas hold it (C14).
 #[test]
 fn logs_drain_on_a_mesh() {
     for replicas in 1..=5 {
@@ -132,7 +133,7 @@ fn logs_drain_on_a_mesh() {
     }
 }
 
-/// Each gossips to the next, or to both neighbours.
+/// Creates a ring in which each replica gossips to the next one, or to both neighbours.
 fn ring(both_ways: bool, relays: bool) -> Cluster {
     Cluster::build(Group::of(4), |manager| {
         manager.partners = vec![rm((manager.id.0 + 1) % 4)];
@@ -143,10 +144,10 @@ fn ring(both_ways: bool, relays: bool) -> Cluster {
     })
 }
 
-/// C14b: on a ring, managers hear of those across only if tables are relayed, and if who has a log asks on:
-/// at first nobody had a reason to tell rm0 what rm1 learned after its receipt.
+/// On a ring, a replica learns about distant replicas only if its neighbours relay their tables, and if a
+/// replica with a log keeps asking (C14). Otherwise, nobody tells rm0 the later news of rm1.
 #[test]
-fn logs_drain_on_a_ring_whose_managers_relay() {
+fn logs_drain_on_a_ring_with_relays() {
     for both_ways in [false, true] {
         for home in 0..4 {
             let mut cluster = ring(both_ways, true);
@@ -162,7 +163,7 @@ fn logs_drain_on_a_ring_whose_managers_relay() {
     }
 }
 
-/// C14b, the other way round: why relaying is needed.
+/// C14, reversed: relaying is necessary.
 #[test]
 fn logs_do_not_drain_on_a_ring_without_relays() {
     let mut cluster = ring(true, false);
@@ -177,7 +178,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
     }
 }
 
-/// C14: gossip comes to rest, and then no timer has anything to say.
+/// C14: when every replica knows that all have the records, no timer causes a message.
 #[test]
 fn gossip_rests_when_all_is_known() {
     let mut cluster = Cluster::of(3);
@@ -191,7 +192,7 @@ fn gossip_rests_when_all_is_known() {
     assert_eq!(cluster.messages(), before);
 }
 
-/// C23: a read-only replica that said nothing would pin every log.
+/// C23: all logs would grow without limit if read-only replicas sent no acknowledgements.
 #[test]
 fn logs_drain_with_read_only_replicas_too() {
     for read_only in 1..=3 {
@@ -206,7 +207,7 @@ fn logs_drain_with_read_only_replicas_too() {
     }
 }
 
-/// C23, C13: a record stays until the read-only replica has it.
+/// C23, C13: a record stays in the log until the read-only replica has it.
 #[test]
 fn a_record_is_kept_for_a_read_only_replica() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
@@ -225,10 +226,10 @@ fn a_record_is_kept_for_a_read_only_replica() {
     cluster.assert_converged();
 }
 
-/// C13: a read-only replica discards without asking the others of its kind. After a crash it must not take
-/// that for their word and relay it: rm0 discarded what rm3 had never had.
+/// C13: a read-only replica discards without asking the others of its kind. After a crash, it must not treat
+/// this as an acknowledgement and relay it, or rm0 discards a record that rm3 never had.
 #[test]
-fn a_read_only_replica_does_not_speak_for_another_after_a_crash() {
+fn restarted_read_only_replica_acknowledges_nothing_for_others() {
     let group = Group::of(2).and_read_only(2);
     let mut cluster = Cluster::build(group, |manager| manager.relays = true);
     let ann = cluster.client(rm(0));
@@ -253,7 +254,8 @@ fn a_read_only_replica_does_not_speak_for_another_after_a_crash() {
     assert_eq!(cluster.ran(rm(3)), ["a", "b"]);
 }
 
-/// Retries of two copies each, to two read-only replicas: refusals must not breed.
+/// Clients send two copies of each repetition, to two read-only replicas. Rejections must not cause more and
+/// more messages.
 #[test]
 fn refusals_do_not_multiply() {
     let mut cluster = Cluster::build(Group::of(1).and_read_only(2), |_| ());
@@ -266,10 +268,10 @@ fn refusals_do_not_multiply() {
     assert_eq!(cluster.count("update"), 2 + cluster.count("refused"), "one for each refusal");
 }
 
-/// A front end that sends one identifier with two pasts lies. While one of its records waits, the identifier
-/// stays, whatever acknowledges it, or the update would run again (P9, P26).
+/// A faulty client sends one identifier with two different dependencies. While one of the records is blocked,
+/// the identifier stays in the table despite acknowledgements. Otherwise, the update would be applied again.
 #[test]
-fn an_identifier_stays_as_long_as_a_record_of_it_waits() {
+fn identifier_stays_while_a_record_of_it_is_blocked() {
     let record = |origin, prev: Timestamp, seq, number, acknowledged| {
         let serial = |number| Serial { incarnation: 0, number };
         let id = RequestId { front_end: FrontEndId(0), serial: serial(number) };
@@ -279,7 +281,7 @@ fn an_identifier_stays_as_long_as_a_record_of_it_waits() {
     };
     let mut replica = Replica::<Transcript>::empty(2);
     let mut log = |replica_ts, records| {
-        replica.commit(&FAITHFUL, &Change::Log { replica_ts, records });
+        replica.commit(&STANDARD, &Change::Log { replica_ts, records });
         replica.clone()
     };
     let ran = log(ts([1, 0]), vec![record(0, ts([0, 0]), 1, 1, 1)]);
@@ -288,11 +290,11 @@ fn an_identifier_stays_as_long_as_a_record_of_it_waits() {
     assert_eq!(waits.pending_count(), 1);
     let mut acknowledged = log(ts([2, 1]), vec![record(0, ts([1, 0]), 2, 2, 2)]);
 
-    acknowledged.commit(&FAITHFUL, &Change::Discard { upto: ts([2, 0]) });
+    acknowledged.commit(&STANDARD, &Change::Discard { upto: ts([2, 0]) });
     assert_eq!(acknowledged.executed().len(), 2, "both, though 1 is acknowledged everywhere");
 
     let records = vec![record(0, ts([2, 0]), 3, 3, 2)];
-    acknowledged.commit(&FAITHFUL, &Change::Log { replica_ts: ts([3, 1]), records });
+    acknowledged.commit(&STANDARD, &Change::Log { replica_ts: ts([3, 1]), records });
     assert_eq!(
         (acknowledged.value().0.clone(), acknowledged.pending_count()),
         (vec!["1".into(), "2".into(), "3".into()], 0)

@@ -1,4 +1,4 @@
-//! The same request twice, and parties that forget: C10, C12, C16, C17, C18, C20, C21, C24.
+//! Repeated requests, and replicas or clients that lose their state: C10, C12, C16, C17, C18, C20, C21, C24.
 
 use crate::common::*;
 use chinwag::rules::{Known, Repeat};
@@ -7,7 +7,7 @@ use chinwag::{
     ReplicaManager, RequestId, Serial, Timestamp, Update,
 };
 
-/// An update that two managers recorded, since the first reply was lost.
+/// Creates an update that two replicas have recorded, because the first reply was lost.
 fn recorded_twice() -> (Cluster, usize, RequestId) {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
@@ -21,9 +21,9 @@ fn recorded_twice() -> (Cluster, usize, RequestId) {
     (cluster, ann, id)
 }
 
-/// C10: without the second record, whoever saw both timestamps would wait at rm2 for ever.
+/// C10: without the second record, a client that has received both timestamps would wait at rm2 forever.
 #[test]
-fn both_records_of_an_update_are_kept_and_it_runs_once() {
+fn update_with_two_records_is_applied_once() {
     let (mut cluster, ann, id) = recorded_twice();
     cluster.turn_to(ann, rm(2));
     assert_eq!(cluster.ask(ann), None);
@@ -41,9 +41,9 @@ fn both_records_of_an_update_are_kept_and_it_runs_once() {
     cluster.assert_converged();
 }
 
-/// C10 and C12: asked once more, a manager answers for both records.
+/// C10 and C12: when the client repeats the update, the replica replies with the timestamps of both records.
 #[test]
-fn a_copy_is_answered_with_the_timestamps_of_all_records() {
+fn reply_to_a_copy_covers_all_records() {
     let (mut cluster, _, id) = recorded_twice();
     let last = cluster.events.len();
     cluster.gossip(rm(0), rm(1));
@@ -55,13 +55,13 @@ fn a_copy_is_answered_with_the_timestamps_of_all_records() {
     cluster.step_manager(rm(1), input);
 
     let reply = cluster.network.iter().find(|p| p.is("update reply")).expect("a reply");
-    assert_eq!(reply.message, Message::UpdateReply { id, ts: ts([1, 1, 0]) });
+    assert_eq!(reply.message, Message::UpdateReply { id, ts: ts([1, 1, 0]), decided: None });
     assert_eq!(cluster.events.len(), last);
 }
 
-/// C12a: a copy that gets no answer would block its client for ever.
+/// C12a: without a reply to the copy, the client would be blocked forever.
 #[test]
-fn a_client_whose_reply_was_lost_is_answered_when_it_asks_again() {
+fn repeated_request_gets_a_new_reply() {
     let mut cluster = Cluster::of(1);
     let ann = cluster.client(rm(0));
     let id = cluster.update(ann, "a");
@@ -74,9 +74,9 @@ fn a_client_whose_reply_was_lost_is_answered_when_it_asks_again() {
     assert_eq!(cluster.stamp(id), Some(ts([1])));
 }
 
-/// C16: a record that is held but waits arrives with each gossip again; the log holds it once.
+/// C16: every gossip message contains the blocked record again, but the log contains it once.
 #[test]
-fn a_record_that_waits_is_held_once_however_often_it_comes() {
+fn repeated_blocked_record_is_stored_once() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -91,7 +91,8 @@ fn a_record_that_waits_is_held_once_however_often_it_comes() {
     assert_eq!(cluster.managers[2].journal.len(), 1);
 }
 
-/// rm0, with a replica that never saw anything. Not in a cluster: the onlooker does not allow it.
+/// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose
+/// observer would detect the lost state.
 fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>) {
     let party = ReplicaManager::new(rm(0), Group::of(2)).with_rules(rules());
     let mut fx = Effects::default();
@@ -105,9 +106,10 @@ fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
     Update { id, acknowledged: serial, prev, op: format!("a{number}") }
 }
 
-/// C17: a client knows five updates of a manager that knows none. It must not number a sixth as its first.
+/// C17: a client knows five updates of a replica that has none. The replica must not assign the number of the
+/// first one to a new update.
 #[test]
-fn a_manager_that_lost_its_state_refuses_what_builds_on_it_and_says_so() {
+fn replica_detects_its_lost_state_from_a_request() {
     let (party, mut state, mut fx) = amnesiac();
     let update = request(5, ts([5, 0]));
 
@@ -116,12 +118,13 @@ fn a_manager_that_lost_its_state_refuses_what_builds_on_it_and_says_so() {
     assert_eq!(state.replica, Replica::empty(2));
     assert_eq!(fx.events, [Event::StateLost { known: 5, remembered: 0 }]);
     let [(_, Message::Refused { id, reason })] = &fx.sends[..] else { panic!("{fx:?}") };
-    assert_eq!((*id, *reason), (update.id, Refusal::UnknownPast));
+    assert_eq!((*id, *reason), (update.id, Refusal::MissingDependency));
 }
 
-/// C17: every manager may answer so, and the request would go round at the speed of the network.
+/// C17: every replica may reject the request in this way. Without the timer, the request would circulate at
+/// the speed of the network.
 #[test]
-fn a_client_whose_past_is_unknown_asks_the_next_manager_only_when_its_timer_fires() {
+fn client_waits_for_its_timer_after_a_rejection() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.clients[ann].state.ts = ts([5, 5]);
@@ -136,9 +139,10 @@ fn a_client_whose_past_is_unknown_asks_the_next_manager_only_when_its_timer_fire
     assert_eq!((cluster.count("update"), cluster.records_of(id).len()), (2, 0));
 }
 
-/// C17, C18: the same if a peer knows more of it. Nothing of the message is taken.
+/// C17, C18: the same happens if a peer knows more updates of the replica. The replica ignores the rest of
+/// the gossip.
 #[test]
-fn a_manager_that_lost_its_state_learns_it_from_gossip_too() {
+fn replica_detects_its_lost_state_from_gossip() {
     let (party, mut state, mut fx) = amnesiac();
     let before = state.clone();
     let (log, table) = (Vec::new(), Vec::new());
@@ -151,7 +155,7 @@ fn a_manager_that_lost_its_state_learns_it_from_gossip_too() {
     assert!(fx.journal.is_empty() && fx.sends.is_empty());
 }
 
-/// C20: without waiting, the query would carry an old timestamp, even at the same manager.
+/// C20: without waiting, the query would carry an old timestamp, even to the same replica.
 #[test]
 fn a_query_waits_behind_the_updates_of_its_session() {
     let mut cluster = Cluster::of(2);
@@ -166,7 +170,7 @@ fn a_query_waits_behind_the_updates_of_its_session() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// C20: who says that it does not build on what is under way does not wait.
+/// C20: a client does not wait for outstanding requests if its update does not depend on them.
 #[test]
 fn an_independent_update_waits_for_nothing() {
     let mut cluster = Cluster::of(2);
@@ -186,7 +190,7 @@ fn an_independent_update_waits_for_nothing() {
     cluster.assert_converged();
 }
 
-/// C21: a front end that forgot its numbers must not use them again.
+/// C21: a client that has lost its state must not use its earlier request numbers again.
 #[test]
 fn a_restarted_front_end_is_not_taken_for_its_old_self() {
     let mut cluster = Cluster::of(2);
@@ -203,9 +207,10 @@ fn a_restarted_front_end_is_not_taken_for_its_old_self() {
     cluster.assert_converged();
 }
 
-/// C21: a reply to the old incarnation is nothing to the new one, though the numbers are the same.
+/// C21: a restarted client ignores a reply to its previous incarnation, although the request numbers are
+/// equal.
 #[test]
-fn a_restarted_front_end_ignores_replies_to_its_old_self() {
+fn restarted_client_ignores_earlier_replies() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
@@ -221,7 +226,7 @@ fn a_restarted_front_end_ignores_replies_to_its_old_self() {
     assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
 }
 
-/// C21b: a request that is sent again is the same in every respect.
+/// C21b: a repeated request is equal to the first one in every respect.
 #[test]
 fn a_repeated_update_keeps_its_past() {
     let mut cluster = Cluster::of(2);
@@ -238,9 +243,10 @@ fn a_repeated_update_keeps_its_past() {
     assert_eq!(cluster.network.iter().filter(|p| p.message == first).count(), 2);
 }
 
-/// C21c: the answer owes what its client knew when it asked, not what it heard since.
+/// C21c: an answer must contain the updates that its client knew when it sent the query, and not those that
+/// it learned later.
 #[test]
-fn a_query_under_way_does_not_wait_for_what_its_client_hears_meanwhile() {
+fn outstanding_query_gets_no_new_dependencies() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b");
@@ -254,7 +260,7 @@ fn a_query_under_way_does_not_wait_for_what_its_client_hears_meanwhile() {
     assert_eq!(cluster.clients[ann].state.ts, ts([0, 1]), "and it forgets nothing");
 }
 
-/// C24: two clients with the same question and the same past are two questions.
+/// C24: equal queries of two clients with equal dependencies are two queries.
 #[test]
 fn equal_queries_of_two_clients_are_both_answered() {
     let mut cluster = Cluster::of(2);
@@ -272,9 +278,9 @@ fn equal_queries_of_two_clients_are_both_answered() {
     assert_eq!(cluster.clients[bob].answers, [["a"], ["a"]]);
 }
 
-/// C24: a query that waited at a manager that crashed is asked again.
+/// C24: the client repeats a query that was waiting at a replica when it crashed.
 #[test]
-fn a_query_that_a_crash_forgot_is_asked_again() {
+fn query_lost_in_a_crash_is_repeated() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -291,10 +297,10 @@ fn a_query_that_a_crash_forgot_is_asked_again() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// C12, what silence is for: a finished request needs no answer, since its front end has had one.
+/// C12: a finished request needs no reply, because its client has already received one.
 #[test]
 fn a_finished_request_is_not_answered() {
     let known = Known { finished: true, executed: true, waiting: false };
-    assert!((rules().is_duplicate)(known));
-    assert_eq!((rules().repeat)(known), Repeat::Silence);
+    assert!(rules().is_duplicate(known));
+    assert_eq!(rules().repeat(known), Repeat::Silence);
 }

@@ -1,4 +1,4 @@
-//! Timestamps and gossip: C4b, C4c, C4d, C5, C6, C7, C8, C15, C28, and pulls.
+//! Timestamps and gossip: C4, C5, C6, C7, C8, C15, C28, and pulls.
 
 use crate::common::*;
 use chinwag::{
@@ -6,23 +6,24 @@ use chinwag::{
     Replica, ReplicaManager, RequestId, Routing, Sender, Serial, Timer, Update,
 };
 
-/// C4b: an answer must not claim what is held but does not show.
+/// An answer must not claim records that the replica holds but has not applied (C4).
 #[test]
 fn a_client_never_learns_of_an_update_that_waits() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
-    cluster.post(ann, "b"); // Waits for a.
+    cluster.post(ann, "b"); // This update waits for a.
 
     assert_eq!(cluster.ask(bob), Some(vec![]));
 
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 0]), "not [0,1]");
 }
 
-/// C4c: a timestamp that takes in all that the manager holds would make the client wait for strangers.
+/// C4: if the timestamp of a reply covered all records of the replica, the client would wait for updates that
+/// it has never seen.
 #[test]
-fn an_update_depends_on_what_its_client_saw_and_on_no_more() {
+fn update_depends_only_on_seen_updates() {
     let mut cluster = Cluster::of(3);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(ann, "a");
@@ -32,7 +33,7 @@ fn an_update_depends_on_what_its_client_saw_and_on_no_more() {
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 1, 0]));
 }
 
-/// C4d: in a lexicographic order [0,1] comes before [1,0].
+/// C4: in a lexicographic order, [0,1] would come before [1,0].
 #[test]
 fn a_query_waits_for_a_concurrent_update_too() {
     let mut cluster = Cluster::of(2);
@@ -47,8 +48,8 @@ fn a_query_waits_for_a_concurrent_update_too() {
     assert_eq!(cluster.clients[bob].answers, [["a", "b"]]);
 }
 
-/// C5: records that are concurrent with all that is held are new, and come before the timestamp that
-/// counts them.
+/// C5: the replica accepts new records that are concurrent with all its own. They arrive before the timestamp
+/// that counts them.
 #[test]
 fn concurrent_records_are_taken() {
     let mut cluster = Cluster::of(3);
@@ -63,7 +64,7 @@ fn concurrent_records_are_taken() {
     assert_eq!(cluster.ran(rm(2)), ["from 2", "from 0", "from 1"]);
 }
 
-/// C6, C28: gossip that is under way is what the sender held when it spoke, records and timestamp alike.
+/// Gossip in flight contains the records and the timestamp of the moment at which it was sent (C6, C28).
 #[test]
 fn gossip_under_way_does_not_change() {
     let mut cluster = Cluster::of(2);
@@ -79,7 +80,7 @@ fn gossip_under_way_does_not_change() {
     assert!(cluster.has_reason(rm(0), rm(1)), "b is still news");
 }
 
-/// C7: what was sent may be lost, so it is sent until the peer says that it holds it.
+/// A replica repeats a record until the peer acknowledges it, because messages can be lost (C7).
 #[test]
 fn lost_gossip_is_repeated_with_all_its_records() {
     let mut cluster = Cluster::of(2);
@@ -94,10 +95,10 @@ fn lost_gossip_is_repeated_with_all_its_records() {
     assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
 }
 
-/// A message costs what it carries: the log of a peer that was long away takes several. Without the
-/// judgement of `Cluster`, which would take minutes for so many updates.
+/// The size of a message is limited, so a peer that was away for long gets the log in several messages. This
+/// test does not use `Cluster`, whose checks would take minutes for so many updates.
 #[test]
-fn a_log_that_is_too_long_for_a_message_arrives_by_and_by() {
+fn long_log_arrives_in_several_messages() {
     let (managers, mut states) = one_of_two_has(GOSSIP_LOG_MAX + 1);
     let mut gossip = |from: usize, to: usize| {
         let mut fx = Effects::default();
@@ -109,7 +110,7 @@ fn a_log_that_is_too_long_for_a_message_arrives_by_and_by() {
     };
 
     assert_eq!(gossip(0, 1), GOSSIP_LOG_MAX);
-    gossip(1, 0); // What came, and no more.
+    gossip(1, 0); // rm1 acknowledges the records that it has received.
     assert_eq!(gossip(0, 1), 1);
     gossip(1, 0);
     gossip(0, 1);
@@ -119,9 +120,9 @@ fn a_log_that_is_too_long_for_a_message_arrives_by_and_by() {
     assert_eq!(states[0].replica.log().len(), 0, "and is known to have arrived");
 }
 
-/// The receiver asks again, from where it came to.
+/// The receiver asks again, beginning after the last record that it has received.
 #[test]
-fn the_answer_to_a_question_carries_so_many_records_and_no_more() {
+fn answer_to_a_pull_is_limited() {
     let (managers, mut states) = one_of_two_has(GOSSIP_ANSWER_MAX + 1);
     let mut carried = Vec::new();
     while states[1].replica.replica_ts() != states[0].replica.replica_ts() {
@@ -130,14 +131,14 @@ fn the_answer_to_a_question_carries_so_many_records_and_no_more() {
         managers[0].on_pull(&mut states[0], rm(1), held, &mut fx);
         let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { panic!("no answer") };
         carried.push(gossip.log.len());
-        // Whoever cuts a message leaves it its end: what follows a gap is not taken.
+        // The last fragment keeps the end of the message. Records after a gap are not accepted.
         managers[1].on_gossip(&mut states[1], rm(0), gossip, &mut Effects::default());
     }
 
     assert_eq!(carried, [GOSSIP_ANSWER_MAX, 1]);
 }
 
-/// Two managers; the first has taken so many updates.
+/// Creates two replicas, of which the first has accepted this many updates.
 fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcript>; 2]) {
     let managers = [0, 1].map(|n| ReplicaManager::new(rm(n), Group::of(2)));
     let mut states = managers
@@ -151,7 +152,7 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
     (managers, states)
 }
 
-/// C7: a lost receipt is asked for again.
+/// C7: a replica asks again for a lost receipt.
 #[test]
 fn a_lost_receipt_is_repeated() {
     let mut cluster = Cluster::of(2);
@@ -186,7 +187,7 @@ fn orders(n: usize) -> Vec<Vec<usize>> {
         .collect()
 }
 
-/// A cluster in which rm0 has told rm2 of four records of two origins, one in each fragment.
+/// Creates a cluster in which rm0 has sent rm2 four records of two origins, one in each fragment.
 fn fragments() -> (Cluster, Vec<Packet>) {
     let mut cluster = Cluster::of(3);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
@@ -204,7 +205,7 @@ fn fragments() -> (Cluster, Vec<Packet>) {
     (cluster, packets.collect())
 }
 
-/// C8: a fragment claims no more than it carries, so none can open a gap, whichever comes first or never.
+/// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap (C8).
 #[test]
 fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
     let (cluster, packets) = fragments();
@@ -213,10 +214,10 @@ fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
         for arrive in 0..=4 {
             let mut cluster = cluster.clone();
             for n in &order[..arrive] {
-                cluster.arrive(packets[*n].clone()); // The onlooker looks for gaps.
+                cluster.arrive(packets[*n].clone()); // The observer checks that there is no gap.
             }
             let all = *cluster.replica(rm(2)).replica_ts() == ts([2, 2, 0]);
-            let learned = cluster.state(rm(2)).table[0] == ts([2, 2, 0]);
+            let learned = cluster.state(rm(2)).known_by_peer[0] == ts([2, 2, 0]);
             assert!(all || !learned, "{order:?}: a gap teaches nothing");
 
             cluster.settle();
@@ -225,7 +226,7 @@ fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
     }
 }
 
-/// C8: fragments in their order are as good as one message.
+/// C8: fragments that arrive in order have the same effect as one message.
 #[test]
 fn fragments_in_their_order_teach_all() {
     let (mut cluster, packets) = fragments();
@@ -233,10 +234,10 @@ fn fragments_in_their_order_teach_all() {
     packets.into_iter().for_each(|packet| cluster.arrive(packet));
 
     assert_eq!(cluster.ran(rm(2)), ["b1", "b2", "a1", "a2"]);
-    assert_eq!(cluster.state(rm(2)).table[0], ts([2, 2, 0]));
+    assert_eq!(cluster.state(rm(2)).known_by_peer[0], ts([2, 2, 0]));
 }
 
-/// C15: old gossip after newer changes nothing, and above all not the table.
+/// C15: old gossip that arrives after newer gossip changes nothing, especially not the timestamp table.
 #[test]
 fn late_gossip_takes_nothing_back() {
     let mut cluster = Cluster::of(2);
@@ -253,9 +254,9 @@ fn late_gossip_takes_nothing_back() {
     assert_eq!(*cluster.state(rm(1)), before);
 }
 
-/// S23: whoever made the missing update is asked, once for each request that needs it.
+/// A replica asks the origin of the missing update, once for each request that needs it.
 #[test]
-fn a_pull_goes_to_whoever_made_the_missing_update() {
+fn pull_goes_to_the_origin_of_the_update() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(1));
     cluster.post(ann, "a");
@@ -269,7 +270,7 @@ fn a_pull_goes_to_whoever_made_the_missing_update() {
     assert_eq!(cluster.ran(rm(2)), ["a", "b"]);
 }
 
-/// A pull says what its sender holds, but did not bring the records: it must not enter the table.
+/// A pull contains its sender's timestamp but no records, so it must not change the table.
 #[test]
 fn a_pull_teaches_nothing() {
     let mut cluster = Cluster::of(2);
@@ -281,12 +282,12 @@ fn a_pull_teaches_nothing() {
 
     cluster.deliver_where(|p| p.is("pull"));
 
-    assert_eq!(cluster.state(rm(0)).table[1], ts([0, 0]));
+    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([0, 0]));
     cluster.deliver_all();
     assert_eq!(cluster.clients[ann].answers, [["b", "a"]]);
 }
 
-/// If whoever made the update is away, gossip from another brings it.
+/// If the origin of the update is away, gossip from another replica delivers it.
 #[test]
 fn a_lost_pull_only_costs_time() {
     let mut cluster = Cluster::of(3);
@@ -305,7 +306,7 @@ fn a_lost_pull_only_costs_time() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// A late pull, whose records everyone has by now, is answered without harm.
+/// A pull that arrives after all replicas have the records is answered without harm.
 #[test]
 fn a_late_pull_does_no_harm() {
     let mut cluster = Cluster::of(2);
@@ -324,8 +325,8 @@ fn a_late_pull_does_no_harm() {
     cluster.assert_converged();
 }
 
-/// C19: an update that died with its manager holds up those who saw it, and nobody else; and no one
-/// pretends to have it.
+/// An update that was lost with its replica blocks only the clients that have seen it, and no replica claims
+/// to have it (C19).
 #[test]
 fn a_lost_update_blocks_those_who_saw_it_only() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.batch = 1);
@@ -343,15 +344,15 @@ fn a_lost_update_blocks_those_who_saw_it_only() {
 
     assert_eq!(cluster.ran(rm(2)), ["b"]);
     cluster.isolated.clear();
-    cluster.recover(rm(0)); // It was not lost after all.
+    cluster.recover(rm(0)); // The disk of rm0 was intact, so its update returns.
     cluster.settle();
     cluster.assert_converged();
 }
 
-/// A message that claims less than it carries teaches no more than it claims: its records would be ahead of
-/// all that its sender is then believed to have (C8).
+/// A replica ignores records that their message does not claim. Otherwise, it would have records that it
+/// believes its peer lacks.
 #[test]
-fn a_record_beyond_what_its_message_claims_is_not_taken() {
+fn record_beyond_the_claim_of_its_message_is_ignored() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");

@@ -1,11 +1,11 @@
-//! What a party does not do: what is refused because too much waits, what is not asked, counted or said; and
-//! that it goes by the rules that it was given.
+//! Limits of replicas and clients: rejected requests, and messages that must not be sent. Also, both follow
+//! the rules that they were given.
 
 use crate::common::*;
 use chinwag::{
     Change, Effects, FrontEnd, FrontEndId, Group, LogRecord, ManagerState, Message,
     PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Rules,
-    Serial, Update, WAITING_QUERIES_MAX, WaitingQuery, rules::FAITHFUL,
+    Serial, Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
 };
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ fn id(number: u64) -> RequestId {
 
 type Parts = (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>);
 
-/// rm0 of two. Not in a cluster: nobody made what its requests wait for.
+/// Replica rm0 of two, without a cluster, because its requests wait for updates that do not exist.
 fn alone() -> Parts {
     let party = ReplicaManager::new(rm(0), Group::of(2)).with_rules(rules());
     let mut fx = Effects::default();
@@ -23,7 +23,7 @@ fn alone() -> Parts {
     (party, state, fx)
 }
 
-/// Is this update refused for want of room?
+/// Sends an update. Returns whether the replica rejects it because too many are blocked.
 fn update((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
     let op = number.to_string();
     let request = Update { id: id(number), acknowledged: Serial::default(), prev: ts(prev), op };
@@ -32,7 +32,7 @@ fn update((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
     overloaded(fx)
 }
 
-/// Is this query?
+/// Sends a query. Returns whether the replica rejects it because too many are blocked.
 fn query((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
     fx.sends.clear();
     party.on_query(state, id(number), WaitingQuery { prev: ts(prev), query: () }, fx);
@@ -45,7 +45,7 @@ fn overloaded(fx: &Effects<Transcript>) -> bool {
 }
 
 #[test]
-fn an_update_that_would_wait_is_refused_when_too_many_wait_already() {
+fn blocked_updates_are_limited() {
     let mut parts = alone();
     for number in 0..PENDING_UPDATES_MAX as u64 {
         assert!(!update(&mut parts, number, [0, 1]), "{number} may wait");
@@ -57,7 +57,7 @@ fn an_update_that_would_wait_is_refused_when_too_many_wait_already() {
 }
 
 #[test]
-fn a_query_that_would_wait_is_refused_when_too_many_wait_already() {
+fn blocked_queries_are_limited() {
     let mut parts = alone();
     for number in 0..WAITING_QUERIES_MAX as u64 {
         assert!(!query(&mut parts, number, [0, 1]), "{number} may wait");
@@ -68,9 +68,10 @@ fn a_query_that_would_wait_is_refused_when_too_many_wait_already() {
     assert!(!query(&mut parts, 1 << 41, [0, 0]), "it need not wait");
 }
 
-/// Else the count would overflow in the end, and states that are the same would differ.
+/// If updates were counted without a batch size, the counter would finally overflow, and equal states would
+/// differ.
 #[test]
-fn without_a_batch_nothing_is_counted_towards_one() {
+fn updates_are_not_counted_without_a_batch_size() {
     for (batch, counted) in [(0, 0), (3, 2)] {
         let mut parts = alone();
         parts.0.batch = batch;
@@ -93,9 +94,10 @@ fn a_manager_that_must_not_pull_waits_for_gossip() {
     }
 }
 
-/// C14: all others have heard from it, so nobody would ever tell it that they hold what is in its log.
+/// All peers have heard from this replica, so none of them would acknowledge the records in its log by itself
+/// (C14).
 #[test]
-fn a_read_only_replica_speaks_up_as_long_as_its_log_is_not_empty() {
+fn read_only_replica_gossips_until_its_log_is_empty() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -105,7 +107,7 @@ fn a_read_only_replica_speaks_up_as_long_as_its_log_is_not_empty() {
     for (from, to) in [(0, 2), (1, 2), (0, 1), (1, 0)] {
         cluster.tick(rm(from), rm(to));
     }
-    cluster.take_where(|packet| packet.goes_to(rm(2))); // Receipts, lost.
+    cluster.take_where(|packet| packet.goes_to(rm(2))); // The receipts are lost.
     cluster.deliver_all();
     assert_eq!(cluster.replica(rm(2)).log().len(), 1);
     assert!(!cluster.has_reason(rm(0), rm(2)) && !cluster.has_reason(rm(1), rm(2)), "content");
@@ -117,9 +119,10 @@ fn a_read_only_replica_speaks_up_as_long_as_its_log_is_not_empty() {
     assert!(!cluster.has_reason(rm(2), rm(1)), "it has nothing left to learn");
 }
 
-/// No honest front end acknowledges what it has not sent; but what is acknowledged is forgotten all the same.
+/// A correct client never acknowledges a request that it has not sent. The replica removes an acknowledged
+/// identifier anyway.
 #[test]
-fn what_is_acknowledged_is_forgotten_also_beyond_the_serial_that_says_so() {
+fn acknowledged_identifiers_are_always_removed() {
     let record = |seq, number: u64, acknowledged| {
         let (acknowledged, op) = (id(acknowledged).serial, number.to_string());
         let update = Update { id: id(number), acknowledged, prev: ts([0]), op };
@@ -135,11 +138,11 @@ fn what_is_acknowledged_is_forgotten_also_beyond_the_serial_that_says_so() {
     assert!(replica.executed().is_empty(), "{:?}", replica.executed());
 }
 
-/// The seeded bug of models: each repetition is another request.
-const RENUMBERS: Rules = Rules { repeat_as: |_, next| next, ..FAITHFUL };
+/// A seeded bug: each repetition of a request has a new number.
+const RENUMBERS: Rules = Rules { repeat_as: |_, next| next, ..STANDARD };
 
 #[test]
-fn a_front_end_goes_by_the_rules_that_it_was_given() {
+fn client_follows_its_rules() {
     let numbers_under = |rules| {
         let home = Routing::Home(rm(0));
         let party = FrontEnd::new(FrontEndId(0), 0, Group::of(1), home).with_rules(rules);
@@ -153,6 +156,6 @@ fn a_front_end_goes_by_the_rules_that_it_was_given() {
         });
         sent.collect::<Vec<_>>()
     };
-    assert_eq!(numbers_under(&FAITHFUL), [0, 0, 0]);
+    assert_eq!(numbers_under(&STANDARD), [0, 0, 0]);
     assert_eq!(numbers_under(&RENUMBERS), [0, 1, 2]);
 }

@@ -1,4 +1,4 @@
-//! Messages: what is cut and what is not, how they are sorted, and one door for both parties.
+//! Fragments of messages, the order of messages, and the common interface of replicas and clients.
 
 use crate::common::*;
 use chinwag::{
@@ -41,7 +41,7 @@ fn gossip_that_fits_is_not_cut() {
 }
 
 #[test]
-fn a_record_that_fits_nowhere_travels_alone_and_nothing_after_it() {
+fn oversized_record_travels_alone() {
     let alone = gossip(three().log[..1].to_vec());
     assert_eq!(alone.clone().fragments(0, |_| 1), [alone]);
     let cut = three().fragments(2, |record| if record.key().seq == 2 { usize::MAX } else { 1 });
@@ -49,7 +49,7 @@ fn a_record_that_fits_nowhere_travels_alone_and_nothing_after_it() {
 }
 
 #[test]
-fn fragments_carry_each_record_once_and_the_last_claims_what_the_whole_did() {
+fn fragments_together_equal_the_message() {
     let cut = three().fragments(2, |_| 1);
 
     let carried: Vec<_> = cut.iter().flat_map(|part| part.log.clone()).collect();
@@ -58,14 +58,14 @@ fn fragments_carry_each_record_once_and_the_last_claims_what_the_whole_did() {
     assert_eq!(cut[1], Gossip { log: three().log[2..].to_vec(), ..three() });
 }
 
-/// Several of each kind, in their order: each but the first differs from the one before it in one thing.
+/// Returns several messages of each kind, in order. Each differs from the previous one in a single field.
 fn in_order() -> Vec<Vec<Message<Transcript>>> {
     let answers = |number, at: [u64; 2], text: &str| {
         let (ts, answer) = (at.into_iter().collect(), vec![text.to_owned()]);
         Message::QueryReply { id: id(number), ts, answer }
     };
     let asks = |number, at: Timestamp| Message::Query { id: id(number), prev: at, query: () };
-    let replies = |number, ts| Message::UpdateReply { id: id(number), ts };
+    let replies = |number, ts| Message::UpdateReply { id: id(number), ts, decided: None };
     let refuses = |number, reason| Message::Refused { id: id(number), reason };
     let tells = |ts, body: &[u8]| Message::Tell { ts, body: body.to_vec() };
     let (open, whole) = (Gossip { complete: false, ..gossip(vec![]) }, gossip(vec![]));
@@ -102,7 +102,7 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
         ],
         vec![
             refuses(0, Refusal::ReadOnly),
-            refuses(0, Refusal::NoSpace),
+            refuses(0, Refusal::DiskFull),
             refuses(1, Refusal::ReadOnly),
         ],
         vec![tells(ts([0, 0]), b"a"), tells(ts([0, 0]), b"b"), tells(ts([0, 1]), b"a")],
@@ -111,7 +111,8 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
     ]
 }
 
-/// Models sort by it; two messages that it took for equal would be one state too few.
+/// Models sort messages by this order. If it treated two different messages as equal, the model checker would
+/// miss a state.
 #[test]
 fn the_order_for_sorting_tells_all_messages_apart() {
     let kinds: Vec<_> = in_order().iter().map(|of_a_kind| of_a_kind[0].kind()).collect();
@@ -128,7 +129,7 @@ fn the_order_for_sorting_tells_all_messages_apart() {
 }
 
 #[test]
-fn both_parties_act_behind_one_door() {
+fn replicas_and_clients_share_one_interface() {
     let (group, mut fx) = (Group::of(1), Effects::<Transcript>::default());
     let manager = Node::Manager(ReplicaManager::new(rm(0), group).with_rules(rules()));
     let home = Routing::Home(rm(0));

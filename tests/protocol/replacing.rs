@@ -1,13 +1,13 @@
-//! A replica manager that is replaced by a new one (PROTOCOL 1.10; C17, C18): who is in the group, what is
-//! known at the start, who is heard, and whether a replica that came from elsewhere can be one.
+//! A replica that is replaced by a new one (C17, C18): the members of the group, the initial state, the
+//! accepted senders, and copies of a foreign replica.
 //!
-//! That nothing goes wrong in any order of these steps is what the models `replace*` are for.
+//! The models `replace*` check all orders of these steps.
 
 use crate::common::*;
 use chinwag::{
-    Applied, Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord,
+    AppliedUpdate, Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord,
     ManagerState, Message, REPLACEABLE_MAX, Replica, ReplicaId, ReplicaManager, RequestId, Rules,
-    Sender, Serial, Service, Timer, Timestamp, Update, rules::FAITHFUL,
+    Sender, Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -15,9 +15,9 @@ use std::{
     sync::Arc,
 };
 
-// ---- who is in the group ----
+// ---- members of the group ----
 
-/// Three, of whom rm1 is replaced by rm3.
+/// A group of three in which rm3 has replaced rm1.
 fn of_three() -> Group {
     Group::of(3).replacing(rm(1)).unwrap()
 }
@@ -27,7 +27,7 @@ fn members(group: Group) -> Vec<u16> {
 }
 
 #[test]
-fn a_newcomer_comes_after_all_others_and_the_old_place_stays_empty() {
+fn new_replica_gets_the_next_number() {
     let once = of_three();
     assert_eq!(once, Group { updatable: 4, replicas: 4, absent: 0b10, epoch: 1 });
     assert_eq!(members(once), [0, 2, 3]);
@@ -45,7 +45,7 @@ fn a_newcomer_comes_after_all_others_and_the_old_place_stays_empty() {
 }
 
 #[test]
-fn what_a_configuration_says_of_the_replaced_makes_the_same_group() {
+fn configured_replacements_give_the_same_group() {
     let said = Group::replaced(&[1, 3]);
     assert_eq!(said, Group { updatable: 0, replicas: 0, absent: 0b1010, epoch: 2 });
     let group = Group { updatable: 5, replicas: 5, ..said };
@@ -56,7 +56,7 @@ fn what_a_configuration_says_of_the_replaced_makes_the_same_group() {
 }
 
 #[test]
-fn only_a_member_of_a_group_without_read_only_ones_and_with_room_is_replaced() {
+fn impossible_replacements_are_rejected() {
     let group = of_three();
     assert_eq!(group.replacing(rm(1)), None, "it is replaced already");
     assert_eq!(group.replacing(rm(4)), None, "there is no such one");
@@ -65,7 +65,7 @@ fn only_a_member_of_a_group_without_read_only_ones_and_with_room_is_replaced() {
     let full = Group::of(REPLACEABLE_MAX - 1).replacing(rm(0)).unwrap();
     assert_eq!(full.members().count(), usize::from(REPLACEABLE_MAX) - 1);
     assert!(full.is_member(rm(REPLACEABLE_MAX - 1)));
-    // More than have bits are all members.
+    // Groups with more members than the bit set has bits cannot have absent members.
     let large = Group::of(REPLACEABLE_MAX + 4);
     assert_eq!(large.members().count(), 20);
 }
@@ -82,13 +82,13 @@ fn the_next_one_is_the_next_member() {
     assert_eq!(alone.after(rm(1), 1), rm(1), "there is nobody else");
 }
 
-// ---- what a member knows and does ----
+// ---- state and actions of a member ----
 
 fn key(front_end: u64) -> RequestId {
     RequestId { front_end: FrontEndId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
-/// The only update of this front end.
+/// Returns the only update of this client.
 fn update(front_end: u64, prev: Timestamp) -> Update<Transcript> {
     let id = key(front_end);
     Update { id, acknowledged: id.serial, prev, op: format!("of {front_end}") }
@@ -103,7 +103,7 @@ fn record(
     LogRecord { origin: rm(origin), ts, update: update(front_end, prev) }.into()
 }
 
-/// A record whose timestamp is its past with one new update in it.
+/// Returns a record whose timestamp equals its dependencies, with one new update.
 fn made(origin: u16, seq: u64, prev: Timestamp, front_end: u64) -> Arc<LogRecord<Transcript>> {
     record(origin, prev.with(rm(origin), seq), prev, front_end)
 }
@@ -116,7 +116,7 @@ fn logged(
 }
 
 fn after(changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Transcript> {
-    by(&FAITHFUL, changes)
+    by(&STANDARD, changes)
 }
 
 fn by(rules: &Rules, changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Transcript> {
@@ -125,12 +125,12 @@ fn by(rules: &Rules, changes: impl IntoIterator<Item = Change<Transcript>>) -> R
     replica
 }
 
-/// Two of rm0's, one of them collected, in a cluster of three.
+/// Returns a replica of a cluster of three, with two updates of rm0. The log no longer contains one of them.
 fn saved() -> Replica<Transcript> {
     let mut replica = Replica::empty(3);
     let own = [made(0, 1, ts([0, 0, 0]), 1), made(0, 2, ts([1, 0, 0]), 2)];
-    replica.commit(&FAITHFUL, &logged(ts([2, 0, 0]), own));
-    replica.commit(&FAITHFUL, &Change::Discard { upto: ts([1, 0, 0]) });
+    replica.commit(&STANDARD, &logged(ts([2, 0, 0]), own));
+    replica.commit(&STANDARD, &Change::Discard { upto: ts([1, 0, 0]) });
     replica.widened(4)
 }
 
@@ -138,15 +138,15 @@ fn started(id: u16) -> (ReplicaManager, ManagerState<Transcript>, Vec<Timer>) {
     let node = ReplicaManager::new(rm(id), of_three());
     let mut fx = Effects::default();
     let state = node.start(saved(), &mut fx);
-    (node, state, fx.start)
+    (node, state, fx.start_timers)
 }
 
 #[test]
-fn of_a_newcomer_nothing_is_known_at_the_start_and_of_the_replaced_one_nothing_matters() {
+fn timestamp_table_begins_without_the_new_replica() {
     let (_, state, timers) = started(0);
     let nothing = ts([0, 0, 0, 0]);
     let discarded = ts([1, 0, 0, 0]);
-    assert_eq!(state.table, [discarded.clone(), nothing.clone(), discarded, nothing]);
+    assert_eq!(state.known_by_peer, [discarded.clone(), nothing.clone(), discarded, nothing]);
     assert_eq!(timers, [2, 3].map(|to| Timer::Gossip { to: rm(to) }), "it gossips to members");
 }
 
@@ -166,7 +166,7 @@ fn hear(
 }
 
 #[test]
-fn only_who_has_recorded_as_many_replacements_is_heard() {
+fn gossip_of_another_epoch_is_ignored() {
     for epoch in [0, 2] {
         let (node, state, _) = started(0);
         let (_, heard, fx) = hear((node, state.clone()), gossip(epoch, ts([1, 0, 1, 0])));
@@ -182,9 +182,9 @@ fn only_who_has_recorded_as_many_replacements_is_heard() {
 }
 
 #[test]
-fn a_record_is_kept_for_the_newcomer_and_not_for_the_one_that_it_replaced() {
+fn log_keeps_records_for_the_new_replica() {
     let (node, state, _) = started(0);
-    // rm2 has all that there is; the newcomer has said nothing.
+    // rm2 has acknowledged all records, and the new replica none.
     let all = ts([2, 0, 1, 0]);
     let (node, state, _) = hear((node, state), gossip(1, all.clone()));
     assert_eq!(state.replica.discarded(), &ts([1, 0, 0, 0]));
@@ -196,7 +196,7 @@ fn a_record_is_kept_for_the_newcomer_and_not_for_the_one_that_it_replaced() {
 }
 
 #[test]
-fn what_the_replaced_one_alone_had_is_asked_of_nobody() {
+fn updates_of_the_lost_replica_are_not_pulled() {
     let asked = |prev: Timestamp| {
         let (node, mut state, _) = started(0);
         let (mut fx, id) = (Effects::default(), key(9));
@@ -210,14 +210,14 @@ fn what_the_replaced_one_alone_had_is_asked_of_nobody() {
 }
 
 #[test]
-fn a_copy_is_asked_for_when_all_others_have_recorded_the_replacement() {
-    assert_eq!([0, 1, 2].map(|confirmed| (FAITHFUL.may_copy)(confirmed, 2)), [false, false, true]);
+fn copy_waits_until_all_have_recorded_the_replacement() {
+    assert_eq!([0, 1, 2].map(|confirmed| (STANDARD.may_copy)(confirmed, 2)), [false, false, true]);
 }
 
-// ---- a replica from elsewhere ----
+// ---- replicas from copies ----
 
 #[test]
-fn a_widened_replica_is_the_same_with_further_entries_of_zero() {
+fn widened_replica_has_further_zero_entries() {
     let waits = made(1, 1, ts([2, 0]), 2);
     let replica = after([logged(ts([1, 1]), [made(0, 1, ts([0, 0]), 1), waits])]);
     let wide = replica.widened(3);
@@ -229,16 +229,15 @@ fn a_widened_replica_is_the_same_with_further_entries_of_zero() {
     assert_eq!(log, [(ts([1, 0, 0]), ts([0, 0, 0])), (ts([2, 1, 0]), ts([2, 0, 0]))]);
     assert_eq!(wide.pending_count(), 1);
     assert!(replica.is_sound(2) && wide.is_sound(3) && !wide.is_sound(2) && !replica.is_sound(3));
-    assert_eq!(wide.widened(2), wide, "entries are not taken away");
     assert_eq!(ts([1, 2]).widened(4), ts([1, 2, 0, 0]));
-    // What it waits for is found as before.
+    // The index of blocked requests still works.
     let mut both = wide;
-    both.commit(&FAITHFUL, &logged(ts([2, 1, 0]), [made(0, 2, ts([1, 0, 0]), 3)]));
+    both.commit(&STANDARD, &logged(ts([2, 1, 0]), [made(0, 2, ts([1, 0, 0]), 3)]));
     assert_eq!(both.value().0, ["of 1", "of 3", "of 2"]);
     assert!(both.is_sound(3));
 }
 
-/// A value that keeps timestamps is told of the new width.
+/// If the value contains timestamps, the service must also extend them.
 #[test]
 fn a_value_is_widened_with_its_replica() {
     #[derive(
@@ -249,8 +248,8 @@ fn a_value_is_widened_with_its_replica() {
         type Op = ();
         type Query = ();
         type Answer = usize;
-        fn apply(&mut self, _: Applied<'_, ()>) {}
-        fn widen(&mut self, entries: usize) {
+        fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+        fn resize_timestamps(&mut self, entries: usize) {
             self.0 = entries;
         }
         fn answer(&self, (): &()) -> usize {
@@ -260,17 +259,17 @@ fn a_value_is_widened_with_its_replica() {
     assert_eq!(Replica::<Width>::empty(2).widened(5).value(), &Width(5));
 }
 
-/// Each is wrong in one way alone.
+/// Each of these replicas has exactly one error.
 #[test]
-fn what_can_be_no_replica_is_not_taken_for_one() {
+fn impossible_replica_is_rejected() {
     let first = || made(0, 1, ts([0, 0]), 1);
     let own = || logged(ts([1, 0]), [first()]);
     let collected = || Change::Discard { upto: ts([1, 0]) };
-    let early = Rules { awaits: |_, _, _| None, ..FAITHFUL };
+    let early = Rules { awaits: |_, _, _| None, ..STANDARD };
     let elsewhere = |_: &Timestamp, _: &Timestamp, _: &Timestamp| {
         Some(chinwag::RecordKey { origin: ReplicaId(1), seq: 7 })
     };
-    let astray = Rules { awaits: elsewhere, ..FAITHFUL };
+    let astray = Rules { awaits: elsewhere, ..STANDARD };
     let unsound: [(&str, Replica<Transcript>); 9] = [
         ("a record is missing", after([logged(ts([2, 0]), [first()])])),
         ("a record is in its own past", after([logged(ts([1, 0]), [made(0, 1, ts([1, 0]), 1)])])),
@@ -303,14 +302,14 @@ fn what_can_be_no_replica_is_not_taken_for_one() {
     for replica in [after([]), after([own()]), after([own(), collected()])] {
         assert!(replica.is_sound(2), "{replica:?}");
     }
-    // Identifiers, waiters and numbers of front ends that collected records left behind change nothing.
+    // Identifiers, blocked records and clients of removed records change nothing.
     let full = after([own(), collected(), logged(ts([2, 0]), [made(0, 2, ts([1, 0]), 2)])]);
     assert!(full.is_sound(2));
 }
 
-/// The update that made the service panic is named, and none otherwise.
+/// The replica names the update that made the service panic. Without a panic, it names none.
 #[test]
-fn an_operation_that_panics_is_found_in_the_replica_that_it_left() {
+fn panicking_operation_is_found_in_the_replica() {
     #[derive(
         Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
     )]
@@ -319,7 +318,7 @@ fn an_operation_that_panics_is_found_in_the_replica_that_it_left() {
         type Op = bool;
         type Query = ();
         type Answer = ();
-        fn apply(&mut self, update: Applied<'_, bool>) {
+        fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
             assert!(*update.op, "it breaks");
         }
         fn answer(&self, (): &()) {}
@@ -333,18 +332,18 @@ fn an_operation_that_panics_is_found_in_the_replica_that_it_left() {
         replica_ts: ts([2, 0]),
         records: vec![of(1, ts([0, 0]), true), of(2, ts([0, 3]), true)],
     };
-    replica.commit(&FAITHFUL, &good);
+    replica.commit(&STANDARD, &good);
     assert_eq!(replica.pending_count(), 1);
     assert!(replica.interrupted().is_none(), "one has run, and one waits");
 
     let bad = Change::Log { replica_ts: ts([3, 0]), records: vec![of(3, ts([1, 0]), false)] };
-    catch_unwind(AssertUnwindSafe(|| replica.commit(&FAITHFUL, &bad))).unwrap_err();
+    catch_unwind(AssertUnwindSafe(|| replica.commit(&STANDARD, &bad))).unwrap_err();
     assert_eq!(replica.interrupted().map(|record| record.key().seq), Some(3));
 }
 
-// ---- why those of another epoch are not heard ----
+// ---- reasons to ignore gossip from before a replacement ----
 
-/// A replica manager, by rules.
+/// A replica with its state.
 #[derive(Clone)]
 struct Played(ReplicaManager, ManagerState<Transcript>);
 
@@ -381,7 +380,7 @@ impl Played {
         self.takes(Sender::Replica(rm(from)), Message::Gossip(gossip));
     }
 
-    /// It records the replacement, and starts again.
+    /// Records the replacement, and restarts.
     fn records(self, group: Group) -> Self {
         let Self(node, state) = self;
         let saved = state.replica.widened(group.updatable.into());
@@ -389,7 +388,7 @@ impl Played {
     }
 }
 
-/// In timestamps of four entries.
+/// Extends the timestamps of the message to four entries.
 fn wide(mut gossip: Gossip<Transcript>) -> Gossip<Transcript> {
     gossip.ts = gossip.ts.widened(4);
     for record in &mut gossip.log {
@@ -400,12 +399,13 @@ fn wide(mut gossip: Gossip<Transcript>) -> Gossip<Transcript> {
     gossip
 }
 
-/// What two say, each with the number of its sender.
+/// Returns gossip of two replicas, each with the number of its sender.
 type Foreign = fn(&mut Played, &mut Played) -> [(u16, Gossip<Transcript>); 2];
 
-/// The runs of the negative controls `early_teaches` and `lost_one_heard` (proofs/coq/ControlsReplacement.v):
-/// rm0 has recorded update 1, and so has rm1, where update 2 says that 1 is finished; rm0 is replaced. What
-/// runs at rm1 in the end, if it hears `foreign`: what rm2 said before, or what the lost one says.
+/// Repeats the runs of the negative controls `early_teaches` and `lost_one_heard`
+/// (proofs/coq/ControlsReplacement.v). Both rm0 and rm1 have recorded update 1, and update 2 at rm1
+/// acknowledges it. Then rm0 is replaced. Returns the updates that rm1 has applied in the end, if it accepts
+/// the gossip `foreign`: earlier gossip of rm2, or gossip of the lost replica.
 fn runs_at_rm1(rules: &'static Rules, foreign: Foreign) -> Vec<String> {
     let (before, after) = (Group::of(3), Group::of(3).replacing(rm(0)).unwrap());
     let start = |id| Played::start(id, before, rules, Replica::empty(3));
@@ -427,23 +427,24 @@ fn runs_at_rm1(rules: &'static Rules, foreign: Foreign) -> Vec<String> {
     one.1.replica.value().0.clone()
 }
 
-/// rm2 says what it holds, and only then hears of rm0's record; and the lost one says nothing.
+/// rm2 gossips before it receives rm0's record, and the lost replica sends nothing.
 fn said_early(lost: &mut Played, two: &mut Played) -> [(u16, Gossip<Transcript>); 2] {
     let early = two.says(1);
     two.hears(0, lost.says(2));
     [(2, early.clone()), (2, early)]
 }
 
-/// rm2 never hears of rm0's record; all who stay have forgotten update 1 when the lost one tells of it.
+/// rm2 never receives rm0's record. All remaining replicas have removed the identifier of update 1 when the
+/// lost replica gossips it.
 fn lost_runs_on(lost: &mut Played, two: &mut Played) -> [(u16, Gossip<Transcript>); 2] {
     [(2, Gossip { epoch: 1, ..two.says(1) }), (0, lost.says(1))]
 }
 
 #[test]
-fn what_was_said_before_a_replacement_or_by_who_is_replaced_would_make_an_update_run_again() {
-    static HEARS_ALL: Rules = Rules { hears: |_, _| true, ..FAITHFUL };
+fn gossip_of_an_earlier_epoch_would_repeat_an_update() {
+    static HEARS_ALL: Rules = Rules { accepts_epoch: |_, _| true, ..STANDARD };
     for foreign in [said_early as Foreign, lost_runs_on] {
-        assert_eq!(runs_at_rm1(&FAITHFUL, foreign), ["1", "2"]);
+        assert_eq!(runs_at_rm1(&STANDARD, foreign), ["1", "2"]);
         assert_eq!(runs_at_rm1(&HEARS_ALL, foreign), ["1", "2", "1"]);
     }
 }

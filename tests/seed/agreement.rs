@@ -1,4 +1,4 @@
-//! Rows 22 to 50, without the costs: what managers do among themselves.
+//! Rows 22 to 50, without the costs: the communication between replicas.
 
 use crate::common::*;
 use chinwag::{Event, Group, LogRecord, Message, RecordKey, Refusal, RequestId, Sender, Update};
@@ -22,7 +22,7 @@ fn one_gossip_message_carries_several_updates() {
 
 /// Row 23.
 #[test]
-fn a_manager_asks_for_an_update_that_a_request_needs() {
+fn replica_pulls_missing_dependencies() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -47,7 +47,7 @@ fn an_update_carries_its_operation_its_past_and_its_identifier() {
     let id = cluster.update(ann, "b");
 
     let Message::Update(update) = &cluster.network[0].message else { panic!("an update") };
-    let acknowledged = id.serial; // All before it are over.
+    let acknowledged = id.serial; // All earlier requests are finished.
     assert_eq!(*update, Update { id, acknowledged, prev: ts([1, 0]), op: "b".into() });
 }
 
@@ -70,7 +70,7 @@ fn an_update_sent_to_two_managers_runs_once() {
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1]), "both replies count");
 }
 
-/// Sends an update that is not answered, so that it is sent again.
+/// Sends an update without delivering the reply, so that the client repeats it.
 fn twice(cluster: &mut Cluster, client: usize, text: &str, home: u16) -> RequestId {
     let id = cluster.update(client, text);
     cluster.deliver_where(|p| p.is("update"));
@@ -100,7 +100,7 @@ fn an_update_that_ran_is_not_recorded_again() {
 
 /// Row 27.
 #[test]
-fn an_update_that_waits_in_the_log_is_not_recorded_again() {
+fn blocked_update_is_not_recorded_again() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -111,7 +111,7 @@ fn an_update_that_waits_in_the_log_is_not_recorded_again() {
     cluster.exchange(id);
 
     assert_eq!(cluster.records_of(id), [ts([1, 1])]);
-    assert_eq!(cluster.stamp(id), Some(ts([1, 1])), "its timestamp, not the value's (C12b)");
+    assert_eq!(cluster.stamp(id), Some(ts([1, 1])), "its timestamp, not the value's");
 }
 
 /// Row 28.
@@ -127,7 +127,7 @@ fn accepting_an_update_moves_the_managers_own_entry_only() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "not [1,1]: see C9");
 }
 
-/// Row 29. The onlooker of `common::ghost` demands it at every step; here for concurrent updates.
+/// Row 29. The observer `common::ghost` checks this at every step. Here the updates are concurrent.
 #[test]
 fn timestamps_are_unique() {
     let mut cluster = Cluster::of(2);
@@ -142,7 +142,7 @@ fn timestamps_are_unique() {
 
 /// Rows 30 and 31.
 #[test]
-fn the_log_record_has_the_past_with_the_managers_count_in_it() {
+fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -165,7 +165,7 @@ fn the_front_end_merges_the_timestamp_of_a_reply() {
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
-    cluster.ask(ann); // Has to wait.
+    cluster.ask(ann); // The query has to wait.
     cluster.settle();
 
     cluster.post(ann, "b");
@@ -175,7 +175,7 @@ fn the_front_end_merges_the_timestamp_of_a_reply() {
 
 /// Rows 33, 34 and 35.
 #[test]
-fn a_stable_update_runs_is_reflected_and_is_in_the_executed_table() {
+fn stable_update_is_applied_and_remembered() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
 
@@ -190,14 +190,14 @@ fn a_stable_update_runs_is_reflected_and_is_in_the_executed_table() {
 
 /// Rows 36 and 37.
 #[test]
-fn what_a_peer_said_that_it_holds_is_not_sent_to_it_again() {
+fn acknowledged_records_are_not_sent_again() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
-    assert_eq!(cluster.state(rm(0)).table[1], ts([0, 0]), "sending teaches nothing (C7)");
+    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([0, 0]), "sending teaches nothing");
     cluster.gossip(rm(1), rm(0));
-    assert_eq!(cluster.state(rm(0)).table[1], ts([1, 0]));
+    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([1, 0]));
 
     cluster.post(ann, "b");
     cluster.tick(rm(0), rm(1));
@@ -231,7 +231,7 @@ fn records_that_are_held_already_are_left_out() {
     cluster.gossip(rm(0), rm(1));
     let journal = cluster.managers[1].journal.len();
 
-    cluster.gossip(rm(0), rm(1)); // Has had no receipt.
+    cluster.gossip(rm(0), rm(1)); // rm0 has not received a receipt, so it sends the record again.
 
     assert_eq!(cluster.managers[1].journal.len(), journal, "nothing new");
     assert_eq!(cluster.ran(rm(1)), ["a"]);
@@ -239,7 +239,7 @@ fn records_that_are_held_already_are_left_out() {
 
 /// Row 40.
 #[test]
-fn what_gossip_makes_stable_runs_in_causal_order() {
+fn gossiped_updates_are_applied_in_causal_order() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(2));
     cluster.post(ann, "first");
@@ -247,7 +247,7 @@ fn what_gossip_makes_stable_runs_in_causal_order() {
     cluster.post(ann, "second");
     cluster.turn_to(ann, rm(0));
     cluster.post(ann, "third");
-    // In the order of their keys, the last comes first.
+    // In the order of their keys, the last update would come first.
     cluster.take_where(|p| p.is("pull"));
     cluster.gossip(rm(2), rm(1));
     cluster.gossip(rm(1), rm(0));
@@ -271,9 +271,10 @@ fn a_record_leaves_the_log_when_everyone_holds_it() {
     assert_eq!(cluster.replica(rm(0)).log().len(), 0);
 }
 
-/// Row 42. Deviates: the source lets an identifier go when its update has run everywhere. A copy of the
-/// request may arrive later still, and would run again (C11). Here it goes when every manager is known to
-/// refuse it for ever, because a later update of its front end, which acknowledges it, is held everywhere.
+/// Row 42. Deviates: the source removes an identifier when every replica has applied the update. A copy of
+/// the request may arrive even later, and would be applied again. Here, the identifier stays until every
+/// replica is known to reject the copy. This is the case when all replicas hold a later update of the client
+/// that acknowledges the request.
 #[test]
 fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let mut cluster = Cluster::of(2);
@@ -344,7 +345,7 @@ fn a_read_only_replica_is_updated_by_gossip_only() {
     cluster.assert_converged();
 }
 
-/// Row 47, the refusal itself.
+/// Row 47: the rejection of an update.
 #[test]
 fn a_read_only_replica_says_that_it_is_one() {
     let mut cluster = Cluster::build(Group::of(1).and_read_only(1), |_| ());
@@ -357,8 +358,9 @@ fn a_read_only_replica_says_that_it_is_one() {
     assert_eq!((*refused, *reason), (id, Refusal::ReadOnly));
 }
 
-/// Row 49. Deviates: Ladin et al. acknowledge each update by a message and keep the acknowledgement for a
-/// bound on lateness, by clock. Here each update acknowledges all before it, and no clock is read.
+/// Row 49. Deviates: Ladin et al. acknowledge each update by a separate message, and keep the acknowledgement
+/// until a clock shows that no late message can arrive. Here, each update acknowledges all earlier ones, and
+/// no clock is needed.
 #[test]
 fn acknowledgements_travel_with_updates_and_need_no_clock() {
     let mut cluster = Cluster::of(2);

@@ -1,9 +1,10 @@
-//! Rows 45 and 46: what an update costs, and what a larger batch costs.
+//! Rows 45 and 46: the cost of an update, and of a larger batch.
 
 use crate::common::*;
 use chinwag::Group;
 
-/// Full batches, nothing lost: `batches` of `batch` updates at each of the first `loaded` managers.
+/// Creates `batches` full batches of `batch` updates at each of the first `loaded` replicas, without any
+/// message loss.
 fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize) {
     let mut cluster = Cluster::build(Group::of(replicas), |manager| manager.batch = batch);
     let clients: Vec<_> = (0..loaded).map(|n| cluster.client(rm(n))).collect();
@@ -16,7 +17,8 @@ fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize
     (cluster, (batch * batches) as usize * clients.len())
 }
 
-/// Row 45: request, reply, and a share of the R-1 gossip messages that carry G updates each. Exactly.
+/// Row 45: the exact cost of an update is a request, a reply, and a share of the R-1 gossip messages that
+/// carry G updates each.
 #[test]
 fn an_update_costs_two_messages_and_its_share_of_gossip() {
     for replicas in [2, 3, 5, 10] {
@@ -39,12 +41,12 @@ fn an_update_costs_two_messages_and_its_share_of_gossip() {
     }
 }
 
-/// Row 45, what the formula leaves out: after the load, timers tell who holds what, and logs drain. That is
-/// not a cost of each update: it is the same after two batches and after four. If all timers fire at the same
-/// moment, everyone repeats itself to everyone once, R(R-1) messages, and then everyone but one of each pair
-/// gives a receipt: (R-1)(2R-1) in all.
+/// Row 45, a cost that the formula omits: after the load, timers send acknowledgements, and the logs become
+/// empty. That is not a cost of each update: it is the same after two batches and after four. If all timers
+/// fire at the same moment, each replica repeats its gossip to all others once, R(R-1) messages, and then
+/// each replica but one of each pair gives a receipt: (R-1)(2R-1) in all.
 #[test]
-fn what_managers_owe_each_other_after_a_load_does_not_depend_on_its_size() {
+fn gossip_after_a_load_does_not_depend_on_its_size() {
     for (replicas, settling) in [(2, 3), (3, 10), (5, 36), (10, 171)] {
         for batch in [1, 5, 10] {
             for (batches, loaded) in [(2, 1), (4, 1), (2, replicas)] {
@@ -61,7 +63,7 @@ fn what_managers_owe_each_other_after_a_load_does_not_depend_on_its_size() {
     }
 }
 
-/// Row 45: a query that need not wait costs two messages.
+/// Row 45: a query that does not have to wait costs two messages.
 #[test]
 fn a_query_costs_two_messages() {
     let mut cluster = Cluster::of(5);
@@ -74,7 +76,7 @@ fn a_query_costs_two_messages() {
     assert_eq!(cluster.messages(), 20);
 }
 
-/// How many further updates each update waits for until the other manager has it.
+/// Returns for each update how many further updates follow before the other replica has it.
 fn delays(batch: u32) -> Vec<usize> {
     let mut cluster = Cluster::build(Group::of(2), |manager| manager.batch = batch);
     let ann = cluster.client(rm(0));
@@ -87,7 +89,8 @@ fn delays(batch: u32) -> Vec<usize> {
     arrived.into_iter().enumerate().map(|(sent, came)| came - sent).collect()
 }
 
-/// Row 46: fewer messages, later news. With batches of G an update waits for (G-1)/2 others on average.
+/// Row 46: a larger batch means fewer messages, but a longer delay. With batches of G updates, an update
+/// waits for (G-1)/2 others on average.
 #[test]
 fn a_larger_batch_delays_updates() {
     assert_eq!(delays(1), [0; 20]);

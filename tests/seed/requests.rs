@@ -1,4 +1,4 @@
-//! Rows 1 to 21: what clients may expect, requests, responses, coordination.
+//! Rows 1 to 21: guarantees for clients, requests, responses, coordination.
 
 use crate::common::*;
 use chinwag::{Effects, FrontEnd, FrontEndId, Group, Node, NodeState, Request, Routing};
@@ -46,7 +46,7 @@ fn a_query_changes_nothing() {
     assert_eq!(cluster.managers[0].journal.len(), journal);
 }
 
-/// Row 4. That an update does not read is the type of `Service::apply`: it returns nothing.
+/// Row 4. An update cannot read anything, because `Service::apply` returns nothing.
 #[test]
 fn an_update_is_answered_with_its_timestamp_only() {
     let mut cluster = Cluster::of(2);
@@ -74,7 +74,7 @@ fn a_front_end_may_send_each_request_to_another_manager() {
     assert_eq!(cluster.ran(rm(2)), ["at 0", "at 1", "at 2"]);
 }
 
-/// Row 6. Response time is the driver's to measure; the front end leaves one that does not answer.
+/// Row 6. The client stops using a replica that does not answer. The driver measures response times.
 #[test]
 fn a_front_end_turns_to_an_available_manager() {
     let mut cluster = Cluster::of(2);
@@ -91,7 +91,7 @@ fn a_front_end_turns_to_an_available_manager() {
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
-/// Row 7, writes: a client reads them wherever it asks.
+/// Row 7, writes: a client reads its own writes at every replica.
 #[test]
 fn a_client_reads_its_own_writes_at_any_manager() {
     let mut cluster = Cluster::of(2);
@@ -106,7 +106,7 @@ fn a_client_reads_its_own_writes_at_any_manager() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// Row 7, reads: what a client saw once it sees ever after.
+/// Row 7, reads: a client continues to see every update that it has seen once.
 #[test]
 fn a_client_never_reads_less_than_before() {
     let mut cluster = Cluster::of(2);
@@ -134,9 +134,9 @@ fn consistency_holds_while_managers_cannot_communicate() {
     cluster.turn_to(ann, rm(1));
     assert_eq!(cluster.ask(ann), None, "rather no answer than a wrong one");
     cluster.turn_to(ann, rm(0));
-    cluster.retry(ann); // turns to rm1
-    cluster.retry(ann); // to rm2
-    cluster.retry(ann); // and home again
+    cluster.retry(ann); // The client turns to rm1.
+    cluster.retry(ann); // The client turns to rm2.
+    cluster.retry(ann); // The client returns to its first replica.
     cluster.deliver_all();
 
     assert_eq!(cluster.clients[ann].answers, [["a"], ["a"]]);
@@ -151,7 +151,11 @@ fn a_timestamp_has_one_entry_for_each_updatable_manager() {
         let state = node.start::<Transcript>(None, &mut Effects::default());
         let NodeState::Manager(state) = state else { panic!("{state:?}") };
         assert_eq!(*state.replica.replica_ts(), ts([0, 0, 0]));
-        assert_eq!(state.table, vec![ts([0, 0, 0]); 5], "but the table has a row for each manager");
+        assert_eq!(
+            state.known_by_peer,
+            vec![ts([0, 0, 0]); 5],
+            "but the table has a row for each manager"
+        );
     }
 
     let ann = cluster.client(rm(1));
@@ -161,7 +165,7 @@ fn a_timestamp_has_one_entry_for_each_updatable_manager() {
 
 /// Row 10.
 #[test]
-fn all_managers_receive_all_updates_in_the_end_whatever_is_lost() {
+fn all_replicas_receive_all_updates_despite_losses() {
     let mut cluster = Cluster::of(3);
     let clients = [0, 1, 2].map(|n| cluster.client(rm(n)));
     for (n, client) in clients.into_iter().enumerate() {
@@ -250,7 +254,7 @@ fn an_update_returns_to_its_client_at_once() {
     }
 
     assert!(cluster.events.is_empty(), "nothing has been answered");
-    assert_eq!(cluster.network.len(), 1, "the others wait for its timestamp (C20)");
+    assert_eq!(cluster.network.len(), 1, "the others wait for its timestamp");
     cluster.settle();
     assert_eq!(cluster.ran(rm(1)), ["a1", "a2", "a3"]);
 }
@@ -298,7 +302,7 @@ fn an_answer_comes_with_the_value_timestamp_and_the_client_keeps_it() {
     assert_eq!(cluster.clients[bob].state.ts, ts([1, 0]));
 }
 
-/// Row 48: what a client says to another carries what it has seen.
+/// Row 48: a message between clients carries the timestamp of its sender.
 #[test]
 fn clients_that_talk_to_each_other_stay_consistent() {
     let mut cluster = Cluster::of(2);
@@ -314,7 +318,7 @@ fn clients_that_talk_to_each_other_stay_consistent() {
     assert_eq!(cluster.clients[bob].answers, [["a"]]);
 }
 
-/// Row 48, a session handed over: a client that moves takes its timestamp along.
+/// Row 48: a client can continue its session at another front end, with its timestamp.
 #[test]
 fn a_client_may_take_what_it_has_seen_to_another_front_end() {
     let group = Group::of(2);

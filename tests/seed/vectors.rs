@@ -1,8 +1,8 @@
-//! Worked examples, with every timestamp.
+//! Worked examples that check every timestamp.
 
 use crate::common::*;
 
-/// The quiz of PROTOCOL C9, with its error corrected: RM2 is at 010 after accepting u3, not at 110.
+/// A published exercise, with its error corrected: RM2 is at 010 after accepting u3, not at 110.
 #[test]
 fn the_golden_vectors_come_out() {
     let mut cluster = Cluster::of(3);
@@ -16,11 +16,11 @@ fn the_golden_vectors_come_out() {
     assert_eq!(cluster.post(second, "u2"), ts([2, 0, 0]));
     assert_eq!(cluster.timestamps(rm(0)), (ts([2, 0, 0]), ts([2, 0, 0])));
 
-    // u3 with prev 100 at RM2, held.
+    // u3 with prev 100 at RM2, where it is blocked.
     assert_eq!(cluster.post(third, "u3"), ts([1, 1, 0]));
     assert_eq!(cluster.timestamps(rm(1)), (ts([0, 1, 0]), ts([0, 0, 0])));
 
-    // u4 with prev 200 at RM3, held.
+    // u4 with prev 200 at RM3, where it is blocked.
     cluster.tell(second, fourth, "u2 is out");
     cluster.deliver_where(|p| p.is("tell"));
     assert_eq!(cluster.post(fourth, "u4"), ts([2, 0, 1]));
@@ -38,7 +38,7 @@ fn the_golden_vectors_come_out() {
     assert!(place("u4") > place("u2"));
 }
 
-/// Plays (M) of PROTOCOL section 2 up to where rm2 holds everything but `a`.
+/// Plays the master interleaving until rm2 holds all updates except `a`.
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster = Cluster::build(chinwag::Group::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
@@ -48,15 +48,15 @@ pub fn master_interleaving() -> (Cluster, usize) {
     let bob = cluster.client(rm(1));
     assert_eq!(cluster.post(bob, "u2"), ts([0, 2, 0]));
     assert_eq!(cluster.timestamps(rm(1)), (ts([0, 2, 0]), ts([0, 2, 0])));
-    assert_eq!(cluster.ran(rm(1)), ["u2"], "the value timestamp passes over u1 (C1)");
+    assert_eq!(cluster.ran(rm(1)), ["u2"], "the value timestamp passes over u1");
     assert_eq!(cluster.post(ann, "w"), ts([1, 3, 0]));
     cluster.gossip(rm(1), rm(2));
     assert_eq!(cluster.timestamps(rm(2)), (ts([0, 3, 0]), ts([0, 2, 0])));
     (cluster, ann)
 }
 
-/// (M): the counts of a value timestamp are not the counts of what ran, and order inside a set of stable
-/// updates matters (C1, C2, C3, C3b).
+/// (M): a value timestamp does not tell which updates were applied, and the order within a set of stable
+/// updates matters.
 #[test]
 fn the_master_interleaving_runs_in_causal_order() {
     let (mut cluster, _) = master_interleaving();
@@ -69,9 +69,10 @@ fn the_master_interleaving_runs_in_causal_order() {
     cluster.assert_converged();
 }
 
-/// (M) with a query that waits for u1: it is answered after the whole pass, never in the middle (C3).
+/// (M) with a query that waits for u1: the replica answers it only after it has applied all updates that
+/// became stable.
 #[test]
-fn a_query_is_answered_after_the_pass_that_makes_it_ready() {
+fn query_is_answered_after_all_stable_updates() {
     let (mut cluster, ann) = master_interleaving();
     cluster.turn_to(ann, rm(2));
     assert_eq!(cluster.ask(ann), None);

@@ -1,30 +1,22 @@
-//! Answers what the page asks: where am I, what can happen next, how do I get to a violation.
+//! Answers the requests of the page: the current state, the possible steps, and the way to a violation.
 
 use super::{
     famous, journey,
     nearest::{self, Nearest},
     picture::{self, Scene},
     place::{PATH_MAX, Place, Walk},
-    recorded::SCENARIO,
 };
-use crate::{
-    Complaint,
-    cli::Common,
-    files::{self, Replay},
-    lab, names,
-    show::{EXPORTS, Shown},
-};
+use crate::{Complaint, cli::Common, lab, names, show::Shown, steps};
 use chinwag_models::{
     engine::{self, End, Expectation, Interned, Options, PropertyInfo, Target, Trace},
-    model::Model,
     mutants::Mutant,
-    scenario,
     story::Action,
     system::System,
 };
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
+    path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -47,7 +39,7 @@ struct Ground {
     model: Interned<System>,
 }
 
-/// What answers the page.
+/// Answers the requests of the page.
 pub struct Explorer {
     threads: usize,
     /// The latest last.
@@ -68,7 +60,7 @@ impl Explorer {
         famous::catalogue()
     }
 
-    /// What a place looks like, and what can happen there.
+    /// Describes a state and its possible steps.
     pub fn state(&self, place: &Place) -> Result<Value, Complaint> {
         let ground = self.ground(place)?;
         let scene = scene(&ground, place)?;
@@ -80,24 +72,8 @@ impl Explorer {
         let ground = self.ground(place)?;
         let scene = scene(&ground, place)?;
         let system = ground.model.tables().system();
-        let property = scene.property.as_ref();
-        let again = |file: &str| format!("{} explore {file}", files::COMMAND);
-        let shown = Shown::of(system, &scene.trace, ground.mutant, property, "");
-        let replay =
-            shown.exported("replay.json").map_or_else(String::new, |(name, _)| again(&name));
-        let shown = Shown::of(system, &scene.trace, ground.mutant, property, &replay);
-        if format == SCENARIO {
-            let text = scenario::export(system, &scene.trace, ground.mutant, property);
-            let text = text.map_err(|why| Complaint(format!("not as a scenario: {why}")))?;
-            return Ok(json!({ "name": shown.named(SCENARIO), "text": text }));
-        }
-        let file = shown.exported(format);
-        let (name, text) = file.ok_or_else(|| {
-            Complaint(format!(
-                "no format \"{format}\"; there are {}, {SCENARIO}",
-                EXPORTS.join(", ")
-            ))
-        })?;
+        let shown = Shown::of(system, &scene.trace, ground.mutant, scene.property.as_ref(), "");
+        let (name, text) = shown.repeated_by(Path::new("")).exported(format)?;
         Ok(json!({ "name": name, "text": text }))
     }
 
@@ -181,21 +157,6 @@ impl Explorer {
         Ok(json!({ "place": Place { path, until: None, at: None, ..walk.place.clone() } }))
     }
 
-    /// Where a replay file leads.
-    pub fn place_of(
-        &self,
-        model: &'static Model,
-        mutant: Option<&'static Mutant>,
-        replay: &Replay,
-    ) -> Result<Place, Complaint> {
-        let start = Place::start(model, mutant);
-        let ground = self.ground(&start)?;
-        let system = ground.model.tables().system();
-        let property = replay.property.as_deref().map(|words| names::property(system, words));
-        let actions = replay.actions(system)?;
-        self.place(&ground, &start, &actions, property.transpose()?.as_ref())
-    }
-
     /// The place to which these steps lead, and the fair continuation if it takes that.
     fn place(
         &self,
@@ -250,7 +211,7 @@ fn scene(ground: &Ground, place: &Place) -> Result<Scene, Complaint> {
     let ends = journey::positions(&trace);
     let mut texts = whole.texts;
     let fair = ends.iter().skip(texts.len()).map(|end| &trace.steps[end - 1].action);
-    texts.extend(fair.map(|action| format!("fair: {}", files::describe(tables.system(), action))));
+    texts.extend(fair.map(|action| format!("fair: {}", steps::describe(tables.system(), action))));
     let at = place.at.unwrap_or(usize::MAX).min(ends.len());
     let is_whole = at == ends.len();
     let here = journey::follow(model, &place.path[..at.min(place.path.len())])?;

@@ -1,8 +1,8 @@
-//! What the page links to: every model, every seeded bug with its counterexample, every corner case.
+//! The links of the page: every model, every seeded bug with its counterexample, and every corner case.
 
 use super::{FIRST_MODEL, scenarios};
+use crate::subject::subject;
 use chinwag_models::{
-    catalogue::CATALOGUE,
     model::Expected,
     mutants::{Fate, MUTANTS},
     properties::{Kind, PROPERTIES},
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Everything that the page lists.
 pub fn catalogue() -> Value {
-    let models = CATALOGUE.iter().filter(|model| !model.deep).map(|model| {
+    let models = subject().models.iter().filter(|model| !model.deep).map(|model| {
         let refutes = match model.expected {
             Expected::Refuted(sentence) => Some(sentence),
             Expected::Holds => None,
@@ -28,7 +28,7 @@ pub fn catalogue() -> Value {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
         let listed = WITNESSED.iter().find(|(sentence, _)| *sentence == p.sentence);
         let model = listed.map_or(FIRST_MODEL, |(_, model)| *model);
-        json!({ "name": p.sentence, "source": p.source, "model": model })
+        json!({ "name": p.sentence, "model": model })
     });
     json!({
         "models": models.collect::<Vec<_>>(),
@@ -40,14 +40,16 @@ pub fn catalogue() -> Value {
 
 /// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].
 const WITNESSED: &[(&str, &str)] = &[
-    ("a client that has read asks again", "reader"),
-    ("a client asks that was told of an update", "hearsay"),
+    ("a client reads twice", "reader"),
+    ("a client reads after it was told about an update", "hearsay"),
     ("a client writes twice", "loss"),
-    ("a client writes after it has read", "histories"),
-    ("an update waits for its past", "hearsay"),
+    ("a client writes after a read", "histories"),
+    ("an update waits for its dependencies", "hearsay"),
+    ("an ordered update is applied at two replicas", "bank"),
+    ("an immediate update is applied at two replicas", "bank-interest"),
     ("one update is recorded twice", "retry"),
-    ("an identifier is forgotten", "loss"),
-    ("a forgotten update is requested once more", "late"),
-    ("a client is told of an update before it has seen it", "hearsay"),
-    ("a timestamp covers a count that has not all run", "loss"),
+    ("an identifier leaves the deduplication table", "loss"),
+    ("a late duplicate arrives", "late"),
+    ("a client is told about an update before it has read it", "hearsay"),
+    ("a value timestamp covers an update that is not applied yet", "loss"),
 ];

@@ -1,9 +1,9 @@
 //! Takes steps from the start of a model, by their numbers among the steps that are possible.
 //!
-//! The steps of a state are sorted by what they say, so a list of numbers leads to the same state in every
-//! process of one version. Eager deliveries are taken at once and have no number.
+//! The steps of a state are sorted by their text, so a list of numbers leads to the same state in every
+//! process of one version. Eager deliveries happen at once and have no number.
 
-use crate::{Complaint, files, replay};
+use crate::{Complaint, steps};
 use chinwag_models::{
     engine::{Interned, InternedState, Stage, Trace},
     story::Action,
@@ -13,7 +13,7 @@ use stateright::Model as _;
 
 /// A step that is possible.
 pub struct Choice {
-    /// What it says.
+    /// The text of the step.
     pub text: String,
     /// The step.
     pub action: Action,
@@ -25,7 +25,7 @@ pub struct Choice {
 pub struct Journey {
     /// The steps that were chosen.
     pub actions: Vec<Action>,
-    /// What they say.
+    /// The texts of the steps.
     pub texts: Vec<String>,
     /// The state that they lead to.
     pub state: InternedState<System>,
@@ -72,7 +72,7 @@ pub fn choices(model: &Interned<System>, state: &InternedState<System>) -> Vec<C
     let choice = |chosen: chinwag_models::engine::Move<System>| {
         let action = chosen.action();
         let next = settled(model, model.next_state(state, chosen)?);
-        Some(Choice { text: files::describe(system, &action), action, next })
+        Some(Choice { text: steps::describe(system, &action), action, next })
     };
     let mut choices: Vec<_> = moves.into_iter().filter_map(choice).collect();
     choices.sort_by_cached_key(|c| (c.text.clone(), c.next.fingerprint()));
@@ -88,7 +88,7 @@ pub fn settled(
         let mut moves = Vec::new();
         model.actions(&state, &mut moves);
         let [only] = &moves[..] else { return state };
-        if !replay::is_eager(model.tables().system(), &state.snapshot(), &only.action()) {
+        if !steps::is_eager(model.tables().system(), &state.snapshot(), &only.action()) {
             return state;
         }
         match model.next_state(&state, only.clone()) {
@@ -104,7 +104,7 @@ pub fn numbers(model: &Interned<System>, actions: &[Action]) -> Result<Vec<usize
     let mut numbers = Vec::new();
     for action in actions {
         let mut choices = choices(model, &state);
-        let text = files::describe(model.tables().system(), action);
+        let text = steps::describe(model.tables().system(), action);
         let found = choices.iter().position(|choice| choice.action == *action);
         let number = found.ok_or_else(|| {
             let place = numbers.len() + 1;
@@ -123,7 +123,7 @@ pub fn positions(trace: &Trace<System>) -> Vec<usize> {
         let is_news = !(step.stage == Stage::Fair && matches!(step.action, Action::Drop(_)));
         match step.stage {
             Stage::Eager => {}
-            // What nobody wants is not news: it belongs to the step before.
+            // A message without receivers belongs to the previous step.
             Stage::Fair if !is_news => {}
             Stage::Chosen | Stage::Fair => ends.push(index + 1),
         }

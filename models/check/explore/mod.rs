@@ -1,8 +1,8 @@
 //! The explorer: a page that shows the states of a model to people, and beside it stateright's own.
 //!
-//! `page` serves what the browser asks for, `explorer` answers, `journey` takes steps, `picture` tells what a
-//! state looks like. `recorded` answers for runs that are no path of a model: scenarios, and traces of hosts.
-//! Nothing is kept for a browser: every request says where it is.
+//! `page` handles HTTP, `explorer` answers, `journey` takes steps, and `picture` describes states.
+//! `recorded` answers for scenarios and traces. The server stores nothing for a browser, because every
+//! request contains its place.
 
 mod explorer;
 mod famous;
@@ -16,32 +16,34 @@ mod scenarios;
 mod stateright;
 
 use crate::{
-    Complaint, Ended, Exit,
+    Complaint, Ended,
     cli::{Common, ExploreArgs},
     console::Console,
-    files::Replay,
+    input::STANDARD_INPUT,
     names, progress, scenario,
+    show::SCENARIO,
+    subject::subject,
 };
-use chinwag_models::{model::Model, mutants::Mutant, story, trace};
+use chinwag_models::{model::Model, mutants::Mutant, render::FORMATS, scenario::By, story};
 use explorer::Explorer;
 use place::Place;
 use recorded::{OPENED, Opened};
 use std::{
+    io,
     net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 /// The model that is shown when none is named.
 const FIRST_MODEL: &str = "pair";
 
-/// What the page shows first.
+/// The first page.
 struct Opening {
-    /// What it is, in a line.
+    /// A description in one line.
     about: String,
     /// The part of the address that leads there.
     hash: String,
-    /// What stateright's explorer has beside it.
+    /// The model for stateright's explorer.
     model: &'static Model,
     mutant: Option<&'static Mutant>,
     opened: Option<Opened>,
@@ -62,12 +64,13 @@ impl Opening {
 
 /// Serves both explorers until interrupted.
 pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Ended {
-    let explorer = Arc::new(Explorer::new(common));
-    let opening = opening(args, &explorer)?;
-    let server = tiny_http::Server::http((Ipv4Addr::LOCALHOST, args.port)).map_err(|error| {
+    let explorer = Explorer::new(common);
+    let opening = opening(args)?;
+    let unusable = |error: io::Error| {
         Complaint(format!("port {} cannot be used: {error}; try --port", args.port))
-    })?;
-    let port = server.server_addr().to_ip().map_or(args.port, |address| address.port());
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
+    let port = listener.local_addr().map_err(unusable)?.port();
     let beside = port_beside(port)?;
     console.say(&opening.about);
     console.say(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", opening.hash));
@@ -79,90 +82,72 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Ended 
     progress::end_on_interrupt();
     std::thread::spawn(move || stateright::serve(model, mutant, beside, threads));
     let Opening { hash: opening, opened, .. } = opening;
-    page::serve(&server, &page::Setting { port, beside, opening, model, opened }, &explorer);
-    Ok(Exit::Internal) // It serves for ever, unless the listening socket is broken.
+    let setting = page::Setting { beside, opening, model, opened };
+    page::serve(listener, setting, explorer).map_err(unusable)?;
+    loop {
+        std::thread::park();
+    }
 }
 
 /// The model, or the run of the file, that the command line names.
-fn opening(args: &ExploreArgs, explorer: &Explorer) -> Result<Opening, Complaint> {
+fn opening(args: &ExploreArgs) -> Result<Opening, Complaint> {
     let named = args.what.as_deref();
     let is_there = |what: &str| names::model(what).is_err() && Path::new(what).exists();
-    if let Some(file) = named.filter(|what| what.contains(['.', '/', '\\']) || is_there(what)) {
-        let mutant = names::mutant_if(args.mutant.as_deref())?;
-        if mutant.is_some() && !is_scenario(Path::new(file)) {
-            return Err(Complaint("it says itself which bug is in: no --mutant".to_owned()));
-        }
-        let mut opening = from_file(Path::new(file), explorer)?;
-        if let Some(mutant) = mutant {
-            opening.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));
-        }
-        return Ok(opening);
-    }
-    let model = names::model(named.unwrap_or(FIRST_MODEL))?;
     let mutant = names::mutant_if(args.mutant.as_deref())?;
+    if let Some(file) = named
+        .filter(|what| *what == STANDARD_INPUT || what.contains(['.', '/', '\\']) || is_there(what))
+    {
+        return from_file(Path::new(file), mutant);
+    }
+    let model = names::model(named.unwrap_or(subject().models[0].name))?;
     Ok(Opening::place(model, mutant, &Place::start(model, mutant)))
 }
 
-/// The run of a directory of traces, of a scenario, of a replay file, or of the replay file beside a picture
-/// or a trace.
-fn from_file(file: &Path, explorer: &Explorer) -> Result<Opening, Complaint> {
+/// Opens the traces of a directory, or a scenario, into which `mutant` is put.
+fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<Opening, Complaint> {
     let complain = |what: String| Complaint(format!("{}: {what}", file.display()));
     if file.is_dir() {
+        if mutant.is_some() {
+            return Err(complain("--mutant has no effect on recorded traces".to_owned()));
+        }
         let mut recording =
-            trace::record_directory(file).map_err(|error| Complaint(error.to_string()))?;
+            (subject().read_traces)(file).map_err(|error| Complaint(error.to_string()))?;
         recording.run.title = format!("the trace in {}", file.display());
         recording.notes.insert(0, TRACED.to_owned());
         return Opening::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));
     }
-    if is_scenario(file) {
-        let (title, script) = scenario::read(file)?;
-        // Once here, so that what is wrong with it is said at once.
-        recorded::record(&title, &script, None).map_err(|Complaint(why)| complain(why))?;
-        return Opening::run(format!("the scenario {title}"), Opened::Scenario(title, script));
+    let (title, script) = scenario::read(&scenario_of(file).map_err(complain)?)?;
+    // Record the run once here, to report errors at the start.
+    let recorded = recorded::record(&title, &script, mutant.map(By::from));
+    recorded.map_err(|Complaint(why)| complain(why))?;
+    let mut opening =
+        Opening::run(format!("the scenario {title}"), Opened::Scenario(title, script))?;
+    if let Some(mutant) = mutant {
+        opening.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));
     }
-    let path = replay_beside(file)?;
-    let replay = Replay::read(&path)?;
-    let refuse = |Complaint(text)| Complaint(format!("{}: refused: {text}", path.display()));
-    let model = names::model(&replay.model).map_err(refuse)?;
-    let mutant = names::mutant_if(replay.mutant.as_deref()).map_err(refuse)?;
-    let place = explorer.place_of(model, mutant, &replay).map_err(refuse)?;
-    Ok(Opening::place(model, mutant, &place))
+    Ok(opening)
 }
 
-/// What a trace does not say.
-const TRACED: &str = "A trace is of replica managers: what clients know, and which messages were lost, it \
+/// The limits of a trace.
+const TRACED: &str = "A trace is of replicas: what clients know, and which messages were lost, it \
                       does not say.";
 
-/// Is it a scenario's text? A text of --trace-dir has the other files beside it.
-fn is_scenario(file: &Path) -> bool {
-    let is_text = file.is_file() && file.extension().is_some_and(|extension| extension == "txt");
-    is_text && !file.with_extension("replay.json").is_file()
-}
-
-/// `NAME.replay.json`, given any of the files that --trace-dir writes under NAME.
-fn replay_beside(file: &Path) -> Result<PathBuf, Complaint> {
-    let complain = |what: String| Complaint(format!("{}: {what}", file.display()));
-    if !file.is_file() {
-        return Err(complain(
-            "there is no such file or directory (and no model has a dot in its name)".into(),
-        ));
-    }
-    let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if name.ends_with(".replay.json") {
+/// Returns the scenario for a file: `--trace-dir` writes `NAME.scenario.txt` beside the other files of a run.
+fn scenario_of(file: &Path) -> Result<PathBuf, String> {
+    if file == Path::new(STANDARD_INPUT) {
         return Ok(file.to_owned());
     }
-    let endings = [".itf.json", ".shiviz.log", ".svg", ".txt", ".json"];
-    let stem = endings.iter().find_map(|ending| name.strip_suffix(ending));
-    let beside = stem.map(|stem| file.with_file_name(format!("{stem}.replay.json")));
-    match beside {
-        Some(beside) if beside.is_file() => Ok(beside),
-        Some(beside) => Err(complain(format!(
-            "it has states, not steps; there is no {} beside it, which has them",
-            beside.display()
-        ))),
-        None => Err(complain(
-            "its name is not that of a file of --trace-dir, nor of a scenario (NAME.txt)"
-                .to_owned(),
+    if !file.is_file() {
+        return Err("there is no such file, directory or model".to_owned());
+    }
+    let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let stem = FORMATS.iter().find_map(|format| name.strip_suffix(format)?.strip_suffix('.'));
+    let beside = stem.map(|stem| file.with_file_name(format!("{stem}.{SCENARIO}")));
+    match beside.filter(|beside| beside.is_file()) {
+        Some(beside) => Ok(beside),
+        None if name.ends_with(".txt") => Ok(file.to_owned()),
+        None => Err(format!(
+            "not a scenario (NAME.txt), and there is no NAME.{SCENARIO} of --trace-dir beside it"
         )),
     }
 }

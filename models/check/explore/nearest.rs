@@ -18,13 +18,13 @@ const STATES_MAX: usize = 200_000;
 /// Time after which it gives up.
 const TIME_MAX: Duration = Duration::from_secs(20);
 
-/// What came of looking.
+/// The result of a search for the nearest violation.
 pub enum Nearest {
     /// These steps lead to a violation, and none leads to one in fewer.
     Found(Vec<Action>),
     /// No state that can be reached from here violates anything.
     None,
-    /// A bound was met after so many states.
+    /// The search reached a bound after this number of states.
     Cut(usize),
 }
 
@@ -71,7 +71,7 @@ fn way(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> 
     steps
 }
 
-/// Goes on at random for so many steps, or until something is violated; the numbers of the steps taken.
+/// Takes random steps, at most this number, until a property is violated. Returns the numbers of the steps.
 pub fn walk(
     model: &Interned<System>,
     journey: &mut Journey,

@@ -1,7 +1,7 @@
 //! Serves the page and answers its requests, over HTTP on the loopback.
 //!
-//! Whoever can reach the port may ask, so a request must say that it is for this host (a page of another site
-//! whose name was bound to 127.0.0.1 does not), and only scripts of this page can send it JSON.
+//! Any program that can reach the port can send requests. So a request must name this host, which excludes
+//! pages of other sites with a name for 127.0.0.1, and only scripts of this page can send JSON.
 
 use super::{
     explorer::Explorer,
@@ -12,25 +12,23 @@ use crate::{
     Complaint,
     lab::{self, Panicked},
 };
-use chinwag::runtime::{http::POLICY, live};
+use chinwag::runtime::{
+    http::{self, JSON, Request, Response},
+    live,
+    udp::SystemClock,
+};
 use chinwag_models::model::Model;
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Value, json};
-use std::io::Read;
-use tiny_http::{Header, Method, Request, Response, Server};
+use serde_json::json;
+use std::{io, net::TcpListener};
 
-/// Bytes of a request's body.
-const BODY_BYTES_MAX: u64 = 64 << 10;
-/// Requests that are answered at once: a search must not keep the page waiting.
-const WORKERS: usize = 4;
+const BAD_REQUEST: &str = "400 Bad Request";
 
 /// Where the page is.
 pub struct Setting {
-    /// Its port.
-    pub port: u16,
     /// The port of stateright's explorer.
     pub beside: u16,
-    /// What it shows if its address does not say: the last part of one.
+    /// The default content: the last part of an address.
     pub opening: String,
     /// The model of stateright's explorer.
     pub model: &'static Model,
@@ -38,113 +36,38 @@ pub struct Setting {
     pub opened: Option<Opened>,
 }
 
-/// Serves until the socket breaks.
-pub fn serve(server: &Server, setting: &Setting, explorer: &Explorer) {
-    std::thread::scope(|scope| {
-        for _ in 0..WORKERS {
-            scope.spawn(|| {
-                while let Ok(mut request) = server.recv() {
-                    let reply = reply(&mut request, setting, explorer);
-                    let _ = request.respond(reply.into_response()); // The browser may be gone.
-                }
-            });
-        }
-    });
+/// Serves on this socket, on threads that end with the process.
+pub fn serve(listener: TcpListener, setting: Setting, explorer: Explorer) -> io::Result<()> {
+    http::serve(listener, SystemClock::default(), move |request| {
+        reply(request, &setting, &explorer)
+    })
 }
 
-/// What is sent back.
-struct Reply {
-    status: u16,
-    kind: &'static str,
-    body: String,
-}
-
-impl Reply {
-    fn text(status: u16, text: &str) -> Self {
-        Reply { status, kind: "text/plain; charset=utf-8", body: format!("{text}\n") }
+fn reply(request: &Request<'_>, setting: &Setting, explorer: &Explorer) -> Response {
+    if let Some(refusal) = request.stranger() {
+        return refusal;
     }
-
-    fn asset(kind: &'static str, body: &str) -> Self {
-        Reply { status: 200, kind, body: body.to_owned() }
-    }
-
-    fn json(value: Value) -> Self {
-        Reply { status: 200, kind: "application/json", body: value.to_string() }
-    }
-
-    fn into_response(self) -> Response<std::io::Cursor<Vec<u8>>> {
-        let headers = [
-            ("Content-Type", self.kind),
-            ("Content-Security-Policy", POLICY),
-            ("X-Content-Type-Options", "nosniff"),
-            ("Referrer-Policy", "no-referrer"),
-            ("Cache-Control", "no-store"),
-        ];
-        let mut response = Response::from_string(self.body).with_status_code(self.status);
-        for (name, value) in headers {
-            let header = Header::from_bytes(name, value).expect("names and values are plain ASCII");
-            response.add_header(header);
-        }
-        response
-    }
-}
-
-fn reply(request: &mut Request, setting: &Setting, explorer: &Explorer) -> Reply {
-    if !is_for_us(request, setting.port) {
-        let port = setting.port;
-        return Reply::text(403, &format!("this is http://127.0.0.1:{port}/ and nothing else"));
-    }
-    let url = request.url().to_owned();
-    match (request.method().clone(), url.as_str()) {
-        (Method::Get, "/") => {
-            Reply::asset("text/html; charset=utf-8", include_str!("assets/page.html"))
-        }
-        (Method::Get, "/page.css") => Reply::asset("text/css", live::STYLE),
-        (Method::Get, "/page.js") => {
-            Reply::asset("text/javascript", include_str!("assets/page.js"))
-        }
-        (Method::Get, "/cards.js") => Reply::asset("text/javascript", live::CARDS),
-        (Method::Get, "/api/catalogue") => {
+    match (request.method, request.path) {
+        ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
+        ("GET", "/page.css") => Response::ok("text/css", live::STYLE),
+        ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
+        ("GET", "/cards.js") => Response::ok("text/javascript", live::CARDS),
+        ("GET", "/api/catalogue") => {
             let mut all = explorer.catalogue();
             all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.beside));
             all["stateright_model"] = json!(setting.model.name);
             all["opening"] = json!(setting.opening);
-            Reply::json(all)
+            Response::ok(JSON, all.to_string())
         }
-        (Method::Post, path) => match body(request) {
-            Ok(body) => asked(path, &body, setting, explorer),
-            Err(reply) => reply,
+        // A form of another site cannot send this type.
+        ("POST", _) if request.header("content-type") != Some(JSON) => {
+            Response::text("415 Unsupported Media Type", "the body must be application/json")
+        }
+        ("POST", path) => match str::from_utf8(request.body) {
+            Ok(body) => asked(path, body, setting, explorer),
+            Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
-        _ => Reply::text(404, "there is no such page"),
-    }
-}
-
-/// Does it name this host and this port? Its absence is not enough: every browser sends it.
-fn is_for_us(request: &Request, port: u16) -> bool {
-    let hosts = [format!("127.0.0.1:{port}"), format!("localhost:{port}")];
-    let mut given = request.headers().iter().filter(|header| header.field.equiv("Host"));
-    match (given.next(), given.next()) {
-        (Some(host), None) => hosts.iter().any(|ours| ours == host.value.as_str()),
-        _ => false,
-    }
-}
-
-/// The body of a request, if it says that it is JSON: a form of another site cannot say so.
-fn body(request: &mut Request) -> Result<String, Reply> {
-    let is_json = request.headers().iter().any(|header| {
-        header.field.equiv("Content-Type") && header.value.as_str() == "application/json"
-    });
-    if !is_json {
-        return Err(Reply::text(415, "the body must be application/json"));
-    }
-    let mut text = String::new();
-    let read = request.as_reader().take(BODY_BYTES_MAX + 1).read_to_string(&mut text);
-    match read {
-        Err(error) => Err(Reply::text(400, &format!("the body cannot be read: {error}"))),
-        Ok(bytes) if bytes as u64 > BODY_BYTES_MAX => {
-            Err(Reply::text(413, &format!("the body has more than {BODY_BYTES_MAX} bytes")))
-        }
-        Ok(_) => Ok(text),
+        _ => Response::not_found(),
     }
 }
 
@@ -156,7 +79,7 @@ struct Export {
     format: String,
 }
 
-fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Reply {
+fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Response {
     let answered = lab::caught(|| match path {
         "/api/state" => explorer.state(&read(body)?),
         "/api/find" => explorer.find(&read(body)?),
@@ -170,11 +93,12 @@ fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Repl
         _ => Err(Complaint("there is no such request".to_owned())),
     });
     match answered {
-        Ok(Ok(value)) => Reply::json(value),
-        Ok(Err(Complaint(text))) => Reply::text(400, &text),
+        Ok(Ok(value)) => Response::ok(JSON, value.to_string()),
+        Ok(Err(Complaint(text))) => Response::text(BAD_REQUEST, &text),
         Err(Panicked(text)) => {
             explorer.forget();
-            Reply::text(500, &format!("an assertion failed: {text}"))
+            let text = format!("an assertion failed: {text}");
+            Response::text("500 Internal Server Error", &text)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a place looks like: the parties before and after the last step, the messages, the steps, the diagram.
+//! Describes a place: the parties before and after the last step, the messages, the steps and the diagram.
 
 use super::journey::Choice;
 use chinwag_models::{
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 /// A place that was gone to.
 pub struct Scene {
-    /// What happened up to here.
+    /// The steps so far.
     pub trace: Trace<System>,
     /// Where each position of the whole trace ends.
     pub ends: Vec<usize>,
@@ -21,13 +21,13 @@ pub struct Scene {
     pub at: usize,
     /// The number of positions.
     pub length: usize,
-    /// What the steps of all positions say, those beyond this one too.
+    /// The texts of all steps, including those after this position.
     pub texts: Vec<String>,
-    /// What can happen here.
+    /// The possible steps.
     pub choices: Vec<Choice>,
-    /// What is violated, or the witness that was looked for and is seen.
+    /// The violated property, or the situation that was searched for.
     pub property: Option<PropertyInfo>,
-    /// What the address names, if the path does not lead to it.
+    /// The property in the address, if the path does not lead to its violation.
     pub unmet: Option<PropertyInfo>,
 }
 
@@ -52,7 +52,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, scene: &Sce
     json!({
         "about": story::describe_model(&system.model, mutant),
         "purpose": system.model.purpose,
-        "slip": mutant.map(|mutant| story::slip_in_words(mutant.slip)),
+        "slip": mutant.map(|mutant| mutant.slip),
         "at": scene.at,
         "length": scene.length,
         "texts": scene.texts,
@@ -72,7 +72,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, scene: &Sce
     })
 }
 
-/// What the path does not lead to, in words.
+/// Explains that the path does not lead to this property.
 fn not_met(property: PropertyInfo) -> String {
     let what = match property.expectation {
         Expectation::Sometimes => "is not seen on this path",
@@ -93,7 +93,7 @@ fn last_steps(scene: &Scene) -> usize {
     }
 }
 
-/// What the last position did, a line each.
+/// Describes the last position, one step per line.
 fn happened(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
@@ -141,7 +141,7 @@ fn messages(before: &Letters, after: &Letters, names: &[String]) -> Value {
     json!(rows)
 }
 
-/// A step that is possible, with what it is grouped by.
+/// Describes a possible step and its group.
 fn step(system: &System, number: usize, choice: &Choice, names: &[String]) -> Value {
     let (kind, party) = match &choice.action {
         Action::Deliver { envelope, node } => (envelope.message.kind().to_owned(), *node),
@@ -152,7 +152,7 @@ fn step(system: &System, number: usize, choice: &Choice, names: &[String]) -> Va
     json!({ "number": number, "text": choice.text, "kind": kind, "party": names[party] })
 }
 
-/// The sequence diagram, without what the page says beside it.
+/// Returns the sequence diagram without the text that the page shows beside it.
 fn diagram(run: Run) -> String {
     let Run { lanes, steps, repeats_from, outcome, .. } = run;
     render::svg(&Run { lanes, steps, repeats_from, outcome, ..Run::default() })

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Steps of a path.
 pub const PATH_MAX: usize = 500;
 
-/// A place in a model: what an address of the page says.
+/// A place in a model, as the address of the page contains it.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Place {

@@ -1,25 +1,21 @@
-//! Runs that were recorded: a scenario, with a seeded bug or without, or what the command line named. They
-//! are shown as a model's places are, but nothing can be chosen.
+//! Recorded runs: scenarios, traces, and runs from the command line. The page shows them like the states of
+//! a model, but without possible steps.
 
 use super::scenarios;
-use crate::{Complaint, names, show};
+use crate::{
+    Complaint, names,
+    show::{self, SCENARIO},
+};
 use chinwag_models::{
     recording::{Beside, DRAWN_MAX, Flying, Judged, Recording},
-    render::{self, LaneKind, TextStyle},
+    render::{self, LaneKind},
     scenario::{By, NO_GRACE, PROTOCOL, Script},
-    story,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The name of the run that the command line named.
 pub const OPENED: &str = "opened";
-
-/// The format of a scenario's text.
-pub const SCENARIO: &str = "scenario.txt";
-
-/// Columns of an exported text.
-const EXPORT_COLUMNS: usize = 100;
 
 /// A place in a recorded run.
 #[derive(Clone, Debug, Deserialize)]
@@ -38,7 +34,7 @@ pub struct Spot {
     pub format: Option<String>,
 }
 
-/// What the command line named.
+/// The run from the command line.
 pub enum Opened {
     /// A scenario's text, which can be played with a bug in.
     Scenario(String, Script),
@@ -58,7 +54,7 @@ impl Bug {
     fn named(name: &str) -> Result<Self, Complaint> {
         let (of_host, by) = NO_GRACE;
         if name == of_host {
-            let slip = "whoever starts may take updates at once (C18)";
+            let slip = "whoever starts may take updates at once";
             return Ok(Bug { name: of_host, slip, by });
         }
         let mutant = names::mutant(name)?;
@@ -130,7 +126,7 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     json!({
         "about": format!("{}: {}", run.title, run.model),
         "tale": recording.tale,
-        "slip": bug.map(|bug| story::slip_in_words(bug.slip)),
+        "slip": bug.map(|bug| bug.slip),
         "read_only": notes,
         "at": at,
         "length": length,
@@ -159,14 +155,14 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     })
 }
 
-/// What differs, a row each; null if nothing does.
+/// Returns the differences as rows, or null if there are none.
 fn beside(Beside { columns, rows }: &Beside) -> Value {
     let row = |(what, [one, other]): &(String, [String; 2])| json!([what, one, other]);
     let rows: Vec<_> = rows.iter().map(row).collect();
     if rows.is_empty() { Value::Null } else { json!({ "columns": columns, "rows": rows }) }
 }
 
-/// The diagram, without what the page says beside it.
+/// Returns the diagram without the text that the page shows beside it.
 fn without_words(run: render::Run) -> render::Run {
     let render::Run { lanes, steps, outcome, .. } = run;
     render::Run { lanes, steps, outcome, ..render::Run::default() }
@@ -202,17 +198,11 @@ fn exports(recording: &Recording) -> Vec<&'static str> {
 /// The file of the whole run in a format: its name and its text.
 fn export(recording: &Recording, bug: Option<Bug>, format: &str) -> Result<Value, Complaint> {
     let run = &recording.run;
-    let text = match (format, &recording.scenario) {
-        ("svg", _) => render::svg(run),
-        ("itf.json", _) => format!("{:#}\n", render::itf(run)),
-        ("shiviz.log", _) => render::shiviz(run),
-        ("txt", _) => render::text(run, &TextStyle::plain(EXPORT_COLUMNS)),
-        (SCENARIO, Some(text)) => text.clone(),
-        _ => {
-            let all = exports(recording).join(", ");
-            return Err(Complaint(format!("no format \"{format}\"; there are {all}")));
-        }
-    };
+    let scenario = recording.scenario.clone().filter(|_| format == SCENARIO);
+    let text = scenario.or_else(|| render::file(run, format)).ok_or_else(|| {
+        let all = exports(recording).join(", ");
+        Complaint(format!("no format \"{format}\"; there are {all}"))
+    })?;
     let words = [Some(run.title.as_str()), bug.map(|bug| bug.name)];
     let stem = show::slug(&words.into_iter().flatten().collect::<Vec<_>>().join(" "));
     Ok(json!({ "name": format!("{stem}.{format}"), "text": text }))

@@ -1,6 +1,6 @@
 //! stateright's explorer over a model of the catalogue, with states and diagrams for people.
 
-use crate::{files, lab};
+use crate::{lab, steps};
 use chinwag_models::{
     engine::{Interned, InternedState, Move, Stage, Step, System as _, Trace},
     model::Model,
@@ -109,7 +109,7 @@ impl stateright::Model for Chinwag {
     }
 
     fn format_action(&self, action: &Self::Action) -> String {
-        files::describe(self.system(), &action.action())
+        steps::describe(self.system(), &action.action())
     }
 
     fn format_step(&self, last: &Readable, action: Self::Action) -> Option<String> {

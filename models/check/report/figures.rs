@@ -1,14 +1,14 @@
-//! The figures of the page: the shape of each search, and what the protocol costs.
+//! The diagrams of the report: the shape of each search, and the cost of the protocol.
 
 use super::{
     measure::{self, Shape},
     page::{escape, section},
-    plot::{self, Series},
 };
 use crate::{
     console::{count, plural},
     verify::Verified,
 };
+use chinwag_render::{Scale, Series, chart};
 
 /// The largest batch and interval that are drawn.
 const MOST: u32 = 20;
@@ -25,7 +25,7 @@ pub fn levels(all: &[Verified]) -> String {
             report.levels.len(),
             count(report.widest())
         );
-        let bars = plot::bars(&format!("{name}: states by depth"), &report.levels);
+        let bars = bars(&format!("{name}: states by depth"), &report.levels);
         let (name, words) = (escape(name), escape(&words));
         Some(format!(
             "<figure><h3>{name}</h3>{bars}<figcaption class=\"legend\">{words}</figcaption></figure>"
@@ -39,7 +39,7 @@ pub fn levels(all: &[Verified]) -> String {
     )
 }
 
-/// Three figures that are measured anew on clusters in memory.
+/// Three diagrams that are measured for each report, on simulated clusters.
 pub fn protocol() -> String {
     let figure =
         |title: &str, plot: String| format!("<figure><h3>{}</h3>{plot}</figure>", escape(title));
@@ -64,47 +64,68 @@ fn cost() -> String {
         let measured = Series {
             name: format!("R = {replicas}, measured"),
             points: of(measure::messages_per_update),
-            measured: true,
+            dots: true,
             colour,
         };
         let formula = Series {
             name: format!("R = {replicas}, 2 + (R - 1) / G"),
             points: of(measure::messages_by_formula),
-            measured: false,
+            dots: false,
             colour,
         };
         [formula, measured]
     };
     let series: Vec<_> = [2, 3, 5, 10].into_iter().enumerate().flat_map(one).collect();
     let y = "messages: request, reply, a share of gossip";
-    plot::lines("messages per update against G", "G, updates in a batch", y, &series)
+    lines("G, updates in a batch", y, &series)
 }
 
 fn latency() -> String {
     let points = (1..=MOST).map(|batch| (f64::from(batch), measure::latency(batch))).collect();
     let per = measure::UPDATES_PER_INTERVAL;
     let name = format!("R = 3, {per} updates in an interval, measured");
-    let series = [Series { name, points, measured: true, colour: 0 }];
+    let series = [Series { name, points, dots: true, colour: 0 }];
     let y = "gossip intervals until the others have an update, on average";
-    plot::lines("latency against G", "G, updates in a batch", y, &series)
+    lines("G, updates in a batch", y, &series)
 }
 
 fn staleness() -> String {
     let one = |(colour, shape, words): (usize, Shape, &str)| {
         let at = |interval: u32| (interval.into(), measure::staleness(shape, interval as usize));
         let name = format!("{words}, measured");
-        Series { name, points: (1..=MOST).map(at).collect(), measured: true, colour }
+        Series { name, points: (1..=MOST).map(at).collect(), dots: true, colour }
     };
     let shapes = [
         (0, Shape::Mesh, "R = 4, each gossips to each"),
         (1, Shape::Ring, "R = 4, each to the next: the third hop"),
     ];
     let series = shapes.map(one);
-    let y = "updates that the last manager lacks, on average";
-    plot::lines(
-        "staleness against the interval",
-        "interval, in updates of the first manager",
-        y,
-        &series,
-    )
+    let y = "updates that the last replica lacks, on average";
+    lines("interval, in updates of the first replica", y, &series)
+}
+
+fn lines(x_name: &str, y_name: &str, series: &[Series]) -> String {
+    let svg = chart(x_name, y_name, Scale::Linear, series).unwrap_or_else(|why| escape(&why));
+    // Only a file of its own needs the name space.
+    svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "")
+}
+
+/// Bars from 0, one for each number, without axes.
+fn bars(label: &str, numbers: &[u64]) -> String {
+    let (width, height) = (240.0, 70.0);
+    let most = numbers.iter().copied().max().unwrap_or(1).max(1) as f64;
+    let step = width / numbers.len().max(1) as f64;
+    let mut svg = format!(
+        "<svg role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {width} {height}\">",
+        escape(label)
+    );
+    for (depth, number) in numbers.iter().enumerate() {
+        let tall = (*number as f64 / most * height).max(0.5);
+        let (x, y, wide) = (depth as f64 * step, height - tall, step * 0.85);
+        svg += &format!(
+            "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{wide:.1}\" height=\"{tall:.1}\">\
+             <title>depth {depth}: {number}</title></rect>"
+        );
+    }
+    svg + "</svg>"
 }

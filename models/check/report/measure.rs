@@ -1,4 +1,5 @@
-//! What the protocol costs, and how late news is: a few small clusters in memory, the same at every run.
+//! Measures the cost of the protocol and the delay of updates, on a few small simulated clusters. The
+//! results are the same in every run.
 //!
 //! There is no clock. Time is counted in updates and in gossip intervals; messages take none.
 
@@ -115,7 +116,7 @@ pub fn messages_per_update(replicas: u16, batch: u32) -> f64 {
     cluster.messages as f64 / (rounds * usize::from(replicas)) as f64
 }
 
-/// What the seed says it is: request, reply, and a share of the gossip.
+/// The number of messages according to the paper: request, reply, and a share of the gossip.
 pub fn messages_by_formula(replicas: u16, batch: u32) -> f64 {
     2.0 + f64::from(replicas - 1) / f64::from(batch)
 }
@@ -137,7 +138,7 @@ pub fn latency(batch: u32) -> f64 {
     waited as f64 / arrived as f64 / UPDATES_PER_INTERVAL as f64
 }
 
-/// Who gossips to whom, where staleness is measured.
+/// The gossip partners in the measurement of delays.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     /// Each to each.

@@ -1,9 +1,9 @@
-//! A page for people: what was verified, how, and what it comes to. One file that needs nothing else.
+//! The HTML report: the subject, the method and the result of a verification. It is one file without
+//! external parts.
 
 mod figures;
 mod measure;
 mod page;
-mod plot;
 
 use crate::{
     Complaint,
@@ -82,7 +82,7 @@ pub fn verified(
         figures::levels(all),
         figures::protocol(),
     ];
-    page::page("What was checked of chinwag", &subtitle, verdict, &body.concat())
+    page::page("Verification of chinwag", &subtitle, verdict, &body.concat())
 }
 
 /// Where the page of the seeded bugs is, or how it is made.
@@ -91,13 +91,13 @@ fn bugs(has_page: bool) -> String {
         true => section(
             "Seeded bugs",
             "Another run tried every seeded bug.",
-            &format!("<p>Which promise finds it out: <a href=\"{MUTANTS}\">{MUTANTS}</a>.</p>"),
+            &format!("<p>Which property finds it: <a href=\"{MUTANTS}\">{MUTANTS}</a>.</p>"),
         ),
         false => section(
             "Seeded bugs",
             "Not part of this run.",
             "<p><code>check mutants --report DIR</code> tries every seeded bug, and writes to \
-             <code>DIR/mutants.html</code> which promise finds it out.</p>",
+             <code>DIR/mutants.html</code> which property finds it.</p>",
         ),
     }
 }
@@ -105,7 +105,7 @@ fn bugs(has_page: bool) -> String {
 /// The diagram of one, with its reasons.
 fn counterexample(run: &Run) -> String {
     let diagram = format!("<div class=\"wide\">{}</div>", render::svg(run));
-    section("How it comes to that", &format!("{}: {}.", run.claim, run.verdict), &diagram)
+    section("Counterexample", &format!("{}: {}.", run.claim, run.verdict), &diagram)
 }
 
 fn models(all: &[Verified]) -> String {
@@ -157,7 +157,7 @@ fn model(one: &Verified) -> Vec<String> {
         verdict += &format!("<small class=\"bad\">{}</small>", escape(problem));
     }
     if let Expected::Refuted(sentence) = one.model.expected {
-        verdict += &format!("<small>not promised: {}</small>", escape(sentence));
+        verdict += &format!("<small>not propertyd: {}</small>", escape(sentence));
     }
     let idle = vacuity::never_happened(one);
     if !idle.is_empty() {
@@ -172,19 +172,15 @@ fn promises(all: &[Verified]) -> String {
         let premise = match premise_of(p.sentence) {
             Some(Premise::Seen(witness)) => witness.to_owned(),
             Some(Premise::Happens(kind)) => format!("an action \"{kind}\""),
-            None if p.sentence == SILENCE.sentence => "a fair continuation".to_owned(),
+            None if p.sentence == SILENCE.sentence => "the end of all faults".to_owned(),
             None => String::new(),
         };
-        vec![escape(p.sentence), escape(p.source), escape(&premise), tested_in(all, p.sentence)]
+        vec![escape(p.sentence), escape(&premise), tested_in(all, p.sentence)]
     };
     section(
-        "Promises",
-        "Sources are the sections of the protocol; the judgement of every end rests on the last promise. A \
-         promise is put to the test where it was judged and what it speaks of came about.",
-        &page::table(
-            &["promise", "source", "what puts it to the test", "put to the test in"],
-            properties::promises().map(row),
-        ),
+        "Properties",
+        "A model tests a property if the situation in the second column occurs in it.",
+        &page::table(&["property", "situation", "tested in"], properties::promises().map(row)),
     )
 }
 
@@ -219,13 +215,13 @@ fn witnesses(all: &[Verified], vacuous: &Vacuous) -> String {
             (Some(ink), words) => inked(ink, &words),
             (None, words) => escape(&words),
         };
-        vec![escape(p.sentence), escape(p.source), seen]
+        vec![escape(p.sentence), seen]
     };
     section(
-        "Witnesses",
-        "What must happen somewhere, or what is promised of it is promised of nothing.",
+        "Reachability checks",
+        "Situations that must occur in some model. Otherwise the properties about them were not tested.",
         &page::table(
-            &["witness", "source", "first seen in"],
+            &["situation", "first seen in"],
             PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(row),
         ),
     )
@@ -244,17 +240,18 @@ pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Verdict) 
     };
     let body = section(
         "Seeded bugs",
-        "What an engineer would plausibly write. Each must be found out by the promise that its row names. \
-         Steps: the shortest way there.",
+        "Plausible mistakes. The property in each row must find the mistake. Steps: length of the shortest \
+         counterexample.",
         &page::table(
-            &["bug", "model", "#steps", "#states", "#time", "found out by"],
+            &["bug", "model", "#depth", "#states", "#time", "found by"],
             all.iter().map(bug),
         ),
     ) + &section(
-        "Promises",
-        "Each promise, and the bugs that it finds out. A search stops at the first level that violates \
-         something, unless it was run with --keep-going: more promises may be violated farther on.",
-        &page::table(&["promise", "#bugs", "which"], kills.iter().map(row)),
+        "Properties",
+        "Each property, and the bugs that it finds. A search stops at the first violation, unless it runs \
+         with \
+         --keep-going, so further properties may be violated as well.",
+        &page::table(&["property", "#bugs", "which"], kills.iter().map(row)),
     );
     let subtitle = format!(
         "chinwag {}, check mutants. `check --report DIR` writes what was verified without them to \

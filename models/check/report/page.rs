@@ -45,7 +45,7 @@ pub fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> S
     )
 }
 
-/// Words in a colour. What a colour says, the words say too.
+/// Returns text in a colour. The text must also be clear without the colour.
 pub fn inked(ink: Ink, words: &str) -> String {
     format!("<span class=\"{}\">{}</span>", class(ink), escape(words))
 }

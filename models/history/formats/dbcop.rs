@@ -1,9 +1,8 @@
-//! Dbcop's JSON: sessions, as lists of transactions, as lists of events.
+//! Histories of dbcop: JSON, with or without its wrapper, the events of version 0.1, and its text.
 
-use super::{has_room, json_mistake, lines::Name};
-use crate::history::record::{Mistake, Outcome, Recorder};
-use serde::{Deserialize, Deserializer, de};
-use std::fmt;
+use super::{has_room, json_line, json_reason, lines::Name, mistake};
+use crate::record::{Mistake, Outcome, Recorder};
+use serde::Deserialize;
 
 /// Of the whole file only the sessions matter.
 #[derive(Deserialize)]
@@ -14,102 +13,137 @@ struct File {
 #[derive(Deserialize)]
 struct Transaction {
     events: Vec<Event>,
+    #[serde(alias = "success")]
     committed: bool,
 }
 
-/// `{"Read": {"variable": .., "version": ..}}`, or a `Write`; or compact: `["r", variable, version]`.
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "an event must be {\"Read\": {\"variable\": .., \"version\": ..}}, {\"Write\": ..}, \
+                 [\"r\", variable, version] or [\"w\", ..]"
+)]
 enum Event {
-    Read(Name, Option<Name>),
-    Write(Name, Name),
+    Read {
+        #[serde(rename = "Read")]
+        read: Content,
+    },
+    Write {
+        #[serde(rename = "Write")]
+        write: Content,
+    },
+    /// Of version 0.1.
+    Flat {
+        write: bool,
+        variable: Name,
+        value: Name,
+        success: bool,
+    },
+    Compact(Letter, Name, Option<Name>),
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Content {
     variable: Name,
     version: Option<Name>,
 }
 
-impl<'de> Deserialize<'de> for Event {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-
-        impl<'de> de::Visitor<'de> for Visitor {
-            type Value = Event;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(
-                    "an event, {\"Read\": {\"variable\": .., \"version\": ..}}, {\"Write\": ..}, \
-                     [\"r\", variable, version] or [\"w\", ..]",
-                )
-            }
-
-            fn visit_map<A: de::MapAccess<'de>>(self, mut map: A) -> Result<Event, A::Error> {
-                let Some(kind) = map.next_key::<String>()? else {
-                    return Err(de::Error::custom(
-                        "an event says nothing: it is a `Read` or a `Write`",
-                    ));
-                };
-                if kind != "Read" && kind != "Write" {
-                    let why = format!("`{kind}` is no event: there are `Read` and `Write`");
-                    return Err(de::Error::custom(why));
-                }
-                let Content { variable, version } = map.next_value()?;
-                if let Some(other) = map.next_key::<String>()? {
-                    return Err(de::Error::custom(format!("`{other}` after the event `{kind}`")));
-                }
-                event(kind == "Read", variable, version)
-            }
-
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut seq: A) -> Result<Event, A::Error> {
-                let letter: String = seq.next_element()?.unwrap_or_default();
-                if letter != "r" && letter != "w" {
-                    let why = format!("`{letter}` is no event: there are `r` and `w`");
-                    return Err(de::Error::custom(why));
-                }
-                let variable = seq.next_element()?;
-                let variable = variable.ok_or_else(|| de::Error::missing_field("variable"))?;
-                let version = seq.next_element::<Option<Name>>()?.flatten();
-                if seq.next_element::<de::IgnoredAny>()?.is_some() {
-                    return Err(de::Error::custom(
-                        "an event has a letter, a variable and a version",
-                    ));
-                }
-                event(letter == "r", variable, version)
-            }
-        }
-        deserializer.deserialize_any(Visitor)
-    }
-}
-
-fn event<E: de::Error>(reads: bool, variable: Name, version: Option<Name>) -> Result<Event, E> {
-    match (reads, version) {
-        (true, version) => Ok(Event::Read(variable, version)),
-        (false, Some(version)) => Ok(Event::Write(variable, version)),
-        (false, None) => Err(E::custom(format!("a write of {} has no version", variable.0))),
-    }
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Letter {
+    R,
+    W,
 }
 
 /// Reads a text. Version 0 is the initial one, as null is, unless it is written.
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
-    let file: File =
-        serde_json::from_str(text).map_err(|error| json_mistake(error.line(), &error))?;
+    let text = text.trim_start();
+    let first = text.trim_start_matches(|c: char| c.is_whitespace() || c == '[');
+    let sessions = match text.starts_with('[') {
+        _ if !first.starts_with(['{', ']']) => return read_text(text),
+        true => serde_json::from_str(text),
+        false => serde_json::from_str(text).map(|File { data }| data),
+    };
+    let sessions: Vec<Vec<Transaction>> =
+        sessions.map_err(|error| mistake(json_line(&error), json_reason(&error)))?;
     let mut recorder = Recorder::new().initial_is("0");
-    for (session, transactions) in (1..).zip(file.data) {
-        let session = format!("session {session}");
-        for transaction in transactions {
-            let outcome = if transaction.committed { Outcome::Committed } else { Outcome::Failed };
-            recorder.begin(&session, outcome, 0);
-            for event in transaction.events {
-                match event {
-                    Event::Read(variable, version) => {
-                        recorder.read(&variable.0, version.as_ref().map(|v| v.0.as_str()));
-                    }
-                    Event::Write(variable, version) => {
-                        recorder.write(&variable.0, &version.0);
-                    }
+    for (session, transactions) in (1..).zip(sessions) {
+        for Transaction { events, committed } in transactions {
+            record(&mut recorder, session, events, committed, 0)?;
+        }
+    }
+    Ok(recorder)
+}
+
+fn record(
+    recorder: &mut Recorder,
+    session: usize,
+    events: Vec<Event>,
+    committed: bool,
+    line: usize,
+) -> Result<(), Mistake> {
+    let session = format!("session {session}");
+    let (took_place, failed): (Vec<_>, Vec<_>) =
+        events.into_iter().partition(|event| !matches!(event, Event::Flat { success: false, .. }));
+    let outcome = if committed { Outcome::Committed } else { Outcome::Failed };
+    for (outcome, events) in [(outcome, took_place), (Outcome::Failed, failed)] {
+        if events.is_empty() {
+            continue;
+        }
+        recorder.begin(&session, outcome, line);
+        for event in events {
+            let (is_write, key, value) = match event {
+                Event::Read { read } => (false, read.variable, read.version),
+                Event::Write { write } => (true, write.variable, write.version),
+                Event::Flat { write, variable, value, .. } => (write, variable, Some(value)),
+                Event::Compact(letter, variable, version) => {
+                    (letter == Letter::W, variable, version)
                 }
-            }
-            has_room(&recorder, 0)?;
+            };
+            match value {
+                None if is_write => {
+                    return Err(mistake(line, format!("a write of `{}` has no version", key.0)));
+                }
+                Some(value) if is_write => recorder.write(&key.0, &value.0),
+                value => recorder.read(&key.0, value.as_ref().map(|value| &*value.0)),
+            };
+        }
+    }
+    has_room(recorder, line)
+}
+
+/// `[x:=1 y==2]`, with `!` after it if it was not committed; `---` between sessions; `//` before comments.
+fn read_text(text: &str) -> Result<Recorder, Mistake> {
+    let mut recorder = Recorder::new().initial_is("0");
+    let mut session = 1;
+    for (number, line) in super::lines_of(text).filter(|(_, line)| !line.starts_with("//")) {
+        if line.bytes().all(|byte| byte == b'-') {
+            session += 1;
+            continue;
+        }
+        let refuse = || {
+            let what = "a line must be `---` or have transactions such as [x:=1 y==2 z==?]";
+            mistake(number, what)
+        };
+        let mut rest = line;
+        while !rest.is_empty() {
+            let (inside, after) =
+                rest.strip_prefix('[').and_then(|s| s.split_once(']')).ok_or_else(refuse)?;
+            let event = |word: &str| {
+                let name = |text: &str| (!text.is_empty()).then(|| Name(text.to_owned()));
+                let (letter, (key, value)) = match word.split_once(":=") {
+                    Some(parts) => (Letter::W, parts),
+                    None => (Letter::R, word.split_once("==")?),
+                };
+                let value = if value == "?" { None } else { Some(name(value)?) };
+                Some(Event::Compact(letter, name(key)?, value))
+            };
+            let events: Option<Vec<_>> = inside.split_whitespace().map(event).collect();
+            let failed = after.strip_prefix('!');
+            record(&mut recorder, session, events.ok_or_else(refuse)?, failed.is_none(), number)?;
+            rest = failed.unwrap_or(after).trim_start();
         }
     }
     Ok(recorder)

@@ -1,33 +1,43 @@
-//! Reads one form of EDN into the JSON that says the same: keywords and symbols become strings, sets and
-//! lists arrays, tags are dropped. Deliberately no more than histories need.
+//! Reads forms of EDN into the JSON that says the same: keywords and symbols become strings, lists arrays,
+//! sets objects with the field `#set`, and tags are dropped. Deliberately no more than histories need.
 
+use super::values::Syntax;
 use serde_json::{Map, Number, Value};
 
 /// How deep forms may be nested.
 const DEPTH_MAX: usize = 64;
 
-/// Reads a text that is one form.
-pub fn read(text: &str) -> Result<Value, String> {
-    let mut reader = Reader { rest: text };
-    let value = reader.form(0)?;
-    reader.skip();
-    match reader.rest.is_empty() {
-        true => Ok(value),
-        false => Err(format!("more than one form: {}", reader.here())),
-    }
-}
+/// The events of a file.
+pub const SYNTAX: Syntax<Value> = Syntax {
+    skip: |text| {
+        let mut reader = Reader { rest: text };
+        reader.skip(0)?;
+        Ok(text.len() - reader.rest.len())
+    },
+    one: |text| {
+        let mut reader = Reader { rest: text };
+        let value = reader.form(0).map_err(|what| (0, what))?;
+        Ok((value, text.len() - reader.rest.len()))
+    },
+};
 
 struct Reader<'a> {
     rest: &'a str,
 }
 
 impl<'a> Reader<'a> {
-    /// White space, commas, comments.
-    fn skip(&mut self) {
+    /// White space, commas, comments, and forms after `#_`.
+    fn skip(&mut self, depth: usize) -> Result<(), String> {
         loop {
             self.rest = self.rest.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
-            let Some(comment) = self.rest.strip_prefix(';') else { return };
-            self.rest = comment.split_once('\n').map_or("", |(_, rest)| rest);
+            if let Some(comment) = self.rest.strip_prefix(';') {
+                self.rest = comment.split_once('\n').map_or("", |(_, rest)| rest);
+            } else if let Some(rest) = self.rest.strip_prefix("#_") {
+                self.rest = rest;
+                self.form(depth + 1)?;
+            } else {
+                return Ok(());
+            }
         }
     }
 
@@ -42,7 +52,7 @@ impl<'a> Reader<'a> {
         if depth > DEPTH_MAX {
             return Err(format!("nested deeper than {DEPTH_MAX}"));
         }
-        self.skip();
+        self.skip(depth)?;
         let mut chars = self.rest.chars();
         match chars.next() {
             Some('{') => self.map(depth),
@@ -51,12 +61,11 @@ impl<'a> Reader<'a> {
             Some('"') => self.string(),
             Some('\\') => self.character(),
             Some('#') => match chars.next() {
-                Some('{') => self.sequence(2, '}', depth).map(Value::Array),
-                Some('_') => {
-                    self.rest = &self.rest[2..];
-                    self.form(depth + 1)?;
-                    self.form(depth + 1)
+                Some('{') => {
+                    let elements = self.sequence(2, '}', depth)?;
+                    Ok(Value::Object(Map::from_iter([("#set".to_owned(), elements.into())])))
                 }
+                Some('#') => self.atom(), // ##Inf and ##NaN.
                 _ => {
                     self.rest = &self.rest[1..];
                     self.token()?;
@@ -72,7 +81,7 @@ impl<'a> Reader<'a> {
         self.rest = &self.rest[opens..];
         let mut elements = Vec::new();
         loop {
-            self.skip();
+            self.skip(depth)?;
             if let Some(rest) = self.rest.strip_prefix(end) {
                 self.rest = rest;
                 return Ok(elements);
@@ -96,6 +105,9 @@ impl<'a> Reader<'a> {
                 Value::String(text) => text.strip_prefix(':').unwrap_or(&text).to_owned(),
                 other => other.to_string(),
             };
+            if map.contains_key(&key) {
+                return Err(format!("duplicate field `{key}`"));
+            }
             map.insert(key, value);
         }
         Ok(Value::Object(map))
@@ -131,7 +143,7 @@ impl<'a> Reader<'a> {
         Ok(Value::String(format!("{one}{more}")))
     }
 
-    /// Up to what ends a word.
+    /// Reads up to the end of a word.
     fn token(&mut self) -> Result<&'a str, String> {
         let ends = |c: char| c.is_whitespace() || ",()[]{}\";".contains(c);
         let end = self.rest.find(ends).unwrap_or(self.rest.len());
@@ -149,10 +161,20 @@ impl<'a> Reader<'a> {
             "nil" => Value::Null,
             "true" => Value::Bool(true),
             "false" => Value::Bool(false),
-            _ => match token.trim_end_matches(['N', 'M']).parse::<i64>() {
+            _ => match token.strip_suffix('N').unwrap_or(token).parse::<i64>() {
                 Ok(number) => Value::Number(Number::from(number)),
-                Err(_) => Value::String(token.to_owned()),
+                Err(_) => Value::String(large(token).unwrap_or(token).to_owned()),
             },
         })
     }
+}
+
+/// An integer beyond 64 bits without the `N` that Clojure writes after it.
+fn large(token: &str) -> Option<&str> {
+    let digits = token.strip_suffix('N')?;
+    digits
+        .trim_start_matches(['-', '+'])
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then_some(digits)
 }

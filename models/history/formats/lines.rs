@@ -1,7 +1,10 @@
-//! Our own format: a line is a JSON object, an operation or a transaction.
+//! The format of chinwag: a line is a JSON object with an operation or a transaction.
 
-use super::{has_room, json_mistake, lines_of, mistake};
-use crate::history::record::{Mistake, Outcome, Recorder};
+use super::{
+    has_room, mistake,
+    values::{self, each},
+};
+use crate::record::{Mistake, Outcome, Recorder};
 use serde::{Deserialize, Deserializer, de};
 use std::fmt;
 
@@ -34,7 +37,9 @@ struct Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
+    #[serde(alias = "Read")]
     Read,
+    #[serde(alias = "Write")]
     Write,
 }
 
@@ -42,8 +47,11 @@ enum Kind {
 #[serde(rename_all = "lowercase")]
 enum Told {
     #[default]
+    #[serde(alias = "Committed")]
     Committed,
+    #[serde(alias = "Failed")]
     Failed,
+    #[serde(alias = "Unknown")]
     Unknown,
 }
 
@@ -77,15 +85,13 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-/// Reads a text.
+/// Reads a text. The objects may also be the elements of one list, or take several lines each.
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
     let mut recorder = Recorder::new();
-    for (number, line) in lines_of(text) {
-        let line: Line =
-            serde_json::from_str(line).map_err(|error| json_mistake(number, &error))?;
+    each(text, &values::json::<Line>(), |number, line| {
         line.record(number, &mut recorder)?;
-        has_room(&recorder, number)?;
-    }
+        has_room(&recorder, number)
+    })?;
     Ok(recorder)
 }
 
@@ -101,7 +107,9 @@ impl Line {
         let operations = match (self.txn, self.op, self.key) {
             (Some(operations), None, None) if self.value.is_none() => operations,
             (None, Some(op), Some(key)) => vec![Operation { op, key, value: self.value }],
-            _ => return Err(mistake(number, "either `op` and `key`, or `txn`, is needed")),
+            _ => {
+                return Err(mistake(number, "an object must have either `op` and `key`, or `txn`"));
+            }
         };
         for Operation { op, key, value } in operations {
             match (op, value) {

@@ -1,4 +1,5 @@
-//! Reads histories from files. `models/tests/histories/README.md` describes each format, with an example.
+//! Reads histories from files. `models/history/tests/histories/README.md` describes each format, with an
+//! example.
 
 mod dbcop;
 mod edn;
@@ -6,6 +7,7 @@ mod elle;
 mod itf;
 mod lines;
 mod plume;
+mod values;
 
 use super::record::{History, Mistake, OPERATIONS_MAX, Recorder};
 use std::str::FromStr;
@@ -16,15 +18,15 @@ pub const FILE_BYTES_MAX: u64 = 4 << 30;
 /// A format of histories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Our own: JSON, an operation or a transaction a line.
+    /// JSON with an operation or a transaction on each line: the format of chinwag.
     Lines,
     /// A trace in the Informal Trace Format, whose last state has a variable `history`.
     Itf,
-    /// Jepsen's and Elle's: an event a line, as EDN or JSON, of read and write transactions.
+    /// Events of Jepsen, Elle, Knossos and elle-cli on registers, as EDN or JSON.
     Elle,
-    /// Dbcop's, as JSON.
+    /// Histories of dbcop, as JSON or text.
     Dbcop,
-    /// Plume's text, which AWDIT reads as well.
+    /// Text of Plume, which AWDIT and PolySI read as well.
     Plume,
 }
 
@@ -43,22 +45,23 @@ impl Format {
         Self::ALL.iter().find(|(_, format)| *format == self).map_or("", |(name, _)| name)
     }
 
-    /// The format that a text seems to be in, by how it begins.
+    /// The format that a text seems to have, by its beginning.
     pub fn guess(text: &str) -> Option<Format> {
-        let text = text.trim_start();
-        let head: String = text.chars().take(GUESS_CHARACTERS).collect();
-        let line = text.lines().next().unwrap_or_default();
-        let has = |field: &str| head.contains(field);
+        let is_comment = |line: &&str| line.is_empty() || line.starts_with([';', '/']);
+        let line = text.lines().map(str::trim).find(|line| !is_comment(line))?;
+        let head = text[text.find(line)?..].chars().take(GUESS_CHARACTERS);
+        let head: String = head.filter(|c| !c.is_whitespace()).collect();
+        let has = |field: &str| head.contains(&format!("\"{field}\":"));
         match () {
             () if line.starts_with("r(") || line.starts_with("w(") => Some(Format::Plume),
-            () if line.starts_with("{:") || line.starts_with('#') => Some(Format::Elle),
-            () if line.starts_with('[') || !line.starts_with('{') => None,
-            () if has("\"process\"") && has("\"type\"") => Some(Format::Elle),
-            () if has("\"session\"") && !has("\"states\"") && !has("\"vars\"") => {
-                Some(Format::Lines)
-            }
-            () if has("\"vars\"") || has("\"#meta\"") || has("\"states\"") => Some(Format::Itf),
-            () if has("\"data\"") || has("\"params\"") => Some(Format::Dbcop),
+            () if line.starts_with('#') => Some(Format::Elle),
+            () if !line.starts_with(['[', '{', '(', '-']) => None,
+            () if has("states") || has("vars") || has("#meta") => Some(Format::Itf),
+            () if has("process") && has("type") => Some(Format::Elle),
+            () if has("events") || has("data") || has("params") => Some(Format::Dbcop),
+            () if has("session") => Some(Format::Lines),
+            () if head.contains(":type") || head.contains(":process") => Some(Format::Elle),
+            () if head.contains(":=") || head.contains("==") => Some(Format::Dbcop),
             () => None,
         }
     }
@@ -77,8 +80,10 @@ impl FromStr for Format {
     }
 }
 
-/// Reads a history. Errors name the line, and what was expected there.
-pub fn read(text: &str, format: Format) -> Result<History, Mistake> {
+/// Reads a history. Errors name the line, and the expected text.
+///
+/// `initial` is a value that stands for the initial one ([`Recorder::initial_is_certainly`]).
+pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History, Mistake> {
     let recorder = match format {
         Format::Lines => lines::read(text),
         Format::Itf => itf::read(text),
@@ -87,9 +92,12 @@ pub fn read(text: &str, format: Format) -> Result<History, Mistake> {
         Format::Plume => plume::read(text),
     }?;
     if recorder.operations() == 0 {
-        return Err(Mistake { line: 0, what: "no operation in it: nothing to judge".to_owned() });
+        return Err(mistake(0, "there is no read or write in it"));
     }
-    recorder.finish()
+    match initial {
+        Some(initial) => recorder.initial_is_certainly(initial).finish(),
+        None => recorder.finish(),
+    }
 }
 
 /// Lines that hold something, with their numbers.
@@ -98,10 +106,10 @@ fn lines_of(text: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.filter(|(_, line)| !line.is_empty())
 }
 
-/// Fails once a file has more operations than are judged, so that it is not read to its end in vain.
+/// Fails once a file has more operations than can be judged, so that the rest is not read.
 fn has_room(recorder: &Recorder, line: usize) -> Result<(), Mistake> {
     if recorder.operations() > OPERATIONS_MAX {
-        let what = format!("more than {OPERATIONS_MAX} operations, which is all that is judged");
+        let what = format!("more than {OPERATIONS_MAX} operations, the limit of the checker");
         return Err(Mistake { line, what });
     }
     Ok(())
@@ -112,12 +120,17 @@ fn mistake(line: usize, what: impl Into<String>) -> Mistake {
     Mistake { line, what: what.into() }
 }
 
-/// What `serde_json` says, without its own line: ours is that of the file.
-fn json_mistake(line: usize, error: &serde_json::Error) -> Mistake {
+/// The reason of `serde_json`, without the line: that is counted from the beginning of the file.
+/// The line of an error. `serde_json` names the next line, and no column, for a line break within a string.
+fn json_line(error: &serde_json::Error) -> usize {
+    error.line().saturating_sub(usize::from(error.column() == 0))
+}
+
+fn json_reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
     match error.column() {
-        0 => mistake(line, what),
-        column => mistake(line, format!("{what} (column {column})")),
+        0 => what.to_owned(),
+        column => format!("{what} (column {column})"),
     }
 }

@@ -1,13 +1,22 @@
 //! Plume's text: a line is `r(KEY,VALUE,SESSION,TRANSACTION)` or `w(...)`.
 
 use super::{has_room, lines_of, mistake};
-use crate::history::record::{Mistake, Outcome, Recorder};
+use crate::record::{Mistake, Outcome, Recorder};
 use hashbrown::{HashMap, HashSet};
 
 struct Access<'a> {
     is_write: bool,
     key: &'a str,
     value: &'a str,
+}
+
+impl Access<'_> {
+    fn record(&self, recorder: &mut Recorder) {
+        match self.is_write {
+            true => recorder.write(self.key, self.value),
+            false => recorder.read(self.key, Some(self.value)),
+        };
+    }
 }
 
 #[derive(Default)]
@@ -17,6 +26,9 @@ struct Session<'a> {
     accesses: Vec<Access<'a>>,
 }
 
+/// The transaction of every aborted operation.
+const ABORTED: &str = "-1";
+
 /// Reads a text. Value 0 is the initial one unless it is written. Transactions of different sessions may be
 /// interleaved; a session's operations are in the order of their lines.
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
@@ -25,8 +37,19 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
     let (mut names, mut ended) = (Vec::new(), HashSet::new());
     for (number, line) in lines_of(text) {
         let (access, name, transaction) = parse(line).ok_or_else(|| {
-            mistake(number, format!("`{}` is no r(KEY,VALUE,SESSION,TRANSACTION)", shown(line)))
+            mistake(
+                number,
+                format!(
+                    "a line must be r(KEY,VALUE,SESSION,TRANSACTION) or w(..), not `{}`",
+                    shown(line)
+                ),
+            )
         })?;
+        if transaction == ABORTED {
+            recorder.begin(name, Outcome::Failed, number);
+            access.record(&mut recorder);
+            continue;
+        }
         let session = open.entry(name).or_insert_with(|| {
             names.push(name);
             Session::default()
@@ -55,12 +78,7 @@ fn flush(name: &str, session: &mut Session<'_>, recorder: &mut Recorder) {
         return;
     }
     recorder.begin(name, Outcome::Committed, session.line);
-    for Access { is_write, key, value } in session.accesses.drain(..) {
-        match is_write {
-            true => recorder.write(key, value),
-            false => recorder.read(key, Some(value)),
-        };
-    }
+    session.accesses.drain(..).for_each(|access| access.record(recorder));
 }
 
 fn parse(line: &str) -> Option<(Access<'_>, &str, &str)> {

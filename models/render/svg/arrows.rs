@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::super::words::{shorten, width};
+use super::super::words::{width, wrap, wrap_at_most};
 use super::layout::NOTE_SIZE;
 use super::pen::{FAINT, INK, VIOLATION, escape, label};
 use super::routes::{Arrow, ArrowEnd};
@@ -27,7 +27,7 @@ pub fn line(out: &mut String, arrow: &Arrow) {
     );
 }
 
-/// What is drawn above the boxes: how the arrow ends, and what the message is.
+/// Draws the parts above the boxes: the arrowhead and the label.
 pub fn head_and_label(out: &mut String, arrow: &Arrow) {
     let colour = colour(arrow.end);
     let head = match arrow.end {
@@ -93,8 +93,12 @@ fn along(out: &mut String, arrow: &Arrow) {
     let straight = arrow.points.len() == 2;
     // A line of one part begins below its sender's box, which the label must not touch.
     let columns = (length * if straight { 0.72 } else { 1.0 } - 14.0) / (NOTE_SIZE * 0.58);
-    let text = shorten(&arrow.label, columns.max(6.0) as usize);
-    let half = width(&text) as f64 * NOTE_SIZE * 0.29;
+    // The band has room for two lines, best of equal length.
+    let (words, columns) = (&arrow.label, columns.max(6.0) as usize);
+    let narrow = (width(words) / 2..columns).find(|narrow| wrap(words, *narrow).len() <= 2);
+    let columns = if width(words) > columns { narrow.unwrap_or(columns) } else { columns };
+    let lines = wrap_at_most(words, columns, 2);
+    let half = lines.iter().map(|line| width(line)).max().unwrap_or(0) as f64 * NOTE_SIZE * 0.29;
     let centre = match straight {
         // Down there it is alone in its band.
         true if steep => (1.0 - (half + 24.0) / length).max(0.62),
@@ -112,7 +116,9 @@ fn along(out: &mut String, arrow: &Arrow) {
         "fill=\"{colour}\" text-anchor=\"middle\" stroke=\"#ffffff\" stroke-width=\"4\" \
          stroke-linejoin=\"round\" paint-order=\"stroke\""
     );
-    label(out, (0.0, -6.0), NOTE_SIZE, &halo, &text);
+    for (below, line) in lines.iter().rev().enumerate() {
+        label(out, (0.0, -6.0 - 12.0 * below as f64), NOTE_SIZE, &halo, line);
+    }
     out.push_str("</g>\n");
 }
 

@@ -8,16 +8,16 @@ use super::pen::{
     FAINT, INK, LIFELINE, MANAGER, MONO, SANS, VIOLATION, VIOLATION_PAPER, escape, label, rect,
 };
 
-/// What is drawn.
+/// The content of the picture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cycle {
     /// A headline.
     pub title: String,
-    /// What it means.
+    /// The meaning.
     pub claim: String,
     /// The operations, in an order that most arrows follow.
     pub boxes: Vec<CycleBox>,
-    /// What must come before what. Indices that point nowhere are not drawn.
+    /// The required order. Invalid indices are not drawn.
     pub arrows: Vec<CycleArrow>,
 }
 
@@ -28,7 +28,7 @@ pub struct CycleBox {
     pub name: String,
     /// Its column.
     pub session: String,
-    /// What it did.
+    /// The operations.
     pub text: String,
 }
 
@@ -52,10 +52,11 @@ const TOP: f64 = 150.0;
 const SPACING: f64 = 330.0;
 const BOX: (f64, f64) = (220.0, 62.0);
 const ROW: f64 = 112.0;
-/// Columns of the text at an arrow. What is longer is cut; the text beside the picture has all of it.
+/// Maximum length of a label at an arrow. Longer ones are cut, and the text beside the picture contains all
+/// of it.
 const LABEL_COLUMNS: usize = 30;
-/// Sizes of the texts of a box and of an arrow. They hold keys of any length and letters of any width: only
-/// where all are equally wide it is known what fits.
+/// Font sizes for boxes and arrows. Keys can have any length and any characters, so only a fixed-width font
+/// guarantees that the text fits.
 const TEXT: f64 = 11.0;
 const LABEL: f64 = 10.0;
 /// Of a column of monospaced text, the part of its size that it takes.
@@ -121,7 +122,7 @@ fn draw_box(out: &mut String, (x, y): (f64, f64), one: &CycleBox) {
     let _ = writeln!(out, "<title>{}</title></g>", escape(&one.text));
 }
 
-/// From side to side; what stays in a column, or is concluded, swings out.
+/// Draws an arrow from side to side. Arrows within a column, and conclusions, are curved.
 fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleArrow, page: f64) {
     let colour = match (arrow.is_concluded, arrow.is_in_cycle) {
         (true, _) => VIOLATION,

@@ -60,12 +60,12 @@ pub struct Line {
     /// Offset of its base line from the top of the box.
     pub y: f64,
     pub kind: LineKind,
-    /// How many of the text's bytes are the name of what changed.
+    /// The length of the name of the changed field, in bytes of the text.
     pub name: usize,
     pub text: String,
 }
 
-/// What a line of a box says.
+/// The content of a line in a box.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum LineKind {
     Action,
@@ -110,8 +110,8 @@ impl Layout {
         MARGIN + self.spacing * (lane.min(self.lanes) as f64 + 0.5)
     }
 
-    /// Where the next step begins: below everything when it takes a message, else beside what other
-    /// participants did just before.
+    /// Returns the position of the next step: below all others if it receives a message, otherwise beside
+    /// the previous steps of other participants.
     fn next_top(&self, run: &Run, index: usize) -> f64 {
         let step = &run.steps[index];
         if run.part_beginning_at(index).is_some() {
@@ -153,7 +153,7 @@ impl Layout {
             lines.extend(LineKind::Change, NOTE_LINE, vec![more]);
         }
         for flight in sent.filter(|flight| flight.ends.is_empty()) {
-            let to = flight.to.map_or("anyone", |lane| run.lane_name(lane));
+            let to = flight.to.map_or("any replica", |lane| run.lane_name(lane));
             let text = format!("{} to {to}: {}", flight.label, flight.fate(run));
             lines.extend(LineKind::InFlight, NOTE_LINE, wrap_at_most(&text, notes, 4));
         }

@@ -1,8 +1,7 @@
 //! Draws a run as an SVG sequence diagram for slides and documents.
 //!
-//! The picture needs nothing from outside, no style sheet and no script. Whatever colour says, a
-//! shape or a word says too; the colours are those of Okabe and Ito, darkened where white text
-//! stands on them.
+//! The picture needs no external files, style sheets or scripts. Shapes or words repeat the information of
+//! every colour. The colours are those of Okabe and Ito, with a darker version behind white text.
 
 mod arrows;
 mod cycle;
@@ -116,13 +115,13 @@ fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
 /// Colour, radius of the corners, and the kind in words.
 fn lane_look(kind: LaneKind) -> (&'static str, f64, &'static str) {
     match kind {
-        LaneKind::Manager => (MANAGER, 3.0, "replica manager"),
-        LaneKind::FrontEnd => (FRONT_END, 20.0, "front end"),
+        LaneKind::Manager => (MANAGER, 3.0, "replica"),
+        LaneKind::FrontEnd => (FRONT_END, 20.0, "client"),
         LaneKind::Other => (OTHER, 0.0, ""),
     }
 }
 
-/// The background of a fair continuation and of the steps that repeat for ever.
+/// Draws the background of a fair continuation and of steps that repeat forever.
 fn parts(out: &mut String, run: &Run, layout: &Layout) {
     for (index, placed) in layout.boxes.iter().enumerate() {
         let Some(part) = run.part_beginning_at(index) else { continue };
@@ -204,7 +203,7 @@ fn bolt(out: &mut String, x: f64, y: f64) {
 fn footer(out: &mut String, run: &Run, layout: &Layout) -> f64 {
     let mut y = layout.bottom + 16.0;
     if run.steps.is_empty() {
-        label(out, (MARGIN, y), 13.0, &format!("fill=\"{FAINT}\""), "Nothing happens in this run.");
+        label(out, (MARGIN, y), 13.0, &format!("fill=\"{FAINT}\""), "This run has no steps.");
         y += 24.0;
     }
     let columns = ((layout.width - 2.0 * MARGIN) / (12.0 * 0.56)) as usize;

@@ -1,4 +1,4 @@
-//! What is wrong when there is nothing left to do, or when it never comes to that.
+//! Explains violations at the end of a run, and runs without an end.
 
 use crate::{
     application::{Tags, name},
@@ -12,7 +12,7 @@ pub fn idle_waiters(view: &View<'_>) -> Vec<String> {
         let value_ts = m.state.replica.value_ts();
         for record in m.state.replica.pending().filter(|r| value_ts.covers(&r.update.prev)) {
             found.push(format!(
-                "{id:?} holds back {} ({:?} after {:?}) though its value is at {value_ts:?}.",
+                "{id:?} still blocks update {} ({:?} after {:?}), although its value is at {value_ts:?}.",
                 name(record.update.op.tag),
                 record.key(),
                 record.update.prev
@@ -20,7 +20,7 @@ pub fn idle_waiters(view: &View<'_>) -> Vec<String> {
         }
         for (query, waits) in m.state.waiting.iter().filter(|(_, q)| value_ts.covers(&q.prev)) {
             found.push(format!(
-                "{id:?} holds back query {query:?} (after {:?}) though its value is at {value_ts:?}.",
+                "{id:?} still blocks query {query:?} (after {:?}), although its value is at {value_ts:?}.",
                 waits.prev
             ));
         }
@@ -32,14 +32,14 @@ pub fn unequal(view: &View<'_>) -> Vec<String> {
     let each = view.managers.iter().map(|(id, m)| {
         let replica = &m.state.replica;
         format!(
-            "{id:?} holds {:?} and has run {} (value at {:?})",
+            "{id:?} has received {:?} and applied {} (value at {:?})",
             replica.replica_ts(),
             order(m),
             replica.value_ts()
         )
     });
     let each: Vec<_> = each.collect();
-    vec![format!("Nobody has a reason to speak, and {}.", each.join("; "))]
+    vec![format!("No replica has anything to send, but {}.", each.join("; "))]
 }
 
 pub fn not_executed(view: &View<'_>) -> Vec<String> {
@@ -47,12 +47,15 @@ pub fn not_executed(view: &View<'_>) -> Vec<String> {
     for (id, m) in &view.managers {
         let missing = Tags(view.setting.asked.0 & !m.ran().0);
         if missing != Tags::default() {
-            found.push(format!("{id:?} has not run {missing:?}: its order is {}.", order(m)));
+            found.push(format!("{id:?} has not applied {missing:?}: its order is {}.", order(m)));
         }
         for record in m.state.replica.pending() {
             let awaited = awaited(&record.update.prev, m.state.replica.value_ts());
             let awaited = awaited.map_or_else(|| "nothing".into(), |key| format!("{key:?}"));
-            found.push(format!("{id:?} still holds back {:?}, for {awaited}.", record.key()));
+            found.push(format!(
+                "{id:?} still blocks {:?}, which waits for {awaited}.",
+                record.key()
+            ));
         }
     }
     found
@@ -69,7 +72,7 @@ pub fn not_answered(view: &View<'_>) -> Vec<String> {
             ));
         }
         for request in &client.state.outbox {
-            found.push(format!("fe{id} has not even sent: {}.", asked(request)));
+            found.push(format!("fe{id} has not sent: {}.", asked(request)));
         }
     }
     found
@@ -79,10 +82,10 @@ pub fn leftovers(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in view.managers.iter().filter(|(_, m)| m.state.replica.log().len() > 0) {
         let log: Vec<_> = m.state.replica.log().map(|r| format!("{:?}", r.key())).collect();
-        let known = m.state.table.iter().enumerate().map(|(j, ts)| format!("rm{j} {ts:?}"));
+        let known = m.state.known_by_peer.iter().enumerate().map(|(j, ts)| format!("rm{j} {ts:?}"));
         let known: Vec<_> = known.collect();
         found.push(format!(
-            "{id:?} keeps {} for ever: it knows of {}.",
+            "{id:?} never discards {}. It knows about its peers: {}.",
             log.join(", "),
             known.join(", ")
         ));
@@ -98,7 +101,7 @@ pub fn kept_ids(view: &View<'_>) -> Vec<String> {
             replica.executed().keys().filter(|id| id.serial < replica.finished(id.front_end));
         for request in kept {
             found.push(format!(
-                "{id:?} remembers {request:?} for ever, though {:?} has acknowledged all below {:?}.",
+                "{id:?} never removes {request:?}, although {:?} has acknowledged all requests below {:?}.",
                 request.front_end,
                 replica.finished(request.front_end)
             ));
@@ -109,7 +112,7 @@ pub fn kept_ids(view: &View<'_>) -> Vec<String> {
 
 pub fn restless(busy: &[String]) -> Vec<String> {
     match busy.is_empty() {
-        true => vec!["Messages answer messages for ever.".to_owned()],
-        false => vec![format!("{} will always have a reason to speak.", busy.join(", "))],
+        true => vec!["Messages cause new messages without end.".to_owned()],
+        false => vec![format!("{} will never stop sending.", busy.join(", "))],
     }
 }

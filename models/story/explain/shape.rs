@@ -1,10 +1,10 @@
-//! What is wrong with a record, a log, a table or a step by itself: which numbers, and which they should be.
+//! Explains errors in a single record, log, table or step, with the actual and the correct numbers.
 
 use super::records_of;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     party::{ManagerLocal, broken},
-    story::describe::order,
+    story::describe::{order, promises},
     view::{Record, View},
 };
 use chinwag::{RecordKey, ReplicaId, Timestamp};
@@ -18,7 +18,7 @@ pub fn bad_shape(view: &View<'_>) -> Vec<String> {
         let beyond = replica.executed().iter().find(|(_, ts)| !value_ts.covers(ts));
         if let Some((request, ts)) = beyond {
             found.push(format!(
-                "{id:?} has executed {request:?} and would reply {ts:?}, but its value is only at \
+                "{id:?} has applied {request:?} and would reply {ts:?}, but its value is only at \
                  {value_ts:?}."
             ));
         }
@@ -42,14 +42,14 @@ pub fn from_the_future(view: &View<'_>) -> Vec<String> {
     let told = |who: String, what: &str, k: ReplicaId, (says, made): (u64, u64)| {
         let updates = if says == 1 { "update" } else { "updates" };
         let made = if made == 0 { "none".to_owned() } else { format!("only {made}") };
-        format!("{what} of {who} speaks of {says} {updates} of {k:?}, which has made {made}.")
+        format!("{what} of {who} counts {says} {updates} from {k:?}, which has recorded {made}.")
     };
     let mut found = Vec::new();
     for ((i, a), (k, m)) in view.manager_pairs() {
         let replica = &a.state.replica;
         let one = [("The replica timestamp", replica.replica_ts())].into_iter();
         let one = one.chain([("The value timestamp", replica.value_ts())]);
-        let all = one.chain(a.state.table.iter().map(|row| ("The timestamp table", row)));
+        let all = one.chain(a.state.known_by_peer.iter().map(|row| ("The timestamp table", row)));
         let all = all.chain(replica.log().map(|r| ("A record in the log", &r.update.prev)));
         let first = all.into_iter().find_map(|(what, ts)| Some((what, made(ts, k, m)?)));
         found.extend(first.map(|(what, counts)| told(format!("{i:?}"), what, k, counts)));
@@ -73,12 +73,12 @@ pub fn wrong_stamps(view: &View<'_>) -> Vec<String> {
             let right = prev.with(origin, seq);
             if prev.get(origin) >= seq {
                 found.push(format!(
-                    "{id:?} holds {update} as {key:?}, but the past {prev:?} of {update} has that count in \
-                     it already."
+                    "{id:?} has {update} as {key:?}, but the dependencies {prev:?} of {update} contain this \
+                     count already."
                 ));
-            } else if r.ts != right {
+            } else if !r.is_stamped() {
                 found.push(format!(
-                    "{id:?} holds {update} as {key:?} after {prev:?} with the timestamp {:?}; it should be \
+                    "{id:?} has {update} as {key:?} after {prev:?} with the timestamp {:?}. Correct would be \
                      {right:?}.",
                     r.ts
                 ));
@@ -94,7 +94,7 @@ pub fn ahead_of_the_log(view: &View<'_>) -> Vec<String> {
     let ahead = replicas.filter(|(_, _, r)| !r.replica_ts().covers(r.value_ts()));
     let told = ahead.map(|(id, m, replica)| {
         format!(
-            "{id:?}'s value is at {:?}, and its log has received only {:?}; it has run {}.",
+            "{id:?}'s value is at {:?}, but its log has received only {:?}. It has applied {}.",
             replica.value_ts(),
             replica.replica_ts(),
             order(m)
@@ -112,20 +112,20 @@ pub fn holes(view: &View<'_>) -> Vec<String> {
             .flat_map(|(origin, count)| (1..=count).map(move |seq| RecordKey { origin, seq }));
         let here = |key: &RecordKey| m.received.contains_key(key);
         for key in counted.filter(|key| !here(key)) {
-            found.push(format!("{id:?} says that it holds {held:?}, and never had {key:?}."));
+            found.push(format!("{id:?} claims to have {held:?}, but never received {key:?}."));
         }
         for key in m.received.keys().filter(|key| key.seq > held.get(key.origin)) {
-            found.push(format!("{id:?} has {key:?}, and says that it holds only {held:?}."));
+            found.push(format!("{id:?} has {key:?}, but claims to have only {held:?}."));
         }
         for key in m.received.keys().filter(|key| key.seq <= held.get(key.origin)) {
             let (logged, is_gone) =
                 (m.state.replica.record(*key).is_some(), key.seq <= gone.get(key.origin));
             match (logged, is_gone) {
                 (true, true) => found.push(format!(
-                    "{id:?} has {key:?} in its log still, and says that it has discarded {gone:?}."
+                    "{id:?} still has {key:?} in its log, but claims to have discarded {gone:?}."
                 )),
                 (false, false) => found.push(format!(
-                    "{id:?} has had {key:?} and has not discarded it ({gone:?}), but its log lacks it."
+                    "{id:?} received {key:?} and has not discarded it ({gone:?}), but its log lacks it."
                 )),
                 _ => {}
             }
@@ -141,7 +141,7 @@ pub fn not_closed(view: &View<'_>) -> Vec<String> {
     };
     let told = |what: String, ts: &Timestamp, r: Record| {
         format!(
-            "{what} is at {ts:?}, so it covers {} as {:?}; but the past of that, {:?}, it does not cover.",
+            "{what} is at {ts:?}, so it covers {} as {:?}, but not its dependencies {:?}.",
             name(r.update.op.tag),
             r.key(),
             r.update.prev
@@ -156,7 +156,7 @@ pub fn not_closed(view: &View<'_>) -> Vec<String> {
     for (id, client) in view.clients.iter().enumerate() {
         let ts = &client.state.ts;
         let record = view.managers.iter().find_map(|(_, m)| lacks(ts, m));
-        found.extend(record.map(|r| told(format!("What fe{id} has seen"), ts, r)));
+        found.extend(record.map(|r| told(format!("The timestamp of fe{id}"), ts, r)));
     }
     found.truncate(2);
     found
@@ -173,7 +173,7 @@ pub fn recorded_again(view: &View<'_>) -> Vec<String> {
             let keys: Vec<_> = records.iter().map(|r| format!("{:?}", r.key())).collect();
             let update = name(records[0].update.op.tag);
             found.push(format!(
-                "{id:?} has recorded one request, {request:?} (update {update}), as {}.",
+                "{id:?} has recorded the request {request:?} (update {update}) more than once, as {}.",
                 keys.join(" and as ")
             ));
         }
@@ -193,13 +193,10 @@ pub fn gone_down(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         let who = || format!("{id:?}");
         compare(who(), "The value timestamp", before.value_ts(), now.value_ts());
         compare(who(), "The replica timestamp", before.replica_ts(), now.replica_ts());
-        for (peer, (before, now)) in a.state.table.iter().zip(&b.state.table).enumerate() {
-            compare(
-                who(),
-                &format!("What the timestamp table says of rm{peer}, that"),
-                before,
-                now,
-            );
+        for (peer, (before, now)) in
+            a.state.known_by_peer.iter().zip(&b.state.known_by_peer).enumerate()
+        {
+            compare(who(), &format!("The entry for rm{peer} in the timestamp table"), before, now);
         }
     }
     for (id, (before, now)) in was.clients.iter().zip(&view.clients).enumerate() {
@@ -223,10 +220,19 @@ pub fn both<'v>(
 fn newly<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
-    promise: u16,
+    promise: u32,
 ) -> impl Iterator<Item = (ReplicaId, &'v ManagerLocal)> {
     let broke = both(was, view).filter(move |(_, a, b)| (b.broken & !a.broken) & promise != 0);
     broke.map(|(id, _, now)| (id, now))
+}
+
+/// Describes all parties that violated a duty in the last step.
+pub fn newly_broken(was: &View<'_>, view: &View<'_>) -> Vec<String> {
+    let managers = both(was, view).map(|(id, a, b)| (format!("{id:?}"), b.broken & !a.broken));
+    let clients = was.clients.iter().zip(&view.clients).enumerate();
+    let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.broken & !a.broken));
+    let all = managers.chain(clients).filter(|(_, broken)| *broken != 0);
+    all.map(|(who, broken)| format!("{who} {}.", promises(broken).join(", and "))).collect()
 }
 
 pub fn replied_too_little(was: &View<'_>, view: &View<'_>) -> Vec<String> {
@@ -236,12 +242,12 @@ pub fn replied_too_little(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         let all = (0..TAGS_MAX as Tag).filter(|tag| tags.has(*tag));
         let records: Vec<_> = all
             .filter(several)
-            .map(|tag| format!("of {} it holds {}", name(tag), records_of(m, tag)))
+            .map(|tag| format!("of {} it has {}", name(tag), records_of(m, tag)))
             .collect();
         let records = if records.is_empty() { String::new() } else { format!(" ({})", records.join("; ")) };
         format!(
-            "{id:?} has replied to an update with a timestamp that does not cover all records of that update \
-             that it holds{records}; its value is at {:?}.",
+            "{id:?} replied to an update with a timestamp that does not cover all records that it has of \
+             this update{records}. Its value is at {:?}.",
             m.state.replica.value_ts()
         )
     });
@@ -252,7 +258,7 @@ pub fn took_updates(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let told = newly(was, view, broken::READ_ONLY).map(|(id, m)| {
         let keys: Vec<_> = m.records().filter(|r| r.origin == id).map(|r| r.key()).collect();
         let recorded = if keys.is_empty() { String::new() } else { format!(", as {keys:?}") };
-        format!("{id:?} is read-only, and has taken an update{recorded}.")
+        format!("{id:?} is read-only, but has accepted an update{recorded}.")
     });
     told.collect()
 }
@@ -260,7 +266,8 @@ pub fn took_updates(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 pub fn left_waiting(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let told = newly(was, view, broken::AVAILABLE).map(|(id, m)| {
         format!(
-            "{id:?} was asked something that it can do alone (its value is at {:?}, its log at {:?}), and \
+            "{id:?} received a request that needs no other replica (its value is at {:?}, its log at \
+             {:?}), but \
              did not reply.",
             m.state.replica.value_ts(),
             m.state.replica.replica_ts()
@@ -272,7 +279,7 @@ pub fn left_waiting(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 pub fn written_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let told = newly(was, view, broken::TWICE).map(|(id, m)| {
         let had: Vec<_> = m.records().map(|r| format!("{:?}", r.key())).collect();
-        format!("{id:?} has journalled a record that it had before; it had {}.", had.join(", "))
+        format!("{id:?} wrote a record to its journal again; it already had {}.", had.join(", "))
     });
     told.collect()
 }
@@ -287,7 +294,8 @@ pub fn answers_without(view: &View<'_>) -> Vec<String> {
             managers.into_iter().find(|r| seen.ts.covers(&r.ts) && !shown.has(r.update.op.tag));
         found.extend(missing.map(|r| {
             format!(
-                "fe{id} got the answer {} at {:?}, which covers {} ({:?} {:?}): that is not in it.",
+                "fe{id} got the answer {} at {:?}. This timestamp covers {} ({:?} {:?}), which the answer \
+                 lacks.",
                 names(&seen.answer.order),
                 seen.ts,
                 name(r.update.op.tag),

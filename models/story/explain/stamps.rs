@@ -1,4 +1,4 @@
-//! What is wrong with timestamps, logs, tables and journals.
+//! Explains errors in timestamps, logs, tables and journals.
 
 use super::{records_of, shape::both};
 use crate::{
@@ -19,7 +19,7 @@ pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
         m.records().filter(covered).for_each(|r| merged.merge(&r.ts));
         if let Some(record) = unrun {
             found.push(format!(
-                "{id:?}'s value timestamp {:?} covers {} ({:?} {:?}), which has not run there: {}.",
+                "{id:?}'s value timestamp {:?} covers {} ({:?} {:?}), but {id:?} has applied only {}.",
                 replica.value_ts(),
                 name(record.update.op.tag),
                 record.key(),
@@ -28,7 +28,7 @@ pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
             ));
         } else if merged != *replica.value_ts() {
             found.push(format!(
-                "{id:?} says that its value reflects {:?}; what it has run comes to {merged:?}.",
+                "{id:?} has the value timestamp {:?}, but its applied updates have {merged:?}.",
                 replica.value_ts()
             ));
         }
@@ -43,7 +43,7 @@ pub fn equal_timestamps(view: &View<'_>) -> Vec<String> {
     });
     let told = |((i, a), (j, b)): ((_, &ManagerLocal), (_, &ManagerLocal))| {
         format!(
-            "Both at {:?}, {i:?} has run {}{} and {j:?} has run {}{}.",
+            "At the same timestamp {:?}, {i:?} has applied {}{} and {j:?} has applied {}{}.",
             a.state.replica.value_ts(),
             order(a),
             shows(a),
@@ -66,12 +66,12 @@ fn shows(m: &ManagerLocal) -> String {
 pub fn overestimates(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for ((i, a), (j, b)) in view.manager_pairs() {
-        let (known, has) = (&a.state.table[j.index()], b.state.replica.replica_ts());
+        let (known, has) = (&a.state.known_by_peer[j.index()], b.state.replica.replica_ts());
         if !has.covers(known) {
-            found.push(format!("{i:?} takes {j:?} to hold {known:?}, but {j:?} holds {has:?}."));
+            found.push(format!("{i:?} assumes that {j:?} has {known:?}, but {j:?} has {has:?}."));
         } else if !a.state.replica.replica_ts().covers(known) {
             found.push(format!(
-                "{i:?} knows that {j:?} holds {known:?} and lacks some of it itself."
+                "{i:?} assumes that {j:?} has {known:?}, which {i:?} does not have itself."
             ));
         }
     }
@@ -91,7 +91,7 @@ pub fn discarded_early(view: &View<'_>) -> Vec<String> {
                 format!(": {:?}, update {}", r.key(), name(r.update.op.tag))
             });
             found.push(format!(
-                "{i:?} has discarded up to {gone:?}, but {j:?} holds {has:?} only{which}."
+                "{i:?} has discarded records up to {gone:?}, but {j:?} has only {has:?}{which}."
             ));
         }
     }
@@ -106,7 +106,8 @@ pub fn discarded_unrun(view: &View<'_>) -> Vec<String> {
         for record in gone {
             if !m.ran().has(record.update.op.tag) || !replica.value_ts().covers(&record.ts) {
                 found.push(format!(
-                    "{id:?} has discarded {:?} (update {} after {:?}) and has run only {} (value at {:?}).",
+                    "{id:?} has discarded {:?} (update {} after {:?}), but has applied only {} (value at \
+                     {:?}).",
                     record.key(),
                     name(record.update.op.tag),
                     record.update.prev,
@@ -121,9 +122,9 @@ pub fn discarded_unrun(view: &View<'_>) -> Vec<String> {
 
 pub fn namesakes(view: &View<'_>) -> Vec<String> {
     let has_had = |id: ReplicaId, r: &Record| {
-        format!("{id:?} has had {:?} {} at {:?}", r.update.id, name(r.update.op.tag), r.ts)
+        format!("{id:?} received {:?} {} at {:?}", r.update.id, name(r.update.op.tag), r.ts)
     };
-    // Of a lost one too: what it recorded may be known elsewhere.
+    // Include lost replicas, because others may know their updates.
     let all: Vec<_> = view.managers.iter().chain(&view.lost).copied().collect();
     let mut found = Vec::new();
     for (at, (i, a)) in all.iter().enumerate() {
@@ -136,7 +137,7 @@ pub fn namesakes(view: &View<'_>) -> Vec<String> {
                         _ => continue,
                     };
                     let (one, other) = (has_had(*i, r), has_had(*j, s));
-                    found.push(format!("{what} names two updates: {one}, {other}."));
+                    found.push(format!("{what} belongs to two updates: {one}, {other}."));
                 }
             }
         }
@@ -150,7 +151,7 @@ pub fn journals(view: &View<'_>) -> Vec<String> {
         let (disk, memory) = (&m.disk, &m.state.replica);
         if disk != memory {
             found.push(format!(
-                "{id:?} holds {:?} and has run {}; its disk holds {:?} and has run {}.",
+                "{id:?} has {:?} in memory, with {} applied. Its disk has {:?}, with {} applied.",
                 memory.replica_ts(),
                 names(&memory.value().order),
                 disk.replica_ts(),
@@ -165,7 +166,7 @@ pub fn not_durable(view: &View<'_>) -> Vec<String> {
     let guilty = view.managers.iter().filter(|(_, m)| m.broken & broken::DURABLE != 0);
     let told = guilty.map(|(id, m)| {
         format!(
-            "{id:?} has sent what claims more than its disk holds, {:?} (it holds {:?} in memory).",
+            "{id:?} sent a message that claims more than its disk has: {:?} on disk, {:?} in memory.",
             m.disk.replica_ts(),
             m.state.replica.replica_ts()
         )
@@ -183,16 +184,17 @@ pub fn taken_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
             let (request, update) = (record.update.id, name(record.update.op.tag));
             let ran = match before.order() == now.order() {
                 true => {
-                    format!("It has not run {update} again so far: its order is {}.", order(now))
+                    format!("It has not applied {update} again yet: its order is {}.", order(now))
                 }
                 false => format!("Its order is now {}.", order(now)),
             };
             let takes = match record.origin == id {
-                true => "takes a late copy of it for a new one".to_owned(),
-                false => format!("takes a record of it that {:?} made", record.origin),
+                true => "accepts a late copy as a new update".to_owned(),
+                false => format!("accepts a new record of it from {:?}", record.origin),
             };
             found.push(format!(
-                "{id:?} had forgotten {request:?}, update {update}, and {takes}: {:?} {:?}. {ran}",
+                "{id:?} had removed the identifier {request:?} of update {update}, and {takes}: {:?} \
+                 {:?}. {ran}",
                 record.key(),
                 record.ts
             ));
@@ -209,7 +211,8 @@ pub fn remembered_elsewhere(view: &View<'_>) -> Vec<String> {
             .find(|r| a.forgotten.contains(&r.update.id) && !a.received.contains_key(&r.key()));
         if let Some(record) = guilty {
             found.push(format!(
-                "{i:?} has forgotten {:?}; {j:?} has a record of it that {i:?} has never had: {}.",
+                "{i:?} has removed the identifier {:?}, but {j:?} has a record of it that {i:?} never \
+                 received: {}.",
                 record.update.id,
                 records_of(b, record.update.op.tag)
             ));

@@ -1,9 +1,8 @@
-//! Models that every engine gets through in no time, of every kind that the catalogue has; seeded bugs of
-//! every kind; and verdicts that can be compared.
+//! Small models of every kind that the catalogue has, and verdicts that can be compared.
 
 #![allow(dead_code, reason = "each test program uses its share")]
 
-use chinwag::{Rules, Timestamp, rules::FAITHFUL};
+use chinwag::{Rules, rules::STANDARD};
 use chinwag_models::{
     engine::{self, Options, Report, Tables, search},
     model::{Asks, Links, Model, Net, PLAIN, Serves},
@@ -45,63 +44,25 @@ pub const SMALL: &[Model] = &[
     Model { name: "read-only", read_only: 1, scripts: &["uq"], ..PLAIN },
     Model { name: "liar", scripts: &["u", "uq"], liar: true, ..PLAIN },
     Model { name: "set", scripts: &["u", "uq"], serves: Serves::Set, ..PLAIN },
-    Model { name: "bank", scripts: &["u", "uq"], serves: Serves::Bank, ..PLAIN },
+    Model { name: "bank-naive", scripts: &["u", "uq"], serves: Serves::NaiveBank, ..PLAIN },
 ];
 
 /// A seeded bug.
 pub type Bug = (&'static str, &'static Rules, Disk);
 
-/// Bugs of the tests' own, one or more for each part of the protocol. The catalogue's mutants grow and
-/// change; these stay, so that the judges are known to be able to disagree.
-#[rustfmt::skip]
-const BUGS: &[Bug] = &[
-    ("does not wait for timestamps", &Rules { waits_for_timestamps: || false, ..FAITHFUL }, Disk::Honest),
-    ("forgets what a reply said", &Rules { observe: |_, _| {}, ..FAITHFUL }, Disk::Honest),
-    ("forgets what an answer said", &Rules { observe_answer: |_, _| {}, ..FAITHFUL }, Disk::Honest),
-    ("adopts what an answer said", &Rules { observe_answer: |ts, new| *ts = new.clone(), ..FAITHFUL }, Disk::Honest),
-    ("does not hear", &Rules { hear: |_, _| {}, ..FAITHFUL }, Disk::Honest),
-    ("acknowledges too much", &Rules { acknowledge: |_, next| next, ..FAITHFUL }, Disk::Honest),
-    ("repeats under a new number", &Rules { repeat_as: |_, next| next, ..FAITHFUL }, Disk::Honest),
-    ("knows no duplicates", &Rules { is_duplicate: |_| false, ..FAITHFUL }, Disk::Honest),
-    ("believes everything", &Rules { is_plausible: |_, _, _| true, ..FAITHFUL }, Disk::Honest),
-    ("stamps with all it holds", &Rules { stamp: |_, me, seq, held| held.with(me, seq), ..FAITHFUL }, Disk::Honest),
-    ("awaits nothing", &Rules { awaits: |_, _, _| None, ..FAITHFUL }, Disk::Honest),
-    ("ranks backwards", &Rules { rank: |prev, _| u128::MAX - prev.weight(), ..FAITHFUL }, Disk::Honest),
-    ("does not go on", &Rules { goes_on: || false, ..FAITHFUL }, Disk::Honest),
-    ("runs all again", &Rules { is_fresh: |_, _, _| true, ..FAITHFUL }, Disk::Honest),
-    ("runs by timestamp", &Rules { is_fresh: |_, ts, value_ts| !value_ts.covers(ts), ..FAITHFUL }, Disk::Honest),
-    ("answers too early", &Rules { may_answer: |_, _, _| true, ..FAITHFUL }, Disk::Honest),
-    ("answers from the log", &Rules { may_answer: |prev, _, held| held.covers(prev), ..FAITHFUL }, Disk::Honest),
-    ("drops queries", &Rules { holds_back: || false, ..FAITHFUL }, Disk::Honest),
-    ("sends only its own", &Rules { lacks: |known, key, _, me| key.origin == me && known.get(me) < key.seq, ..FAITHFUL }, Disk::Honest),
-    ("falls silent", &Rules { has_news: |_, _, records| records > 0, ..FAITHFUL }, Disk::Honest),
-    ("knows upon sending", &Rules { known_after_send: |_, sent| sent.clone(), ..FAITHFUL }, Disk::Honest),
-    ("owes nothing", &Rules { owes: |_, _| false, ..FAITHFUL }, Disk::Honest),
-    ("owes for ever", &Rules { owes: |_, _| true, ..FAITHFUL }, Disk::Honest),
-    ("leaves gaps", &Rules { takes: |key, _, _, _, held| key.seq > held.get(key.origin), ..FAITHFUL }, Disk::Honest),
-    ("takes all again", &Rules { takes: |_, _, _, _, _| true, ..FAITHFUL }, Disk::Honest),
-    ("keeps no second record", &Rules { keeps: |executed| !executed, ..FAITHFUL }, Disk::Honest),
-    ("believes the claim", &Rules { reached: |held, claimed| held.max(claimed), ..FAITHFUL }, Disk::Honest),
-    ("learns from fragments", &Rules { learn: always_learn, ..FAITHFUL }, Disk::Honest),
-    ("discards what nobody has", &Rules { discardable: |_, _, executed| executed.clone(), ..FAITHFUL }, Disk::Honest),
-    ("forgets at once", &Rules { forgets: |_| true, ..FAITHFUL }, Disk::Honest),
-    ("forgets never", &Rules { forgets: |_| false, ..FAITHFUL }, Disk::Honest),
-    ("a hasty disk", &FAITHFUL, Disk::Hasty),
-    ("a lying disk", &FAITHFUL, Disk::Lying),
-    ("a forgetful disk", &FAITHFUL, Disk::Forgetful),
-];
-
-fn always_learn(known: &Timestamp, ts: &Timestamp, _: bool, _: bool) -> Timestamp {
-    let mut known = known.clone();
-    known.merge(ts);
-    known
-}
-
-/// No bug, the bugs of these tests, and the mutants.
+/// No bug, and all seeded bugs.
 pub fn bugs() -> Vec<Bug> {
     let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.rules, mutant.disk));
-    let none = ("no bug", &FAITHFUL, Disk::Honest);
-    [none].into_iter().chain(BUGS.iter().copied()).chain(mutants).collect()
+    [("no bug", &STANDARD, Disk::Honest)].into_iter().chain(mutants).collect()
+}
+
+/// How many of the bugs a build without optimisation tries: one in so many. `.ci/run` tries all in the
+/// release build.
+pub const SHARE: usize = if cfg!(debug_assertions) { 8 } else { 1 };
+
+/// The share of the bugs that this build tries.
+pub fn some_bugs() -> impl Iterator<Item = Bug> {
+    bugs().into_iter().step_by(SHARE)
 }
 
 /// The bug of this name.
@@ -126,16 +87,16 @@ pub fn complete(tables: &Tables<System>, liveness: bool, states_max: Option<u64>
     search(tables, &options, &mut |_| {})
 }
 
-/// What was found of the properties, violations and witnesses, and after how many steps.
+/// The violated properties and the reached witnesses, with their depths.
 pub type Verdicts = BTreeMap<&'static str, usize>;
 
-/// What a packed search found.
+/// The result of a packed search.
 pub fn verdicts(report: &Report) -> Verdicts {
     let found = report.findings.iter().filter_map(|f| Some((f.property.name, f.depth?)));
     found.collect()
 }
 
-/// What an engine found: unique states, generated states, depth, and verdicts.
+/// The result of an engine: unique states, generated states, depth, and verdicts.
 #[derive(Debug, PartialEq)]
 pub struct Opinion {
     pub unique: u64,

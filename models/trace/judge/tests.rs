@@ -125,7 +125,7 @@ impl Run {
                 TraceInput::Message { from: *from, message: message.clone() }
             }
             Input::Timer(timer) => TraceInput::Timer(*timer),
-            Input::Request(_) => unreachable!("clients are not replica managers"),
+            Input::Request(_) => unreachable!("clients are not replicas"),
         };
         let (mut fx, player) = (Effects::default(), &mut self.players[node]);
         let state = player.state.as_mut().expect("all have started");
@@ -135,7 +135,7 @@ impl Run {
                 (Destination::Replica(peer), message) => {
                     self.flying.push((Sender::Replica(ReplicaId(node as u16)), peer, message));
                 }
-                (Destination::FrontEnd(front_end), Message::UpdateReply { id, ts }) => {
+                (Destination::FrontEnd(front_end), Message::UpdateReply { id, ts, .. }) => {
                     let client = front_end.0 as usize;
                     if self.outstanding[client].as_ref().is_some_and(|update| update.id == id) {
                         self.outstanding[client] = None;
@@ -179,7 +179,7 @@ fn id(client: u64, number: u64) -> RequestId {
     RequestId { front_end: FrontEndId(client), serial }
 }
 
-/// What the judge has against one of many runs with these rules.
+/// Returns the first complaint of the judge about many runs with these rules.
 fn objection(
     rules: &'static Rules,
     runs: u64,
@@ -194,8 +194,8 @@ fn objection(
 
 #[test]
 fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
-    assert_eq!(objection(&chinwag::rules::FAITHFUL, RUNS, Run::new), None);
-    let mut run = Run::new(&chinwag::rules::FAITHFUL, 0);
+    assert_eq!(objection(&chinwag::rules::STANDARD, RUNS, Run::new), None);
+    let mut run = Run::new(&chinwag::rules::STANDARD, 0);
     (0..STEPS).try_for_each(|_| run.step()).unwrap();
     assert_eq!(run.settle(), Ok(true));
 }
@@ -205,25 +205,34 @@ fn the_judge_finds_out_rules_that_are_wrong_by_each_of_its_promises() {
     let found = MUTANTS.iter().filter_map(|m| Some((m.name, objection(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
     let by = |promise: &str| found.iter().filter(|(_, why)| why.contains(promise)).count();
-    for promise in ["(P3)", "(P6)", "(P8)", "(P9)", "(P12)", "(P13)", "(P16)", "(P25)"] {
+    for promise in [
+        "is its past with one new update",
+        "reflects what its timestamp covers",
+        "after its past",
+        "makes one record of",
+        "knows of",
+        "discards what",
+        "when all hold the same",
+        "is journalled once",
+    ] {
         assert!(by(promise) > 0, "{promise} finds out nothing: {found:?}");
     }
 }
 
 #[test]
 fn the_shadow_accepts_the_protocol() {
-    assert_eq!(objection(&chinwag::rules::FAITHFUL, SHADOWED, Run::with_shadow), None);
+    assert_eq!(objection(&chinwag::rules::STANDARD, SHADOWED, Run::with_shadow), None);
 }
 
-/// What clients see, read-only replicas, crashes and the end are not in these runs: of that the models and
-/// the simulator tell.
+/// These runs have no client observations, read-only replicas, crashes or final state. The models and the
+/// simulator cover these.
 #[test]
 fn the_shadow_finds_out_rules_that_are_wrong_by_many_properties() {
     for (name, promise) in FOUND {
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name).expect(name);
         let why = objection(mutant.rules, RUNS, Run::with_shadow);
         assert!(why.as_ref().is_some_and(|why| why.starts_with(promise)), "{name}: {why:?}");
-        // With who, what and which numbers.
+        // The complaint names the replica, the record and the timestamps.
         let is_explained = |why: &String| why.lines().count() > 2 && !why.contains("not so here");
         assert!(why.as_ref().is_some_and(is_explained), "{name}: {why:?}");
     }
@@ -233,17 +242,20 @@ fn the_shadow_finds_out_rules_that_are_wrong_by_many_properties() {
 const SHADOWED: u64 = 10;
 
 const FOUND: [(&str, &str); 13] = [
-    ("records duplicates", "a manager makes one record of an update"),
-    ("ignores what is finished", "an update is executed at most once"),
-    ("drops duplicates silently", "a replica manager alone takes updates and answers"),
+    ("records duplicates", "a replica records an update once"),
+    ("ignores finished requests", "an update is applied at most once"),
+    ("drops duplicates silently", "an isolated replica still serves clients"),
     ("answers duplicates with the value's timestamp", "a reply covers every record of its update"),
-    ("stamps without the past", "a timestamp is the past with one new update in it"),
-    ("counts from the client's past", "a timestamp names one update"),
-    ("counts the whole timestamp", "the log has no holes"),
-    ("executes before the past", "the value never runs ahead of the log"),
-    ("makes a single pass", "nothing waits that need not wait"),
-    ("has no executed table", "the value reflects exactly what its timestamp covers"),
-    ("believes what it sent arrived", "knowledge of a peer is never overestimated"),
-    ("overwrites what it knew", "no timestamp goes down"),
-    ("discards what a majority has", "a record leaves a log only when everyone has it"),
+    ("stamps without the past", "an update's timestamp is its dependencies plus itself"),
+    ("counts from the client's past", "timestamps are unique"),
+    ("counts the whole timestamp", "the log has no gaps"),
+    ("executes before the past", "the value contains only received updates"),
+    ("makes a single pass", "nothing stays blocked once its dependencies are met"),
+    ("has no executed table", "the value contains exactly the updates that its timestamp covers"),
+    ("assumes that sent messages arrive", "a replica never overestimates the data of a peer"),
+    ("overwrites its knowledge of a peer", "timestamps never decrease"),
+    (
+        "discards records that a majority has",
+        "a log record is discarded only after every replica has it",
+    ),
 ];

@@ -1,15 +1,16 @@
-//! Ways in which the event of a trace can be altered.
+//! Alterations of an event in a trace.
 
 use chinwag::{
     Input, Message, ReplicaId, Service,
-    services::{RegisterMap, RegisterQuery},
+    services::{Store, StoreQuery},
 };
 use chinwag_oracle::{Event, Happened};
 
-/// Alters an event, if it can be altered so.
-pub type Alteration = fn(&mut Event<RegisterMap>) -> bool;
+/// Alters an event. Returns whether this is possible for the event.
+pub type Alteration = fn(&mut Event<Store>) -> bool;
 
-/// What no run does: each turns some event of an accepted trace into one that is refused.
+/// Impossible alterations: each of them turns some event of an accepted trace into one that the checker
+/// rejects.
 pub const ALTERATIONS: [(&str, Alteration); 6] = [
     ("more was received", |event| {
         event.after[0].set(ReplicaId(0), event.after[0].get(ReplicaId(0)) + 1);
@@ -33,7 +34,7 @@ pub const ALTERATIONS: [(&str, Alteration); 6] = [
     ("an answer", |event| {
         event.effects.sends.iter_mut().any(|(_, message)| match message {
             Message::QueryReply { answer, .. } => {
-                *answer = RegisterMap::default().answer(&RegisterQuery::Get("nothing".into()));
+                *answer = Store::default().answer(&StoreQuery::Get("nothing".into()));
                 true
             }
             _ => false,
@@ -41,7 +42,8 @@ pub const ALTERATIONS: [(&str, Alteration); 6] = [
     }),
     ("gossip that arrives claims more", |event| match &mut event.happened {
         Happened::Input(Input::Message(_, Message::Gossip(gossip))) if gossip.complete => {
-            // More than any message ever claims: one more might be true of a later one.
+            // No message claims this many records. A claim that is only one higher could become true later in
+            // the run.
             gossip.ts.set(ReplicaId(0), 1_000);
             true
         }

@@ -1,4 +1,4 @@
-//! States and inputs at which negative controls of the proofs show.
+//! States and inputs for which the negative controls of the proofs differ.
 
 use chinwag::{
     Effects, FrontEndId, Gossip, Group, Input, ManagerState, Message, Replica, ReplicaId,
@@ -8,12 +8,12 @@ use chinwag::{
 pub const CLIENT: FrontEndId = FrontEndId(0);
 pub const OTHER: FrontEndId = FrontEndId(1);
 
-/// A replica manager.
+/// A replica, with its constants and its state.
 #[derive(Clone)]
 pub struct Rm(pub ReplicaManager, pub ManagerState<Transcript>);
 
 impl Rm {
-    /// One of three.
+    /// Creates a replica of a group of three.
     pub fn new(id: u16) -> Rm {
         Rm::of(Group::of(3), id)
     }
@@ -36,7 +36,7 @@ impl Rm {
         self
     }
 
-    /// What it tells another one on its timer.
+    /// Returns the gossip of this replica for another one.
     pub fn tells(&mut self, to: u16) -> Gossip<Transcript> {
         let fx = self.takes(Input::Timer(Timer::Gossip { to: ReplicaId(to) }));
         fx.sends
@@ -53,14 +53,14 @@ impl Rm {
         self.takes(heard(from.0.id.0, gossip));
     }
 
-    /// It records the replacement, and starts again.
+    /// Records the replacement of rm0, and restarts.
     pub fn records(self) -> Rm {
         let node = ReplicaManager::new(self.0.id, AFTER);
         let state = node.start(self.1.replica, &mut Effects::default());
         Rm(node, state)
     }
 
-    /// The newcomer gets a copy of it.
+    /// Starts the new replica from a copy of this one.
     pub fn copied(&self) -> Rm {
         let node = ReplicaManager::new(ReplicaId(3), AFTER);
         let state = node.start(self.1.replica.clone(), &mut Effects::default());
@@ -76,7 +76,7 @@ pub fn serial(number: u64) -> Serial {
     Serial { incarnation: 0, number }
 }
 
-/// The client's update of this number, which says that all before `acknowledged` are finished.
+/// Returns an update of this client. It acknowledges all requests before `acknowledged`.
 pub fn update<const N: usize>(
     of: FrontEndId,
     number: u64,
@@ -95,7 +95,8 @@ pub fn heard(from: u16, gossip: Gossip<Transcript>) -> Input<Transcript> {
 
 pub type Case = (Rm, Input<Transcript>);
 
-/// `o2'`: what it builds on comes last, with something that is stable only then and has the lesser key.
+/// `o2'`: the dependency of an update arrives last, together with another record that becomes stable only
+/// then and has the lower key.
 pub fn late_cause() -> Case {
     let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 0]));
     let mut rm0 = Rm::new(0).after(update(CLIENT, 2, 0, [0, 1, 0]));
@@ -106,7 +107,7 @@ pub fn late_cause() -> Case {
     (rm2, heard(1, gossip))
 }
 
-/// `twice`: two managers recorded one update.
+/// `twice`: two replicas recorded the same update.
 pub fn second_record() -> Case {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0, 0, 0]));
     let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 0]));
@@ -114,20 +115,20 @@ pub fn second_record() -> Case {
     (rm0, heard(1, gossip))
 }
 
-/// Two updates, for rm1.
+/// Returns gossip with two updates for rm1.
 pub fn two_records() -> Gossip<Transcript> {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     rm0.after(update(CLIENT, 2, 0, [1, 0, 0])).tells(1)
 }
 
-/// `second_half`: the first record of a message is missing.
+/// `second_half`: the first record of a gossip message is missing.
 pub fn second_half() -> Case {
     let mut gossip = two_records();
     gossip.log.remove(0);
     (Rm::new(1), heard(0, gossip))
 }
 
-/// `back0`: one of the two others has told that it has the record.
+/// `back0`: one of the two peers has acknowledged the record.
 pub fn one_has_it() -> Case {
     let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     let mut rm2 = Rm::new(2);
@@ -136,12 +137,12 @@ pub fn one_has_it() -> Case {
     (rm0, heard(2, gossip))
 }
 
-/// `all_have_it`: one that waits for its past, and both others have it too.
+/// `all_have_it`: a record is blocked on missing dependencies, and both peers have it too.
 pub fn all_have_what_waits() -> Case {
     both_have_it(Rm::new(0).after(update(CLIENT, 2, 0, [0, 1, 0])))
 }
 
-/// rm1 has told rm0 that it has all; now rm2 does.
+/// rm1 has acknowledged all records of rm0, and now rm2 does so too.
 fn both_have_it(mut rm0: Rm) -> Case {
     let (mut rm1, mut rm2) = (Rm::new(1), Rm::new(2));
     rm1.hears(&mut rm0);
@@ -151,12 +152,12 @@ fn both_have_it(mut rm0: Rm) -> Case {
     (rm0, heard(2, gossip))
 }
 
-/// `again0`: it starts again when nobody else has its record.
+/// `again0`: a replica restarts when no peer has its record.
 pub fn holds_one() -> Rm {
     Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]))
 }
 
-/// `all_heard`: both others have, and an update may acknowledge the one before.
+/// `all_heard`: both peers have acknowledged the record, and an update may acknowledge the previous one.
 pub fn all_heard(acknowledged: u64) -> Case {
     let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     rm0.takes(update(CLIENT, 2, acknowledged, [1, 0, 0]));
@@ -168,18 +169,18 @@ pub fn unacknowledged() -> Case {
     all_heard(0)
 }
 
-/// `says_finished`: an update says that the one before is finished, and nobody else has heard so.
+/// `says_finished`: an update acknowledges the previous one, and no peer has received it.
 pub fn says_finished() -> Case {
     (holds_one(), update(CLIENT, 2, 2, [1, 0, 0]))
 }
 
-/// `late`: the first update comes again when it was forgotten.
+/// `late`: a copy of the first update arrives after its identifier was forgotten.
 pub fn late_copy() -> Case {
     let (rm0, last) = all_heard(2);
     (rm0.after(last), update(CLIENT, 1, 0, [0; 3]))
 }
 
-/// `late_half`: the second half of a message comes, which claims all.
+/// `late_half`: the second half of a gossip message arrives and claims all records.
 pub fn late_half() -> Case {
     let (rm, input) = second_half();
     let Input::Message(_, Message::Gossip(mut gossip)) = input else { unreachable!() };
@@ -187,23 +188,24 @@ pub fn late_half() -> Case {
     (rm, heard(0, gossip))
 }
 
-/// The first half of a message: it claims what it carries, and is not the last.
+/// Returns the first half of a gossip message. It claims only the records that it carries, and is not marked
+/// as the last.
 pub fn first_half() -> Case {
     let half = two_records().fragments(1, |_| 1).swap_remove(0);
     (Rm::new(1), heard(0, half))
 }
 
-/// `lie`: a past that cannot be.
+/// `lie`: an update with impossible dependencies.
 pub fn lie() -> Case {
     (Rm::new(0), update(CLIENT, 1, 0, [5, 0, 0]))
 }
 
-/// `after1`: a past that is not there yet.
+/// `after1`: an update with a missing dependency.
 pub fn builds_on_another() -> Case {
     (Rm::new(0), update(CLIENT, 1, 0, [0, 1, 0]))
 }
 
-/// `waits`: a query whose client has seen what is not here.
+/// `waits`: a query whose client has seen an update that is missing here.
 pub fn early_query() -> Case {
     let query = Message::Query {
         id: RequestId { front_end: CLIENT, serial: serial(1) },
@@ -213,24 +215,24 @@ pub fn early_query() -> Case {
     (Rm::new(1), Input::Message(Sender::FrontEnd(CLIENT), query))
 }
 
-/// `two_with`: an update that is taken.
+/// `two_with`: a replica accepts an update.
 pub fn first_update() -> Case {
     (Rm::new(0), update(CLIENT, 1, 0, [0; 3]))
 }
 
-/// `never_told`: gossip that asks for a receipt.
+/// `never_told`: gossip that asks for a receipt arrives.
 pub fn asked_for_a_receipt() -> Case {
     let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     (Rm::new(1), heard(0, rm0.tells(1)))
 }
 
-/// `echoes`: the receipt is sent.
+/// `echoes`: the replica sends the receipt.
 pub fn receipt() -> Case {
     let (rm1, gossip) = asked_for_a_receipt();
     (rm1.after(gossip), Input::Timer(Timer::Gossip { to: ReplicaId(0) }))
 }
 
-/// `kept_and_waiting`, with two: a query waits at rm1 for the update that comes.
+/// `kept_and_waiting`, in a group of two: a query waits at rm1 for an update, and the update arrives.
 pub fn asked_before() -> Case {
     let group = Group::of(2);
     let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
@@ -243,21 +245,21 @@ pub fn asked_before() -> Case {
     (rm1, heard(0, rm0.tells(1)))
 }
 
-/// `taken_by_reader`: an update at a read-only one.
+/// `taken_by_reader`: an update arrives at a read-only replica.
 pub fn at_a_reader() -> Case {
     (Rm::of(Group::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
 }
 
-// ---- for the solvers' controls ----
+// ---- cases for the controls of the solvers ----
 
-/// Update 2 comes, which says that update 1 is finished.
+/// Update 2 arrives and acknowledges update 1.
 pub fn acknowledging() -> Case {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     let gossip = rm0.after(update(CLIENT, 2, 2, [1, 0, 0])).tells(1);
     (Rm::new(1), heard(0, gossip))
 }
 
-/// Everyone has that, while a second record of update 1 waits.
+/// All replicas have the acknowledgement of update 1 while a second record of it is blocked.
 pub fn acknowledged_and_waiting() -> Case {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     let mut rm0 = rm0.after(update(CLIENT, 2, 2, [1, 0, 0]));
@@ -271,19 +273,19 @@ pub fn acknowledged_and_waiting() -> Case {
     (rm0, heard(2, gossip))
 }
 
-/// There is something to tell rm1.
+/// The replica has a record that rm1 lacks.
 pub fn news() -> Case {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     (rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }))
 }
 
-/// An update comes again that waits.
+/// A copy of a blocked update arrives.
 pub fn waits_already() -> Case {
     let again = || update(CLIENT, 1, 0, [0, 1, 0]);
     (Rm::new(0).after(again()), again())
 }
 
-/// One of two read-only ones has discarded a record.
+/// One of two read-only replicas has discarded a record.
 pub fn reader() -> Rm {
     let group = Group::of(2).and_read_only(2);
     let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
@@ -295,12 +297,13 @@ pub fn reader() -> Rm {
     rm2
 }
 
-// ---- replacement: rm0 of three is lost, rm3 comes, whose place was never used ----
+// ---- replacement: rm0 of three replicas is lost, and rm3 replaces it ----
 
 pub const BEFORE: Group = Group { updatable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
 pub const AFTER: Group = Group { updatable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
 
-/// `rm_0`, `rm_1` and `rm_2`: update 1 is recorded by rm0 and by rm1, where it is finished; rm2 has rm1's.
+/// `rm_0`, `rm_1` and `rm_2`: rm0 and rm1 have recorded update 1. At rm1 the update is also acknowledged, and
+/// rm2 has the record of rm1.
 fn before_it() -> [Rm; 3] {
     let rm0 = Rm::of(BEFORE, 0).after(update(CLIENT, 1, 0, [0; 4]));
     let rm1 = Rm::of(BEFORE, 1).after(update(CLIENT, 1, 0, [0; 4]));
@@ -310,7 +313,8 @@ fn before_it() -> [Rm; 3] {
     [rm0, rm1, rm2]
 }
 
-/// `stayed_1`: all have recorded it, and the newcomer has told rm1 of its copy.
+/// `stayed_1`: rm1 has recorded the replacement. The new replica began with a copy of rm1, and has gossiped
+/// to it.
 fn stayed() -> Rm {
     let [_, rm1, _] = before_it();
     let mut rm1 = rm1.records();
@@ -319,13 +323,13 @@ fn stayed() -> Rm {
     rm1
 }
 
-/// `early_teaches`: what rm2 said before it recorded the replacement.
+/// `early_teaches`: rm2 sent gossip before it recorded the replacement.
 pub fn said_early() -> Case {
     let [_, _, mut rm2] = before_it();
     (stayed(), heard(2, rm2.tells(1)))
 }
 
-/// `lost_one_heard`: the lost one tells of its record, when all who stay have forgotten update 1.
+/// `lost_one_heard`: the lost replica sends its record when all remaining replicas have forgotten update 1.
 pub fn lost_one_speaks() -> Case {
     let [mut rm0, _, rm2] = before_it();
     let mut rm1 = stayed();
@@ -333,13 +337,13 @@ pub fn lost_one_speaks() -> Case {
     (rm1, heard(0, rm0.tells(1)))
 }
 
-/// `more_2`, who has an update that nobody else has heard of.
+/// `more_2`: rm2 has an update that no other replica has.
 fn with_more() -> Rm {
     let [_, _, rm2] = before_it();
     rm2.after(update(OTHER, 1, 0, [0; 4]))
 }
 
-/// `newcomer_believed`, `table_kept`: it records the replacement.
+/// `newcomer_believed`, `table_kept`: a replica records the replacement.
 pub fn records_it() -> Rm {
     let [_, mut rm1, mut rm2] = before_it();
     rm2.hears(&mut rm1);
@@ -348,7 +352,7 @@ pub fn records_it() -> Rm {
     rm1
 }
 
-/// `newcomer_not_asked`: rm1 has told that it has rm2's update; the newcomer has not.
+/// `newcomer_not_asked`: rm1 has acknowledged the update of rm2, and the new replica has not.
 pub fn newcomer_lacks_it() -> Case {
     let [_, rm1, _] = before_it();
     let (mut rm1, mut rm2) = (rm1.records(), with_more().records());
@@ -357,7 +361,7 @@ pub fn newcomer_lacks_it() -> Case {
     (rm2, heard(1, gossip))
 }
 
-/// `entry_reused`: the newcomer takes an update.
+/// `entry_reused`: the new replica accepts an update.
 pub fn newcomer_takes() -> Case {
     let [_, rm1, _] = before_it();
     (rm1.records().copied(), update(OTHER, 1, 0, [0; 4]))

@@ -1,23 +1,23 @@
-//! Changes of the extracted functions: the other way round, the protocol is as it was, and what it is
-//! compared with is not.
+//! Changes of the extracted functions, for the reverse test: the protocol is correct, and the proved function
+//! is changed.
 
 use chinwag_oracle::{Oracle, Program};
 use serde_json::{Value, json};
 
-/// A change of one function. What is put in is a constructor without arguments, or a variable.
+/// A change of one extracted function. The inserted term is a constructor without arguments, or a variable.
 #[derive(Clone, Copy)]
 pub enum Change {
-    /// Its body becomes this.
+    /// Replaces the whole body by this term.
     Body(&'static str, &'static str),
-    /// In it, each call of another one becomes this.
+    /// Replaces each call of another function by this term.
     #[allow(dead_code, reason = "not every test that uses this file makes every kind of change")]
     Call(&'static str, &'static str, &'static str),
-    /// In it, each call of another one becomes the last argument.
+    /// Replaces each call of another function by its last argument.
     #[allow(dead_code, reason = "as above")]
     Skip(&'static str, &'static str),
 }
 
-/// The proved functions with these changes.
+/// Returns an oracle whose functions have these changes.
 pub fn changed(changes: &[Change]) -> Oracle {
     let text = include_str!("../../../proofs/extracted/core.json");
     let mut file: Value = serde_json::from_str(text).expect("it is JSON");
@@ -60,7 +60,7 @@ fn term(word: &str) -> Value {
     }
 }
 
-/// Puts something instead of each call, and says how many there were.
+/// Replaces each call of a function. Returns the number of calls.
 fn replace(term: &mut Value, callee: &str, put: &dyn Fn(&Value) -> Value) -> usize {
     let is_it = term["what"] == "expr:apply" && term["func"]["name"] == callee;
     if is_it {

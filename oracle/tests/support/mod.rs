@@ -1,4 +1,4 @@
-//! Every local step of a model's replica managers, compared with what was proved.
+//! Compares every local step of a model's replicas with the proved functions.
 
 use chinwag::{
     Effects, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager, Rules, Sender,
@@ -13,22 +13,26 @@ use chinwag_models::{
 use chinwag_oracle::{Mismatch, Oracle};
 use std::{collections::HashSet, sync::Arc};
 
-/// What was compared.
+/// The numbers of comparisons.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
-    /// Different pairs of a replica manager's state and what happened to it.
+    /// Different pairs of a replica's state and input.
     pub steps: usize,
-    /// Steps of the whole system in which a replica manager took one of them.
+    /// Transitions of the whole system that contain one of these steps.
     pub transitions: u64,
 }
 
-/// The kinds of actions in which a replica manager takes a step.
+/// The kinds of actions in which a replica takes a step.
 const MANAGERS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer", "crash"];
 
-/// And in the models of replacement. (Copies are compared too; they stand among other words.)
+/// The same for the models with ordered updates.
+const VOTING: [&str; 7] =
+    ["forward", "new view", "joined", "propose", "accepted", "chosen", "vote timer"];
+
+/// The same for the models of replacement. Copies are compared too, but their actions have no fixed name.
 const REPLACING: [&str; 3] = ["restored", "replacement recorded", "copy asked for"];
 
-/// Searches a model and compares every step that a replica manager took in it.
+/// Searches a model and compares every step that a replica took in it.
 pub fn compare(
     oracle: &Oracle,
     model: &Model,
@@ -39,8 +43,11 @@ pub fn compare(
     let tables = Tables::new(system.clone(), system.rules());
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});
-    let of_managers =
-        |kind: &&str| MANAGERS.contains(kind) || model.replaces && REPLACING.contains(kind);
+    let of_managers = |kind: &&str| {
+        MANAGERS.contains(kind)
+            || VOTING.contains(kind)
+            || model.replaces && REPLACING.contains(kind)
+    };
     let kinds = report.kinds.iter().filter(|(kind, _)| of_managers(kind));
     let mut compared = Compared { steps: 0, transitions: kinds.map(|(_, count)| count).sum() };
     let mut seen = HashSet::new();
@@ -54,18 +61,17 @@ pub fn compare(
     (report, differs.map_or(Ok(compared), Err))
 }
 
-/// A replica manager's constants (by its place, and whether it has recorded a replacement) and state, and
-/// what happened to it.
+/// A replica's constants (by its place, and whether it has recorded a replacement), its state, and its input.
 type Situation = (usize, Life, Arc<ManagerState<Application>>, What);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum What {
     Input(Input<Application>),
-    /// It starts with what is on its disk, with these constants after it has recorded a replacement.
+    /// The replica starts from its disk. After a replacement, it starts with the constants of this stage.
     Start(Box<Replica<Application>>, Life),
-    /// It is new, and gets a copy.
+    /// The replica is new, and receives a copy.
     Copy(ReplicaId, Box<Replica<Application>>),
-    /// It is new, so many others have recorded it, and it asks for a copy.
+    /// The replica is new, and asks for a copy after this many others have recorded the replacement.
     Asks(usize),
 }
 
@@ -92,13 +98,20 @@ fn step(
     if !seen.insert(situation) {
         return Ok(());
     }
-    let rust = compared(oracle, party, before, after, &what);
+    let orders = system.model.serves.has_order();
+    let rust = match (&what, orders) {
+        (What::Input(input), true) => {
+            oracle.step_ordered(&party.node, &before.state, input).map(|(state, _)| state)
+        }
+        (What::Start(disk, _), true) => oracle.start_ordered(&party.node, (**disk).clone()),
+        _ => compared(oracle, party, before, after, &what),
+    };
     let rust = rust.map_err(|mismatch| (format!("{what:?}\nat {:?}", before.state), mismatch))?;
     assert_eq!(rust, after.state, "the search took another step than the handler");
     Ok(())
 }
 
-/// What happened to it that it takes notice of.
+/// Returns the input of the replica in this transition, if it has one.
 fn what(
     system: &System,
     taken: &Taken<'_, System>,
@@ -154,7 +167,7 @@ fn compared(
     }
 }
 
-/// Are the messages of this step cut as they are proved to be?
+/// Checks that the messages of this step are cut into fragments as the proved function cuts them.
 fn is_cut(
     oracle: &Oracle,
     party: &Manager,

@@ -1,19 +1,37 @@
-//! A cluster in memory that compares every step of its replica managers.
+//! A cluster in memory that compares every step of its replicas.
 
 use chinwag::{
-    Destination, Effects, FrontEnd, FrontEndId, FrontEndState, Group, Input, ManagerState, Message,
-    Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules, Sender, Serial, Timer,
-    Timestamp, Update,
-    services::{RegisterMap, RegisterOp, RegisterQuery},
+    Change, Destination, Effects, FrontEnd, FrontEndId, FrontEndState, Group, Input, ManagerState,
+    Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules, Sender,
+    Serial, Timer, Timestamp, Update,
+    services::{Store, StoreOp, StoreQuery},
 };
 use chinwag_oracle::{Event, Happened, Mismatch, Oracle};
 
-type Service = RegisterMap;
+/// A service with numbered operations and queries.
+pub trait Numbered: chinwag::Hashable {
+    fn op(number: u64) -> Self::Op;
+    fn query(number: u64) -> Self::Query;
+}
 
-/// Messages in flight. Beyond it, the oldest are lost.
+impl Numbered for Store {
+    fn op(number: u64) -> StoreOp {
+        StoreOp::Put { key: key(number), value: number.to_string() }
+    }
+
+    fn query(number: u64) -> StoreQuery {
+        StoreQuery::Get(key(number))
+    }
+}
+
+fn key(number: u64) -> String {
+    ["x", "y"][number as usize % 2].into()
+}
+
+/// Messages in flight. Above this limit, the network loses the oldest ones.
 const NETWORK_MAX: usize = 60;
 
-/// Who takes part.
+/// The members of the cluster.
 #[derive(Clone, Debug)]
 pub struct Setting {
     pub updatable: u16,
@@ -24,13 +42,15 @@ pub struct Setting {
     pub pulls: bool,
     pub ring: bool,
     pub relays: bool,
+    /// The initial count of every replica, and the initial serial number of every client.
+    pub first: u64,
 }
 
-/// What happens next. Numbers are taken modulo what there is.
+/// The next event. Numbers are taken modulo the number of candidates.
 #[derive(Clone, Debug)]
 #[allow(dead_code, reason = "not every test takes every step")]
 pub enum Step {
-    /// One of all things that are possible now, all alike.
+    /// One of all possible steps, with equal probability.
     Any(usize),
     Update(usize),
     Independent(usize),
@@ -39,7 +59,7 @@ pub enum Step {
     Turn(usize, u16),
     Retry(usize),
     Restart(usize),
-    /// A front end that claims to have seen what it likes.
+    /// An update, or a query, of a client that claims dependencies it has never seen.
     Lie(u16, u64),
     Deliver(usize),
     Lose(usize),
@@ -47,46 +67,50 @@ pub enum Step {
     Cut(usize),
     Tick(u16, u16),
     Crash(u16),
-    /// An update at a manager, and its reply.
+    /// A replica receives an update, and its client receives the reply.
     Post(usize, u16),
-    /// A query at a manager, and its answer.
+    /// A replica receives a query, and its client receives the answer.
     Read(usize, u16),
-    /// Gossip that arrives.
+    /// A gossip message is sent and arrives.
     Meet(u16, u16),
-    /// Gossip in fragments, the last of which arrives first.
+    /// A gossip message arrives in fragments, the last one first.
     MeetBackwards(u16, u16),
-    /// All that is under way to a manager arrives, the youngest first.
+    /// All messages in flight to a replica arrive, the latest first.
     Flood(u16),
 }
 
-struct Manager {
+struct Manager<S: chinwag::Hashable> {
     node: ReplicaManager,
-    state: ManagerState<Service>,
-    disk: Replica<Service>,
+    state: ManagerState<S>,
+    checkpoint: Replica<S>,
+    /// The changes since the checkpoint.
+    journal: Vec<Change<S>>,
 }
 
-struct Packet {
+struct Packet<S: chinwag::Hashable> {
     from: Sender,
     to: Sender,
-    message: Message<Service>,
+    message: Message<S>,
 }
 
-/// Replica managers, clients and a network.
-pub struct World<'a> {
+/// Replicas, clients and a network.
+pub struct World<'a, S: chinwag::Hashable> {
     oracle: &'a Oracle,
     group: Group,
-    managers: Vec<Manager>,
-    clients: Vec<(FrontEnd, FrontEndState<Service>)>,
-    network: Vec<Packet>,
-    /// Names the next operation.
+    managers: Vec<Manager<S>>,
+    clients: Vec<(FrontEnd, FrontEndState<S>)>,
+    network: Vec<Packet<S>>,
+    /// See [`Setting::first`].
+    first: u64,
+    /// The number of the next operation.
     next: u64,
-    /// Steps that were compared.
+    /// The number of compared steps.
     pub compared: usize,
-    /// What each manager did, if anyone wants to know.
-    pub tape: Option<Vec<Vec<Event<Service>>>>,
+    /// The events of each replica, if the test records them.
+    pub tape: Option<Vec<Vec<Event<S>>>>,
 }
 
-impl<'a> World<'a> {
+impl<'a, S: Numbered> World<'a, S> {
     pub fn new(
         oracle: &'a Oracle,
         setting: &Setting,
@@ -95,20 +119,22 @@ impl<'a> World<'a> {
         let group = Group::of(setting.updatable).and_read_only(setting.read_only);
         let manager = |id| {
             let node = node(id, group, setting).with_rules(rules);
-            let disk = Replica::empty(group.updatable.into());
-            let state = oracle.start(&node, disk.clone())?;
-            Ok(Manager { node, state, disk })
+            let checkpoint = replica_at(group, setting.first);
+            let state = oracle.start(&node, checkpoint.clone())?;
+            Ok(Manager { node, state, checkpoint, journal: Vec::new() })
         };
         let client = |n: usize| {
             let home = Routing::Home(ReplicaId(n as u16 % group.replicas));
             let mut node = FrontEnd::new(FrontEndId(n as u64), 0, group, home).with_rules(rules);
             node.copies = setting.copies;
-            let state = node.start(group.zero());
+            let mut state = node.start(timestamp_at(group, setting.first));
+            state.next = setting.first;
             (node, state)
         };
         Ok(Self {
             oracle,
             group,
+            first: setting.first,
             managers: group.members().map(manager).collect::<Result<_, Mismatch>>()?,
             clients: (0..setting.clients).map(client).collect(),
             network: Vec::new(),
@@ -118,7 +144,7 @@ impl<'a> World<'a> {
         })
     }
 
-    /// Takes a step.
+    /// Performs a step.
     pub fn play(&mut self, step: &Step) -> Result<(), Mismatch> {
         let (replicas, clients) = (self.group.replicas, self.clients.len());
         let manager = |n: u16| ReplicaId(n % replicas);
@@ -169,7 +195,7 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    /// One of all the steps that are possible.
+    /// Performs one of all possible steps.
     fn any(&mut self, choice: usize) -> Result<(), Mismatch> {
         let mut steps = Vec::new();
         let packets = 0..self.network.len();
@@ -192,15 +218,14 @@ impl<'a> World<'a> {
 
     // ---- clients ----
 
-    fn request(&mut self, client: usize, kind: fn(RegisterOp) -> Request<Service>) {
+    fn request(&mut self, client: usize, kind: fn(S::Op) -> Request<S>) {
         self.next += 1;
-        let (key, value) = (key(self.next), self.next.to_string());
-        self.client(client, Input::Request(kind(RegisterOp::Put { key, value })));
+        self.client(client, Input::Request(kind(S::op(self.next))));
     }
 
     fn query(&mut self, client: usize) {
         self.next += 1;
-        self.client(client, Input::Request(Request::Query(RegisterQuery::Get(key(self.next)))));
+        self.client(client, Input::Request(Request::Query(S::query(self.next))));
     }
 
     fn retry(&mut self, client: usize) {
@@ -213,10 +238,10 @@ impl<'a> World<'a> {
     fn restart(&mut self, client: usize) {
         let (node, state) = &mut self.clients[client];
         node.incarnation += 1;
-        *state = node.start(self.group.zero());
+        *state = node.start(timestamp_at(self.group, self.first));
     }
 
-    fn client(&mut self, client: usize, input: Input<Service>) {
+    fn client(&mut self, client: usize, input: Input<S>) {
         let (node, state) = &mut self.clients[client];
         let mut fx = Effects::default();
         node.handle(state, input, &mut fx);
@@ -226,16 +251,22 @@ impl<'a> World<'a> {
 
     fn lie(&mut self, at: ReplicaId, claim: u64) -> Result<(), Mismatch> {
         self.next += 1;
-        let counts = (0..self.group.updatable).map(|origin| claim >> (2 * origin) & 3);
+        let counts =
+            (0..self.group.updatable).map(|origin| self.first + (claim >> (2 * origin) & 3));
         let prev: Timestamp = counts.collect();
-        let serial = Serial { incarnation: 7, number: claim >> 32 & 15 };
+        let serial = Serial { incarnation: 7, number: self.first + (claim >> 32 & 15) };
         let id = RequestId { front_end: FrontEndId(u64::MAX), serial };
-        let op = RegisterOp::Put { key: key(self.next), value: self.next.to_string() };
-        let update = Update { id, acknowledged: Serial::default(), prev, op };
-        self.manager(at, Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)))
+        let message = match claim >> 36 & 3 {
+            0 => Message::Query { id, prev, query: S::query(self.next) },
+            _ => {
+                let (acknowledged, op) = (Serial::default(), S::op(self.next));
+                Message::Update(Update { id, acknowledged, prev, op })
+            }
+        };
+        self.manager(at, Input::Message(Sender::FrontEnd(id.front_end), message))
     }
 
-    /// All that a client has in flight arrives, and what comes of it.
+    /// Delivers all messages of a client, and the replies.
     fn exchange(&mut self, client: usize) -> Result<(), Mismatch> {
         let id = Sender::FrontEnd(self.clients[client].0.id);
         self.arrive(|p| p.from == id)?;
@@ -244,7 +275,7 @@ impl<'a> World<'a> {
 
     // ---- the network ----
 
-    fn take(&mut self, n: usize) -> Option<Packet> {
+    fn take(&mut self, n: usize) -> Option<Packet<S>> {
         let flying = self.network.len();
         (flying > 0).then(|| self.network.remove(n % flying))
     }
@@ -268,7 +299,7 @@ impl<'a> World<'a> {
         }
     }
 
-    fn arrive(&mut self, fits: impl Fn(&Packet) -> bool) -> Result<(), Mismatch> {
+    fn arrive(&mut self, fits: impl Fn(&Packet<S>) -> bool) -> Result<(), Mismatch> {
         let (taken, left) = std::mem::take(&mut self.network).into_iter().partition(fits);
         self.network = left;
         Vec::into_iter(taken).try_for_each(|packet| self.hand_over(packet))
@@ -278,7 +309,7 @@ impl<'a> World<'a> {
         self.take(n).map_or(Ok(()), |packet| self.hand_over(packet))
     }
 
-    fn hand_over(&mut self, packet: Packet) -> Result<(), Mismatch> {
+    fn hand_over(&mut self, packet: Packet<S>) -> Result<(), Mismatch> {
         let input = Input::Message(packet.from, packet.message);
         match packet.to {
             Sender::Replica(to) => self.manager(to, input),
@@ -290,7 +321,7 @@ impl<'a> World<'a> {
         }
     }
 
-    // ---- managers ----
+    // ---- replicas ----
 
     fn tick(&mut self, from: ReplicaId, to: ReplicaId) -> Result<(), Mismatch> {
         if from == to {
@@ -300,25 +331,27 @@ impl<'a> World<'a> {
     }
 
     fn crash(&mut self, id: ReplicaId) -> Result<(), Mismatch> {
-        let Manager { node, state, disk } = &mut self.managers[id.index()];
-        *state = self.oracle.start(node, disk.clone())?;
-        self.compared += 1;
+        let Manager { node, state, checkpoint, journal } = &mut self.managers[id.index()];
+        *checkpoint = self.oracle.recover(node, checkpoint.clone(), journal)?;
+        journal.clear();
+        *state = self.oracle.start(node, checkpoint.clone())?;
+        self.compared += 2;
         self.record(id, Happened::Start, &Effects::default());
         Ok(())
     }
 
-    fn manager(&mut self, id: ReplicaId, input: Input<Service>) -> Result<(), Mismatch> {
-        let Manager { node, state, disk } = &mut self.managers[id.index()];
+    fn manager(&mut self, id: ReplicaId, input: Input<S>) -> Result<(), Mismatch> {
+        let Manager { node, state, journal, .. } = &mut self.managers[id.index()];
         let (after, fx) = self.oracle.step(node, state, &input)?;
         *state = after;
-        fx.journal.iter().for_each(|change| disk.commit(node.rules(), change));
+        journal.extend(fx.journal.iter().cloned());
         self.compared += 1;
         self.record(id, Happened::Input(input), &fx);
         self.send(Sender::Replica(id), id, fx);
         Ok(())
     }
 
-    fn record(&mut self, id: ReplicaId, happened: Happened<Service>, fx: &Effects<Service>) {
+    fn record(&mut self, id: ReplicaId, happened: Happened<S>, fx: &Effects<S>) {
         let Some(tape) = &mut self.tape else { return };
         let (journal, sends) = (fx.journal.clone(), fx.sends.clone());
         let effects = Effects { journal, sends, events: fx.events.clone(), ..Effects::default() };
@@ -327,7 +360,7 @@ impl<'a> World<'a> {
         tape[id.index()].push(Event { happened, effects, after: after.map(Timestamp::clone) });
     }
 
-    fn send(&mut self, from: Sender, contact: ReplicaId, fx: Effects<Service>) {
+    fn send(&mut self, from: Sender, contact: ReplicaId, fx: Effects<S>) {
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
@@ -341,7 +374,7 @@ impl<'a> World<'a> {
     }
 }
 
-impl Packet {
+impl<S: chinwag::Hashable> Packet<S> {
     fn is_between(&self, from: ReplicaId, to: ReplicaId) -> bool {
         (self.from, self.to) == (Sender::Replica(from), Sender::Replica(to))
     }
@@ -358,6 +391,18 @@ pub fn node(id: ReplicaId, group: Group, setting: &Setting) -> ReplicaManager {
     node
 }
 
-fn key(number: u64) -> String {
-    ["x", "y"][number as usize % 2].into()
+fn timestamp_at(group: Group, count: u64) -> Timestamp {
+    group.members().filter(|id| group.is_updatable(*id)).map(|_| count).collect()
+}
+
+/// Returns a replica after this many updates of each origin. All of them have left the log and the
+/// deduplication table.
+fn replica_at<S: chinwag::Hashable>(group: Group, count: u64) -> Replica<S> {
+    let empty = Replica::<S>::empty(group.updatable.into());
+    let mut fields = serde_json::to_value(empty).expect("an empty replica is JSON");
+    for field in ["value_ts", "replica_ts", "discarded"] {
+        let ts = serde_json::to_value(timestamp_at(group, count)).expect("a timestamp is JSON");
+        *fields.get_mut(field).expect("the replica has this field") = ts;
+    }
+    serde_json::from_value(fields).expect("the replica has the same fields")
 }

@@ -1,73 +1,76 @@
-//! Clients of a run: where they are, whom they ask, how long they wait.
+//! The clients of a run. Each has a deployed session, an address, and a clock.
 
 use super::*;
 use crate::slips::ClientSlip;
+use chinwag::runtime::{ClientSetup, Hedge, RequestPolicy, Route};
 
-/// How long a client waits for an answer before it asks again, at first, in milliseconds.
-const RETRY_MS: u64 = 200;
+/// How long a client waits for an answer before it asks another replica.
+pub const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// The wait doubles up to so many times.
-const BACK_OFF_MAX: u64 = 16;
-
-/// A client's driver.
+/// The address and the configuration of a client.
 #[derive(Debug)]
 pub struct Seat {
-    /// Where it is.
+    /// The current address.
     pub address: SocketAddr,
     client: u16,
     moves: u16,
-    /// Requests under way: when to ask again, and how long to wait then.
-    waits: BTreeMap<u64, (u64, u64)>,
-    /// Pieces of an answer.
-    parts: BTreeMap<u16, AnswerPart>,
-    asked: u64,
-    /// It has asked for something in vain for long: it turns to anyone, also away from who answers nothing,
-    /// as one does that has an empty disk and cannot hear all its peers.
-    restless: bool,
-    /// Its configuration says who was replaced.
+    /// The incarnation of the session, one for each process.
+    incarnation: u32,
+    /// Whether its configuration contains the replacement.
     knows: bool,
+    /// The time at which the session next checks its timers.
+    due: Option<u64>,
     dice: Random,
 }
 
 impl Seat {
-    /// One that has asked nothing.
+    /// Creates a client without requests.
     pub fn new(client: u16) -> Self {
         Self {
             address: client_address(client, 0),
             client,
             moves: 0,
-            waits: BTreeMap::new(),
-            parts: BTreeMap::new(),
-            asked: 0,
-            restless: false,
+            incarnation: 0,
             knows: false,
+            due: None,
             dice: Random::of(&[client.into(), 0xc11e]),
         }
     }
 
-    /// It is somewhere else from now on.
+    /// Changes the address of the client.
     pub fn roam(&mut self) {
         self.moves += 1;
         self.address = client_address(self.client, self.moves);
     }
 
-    /// Whom it asks: mostly the same one, another one when that is silent, and anyone once in a while.
-    fn chooses(&mut self, to: Destination, group: Group) -> Option<ReplicaId> {
-        self.asked += 1;
-        let stays = self.dice.chance(700) && !self.restless;
-        let all: Vec<_> = group.members().collect();
-        let updatable = all.iter().filter(|id| group.is_updatable(**id)).count();
-        let home = |count: usize| Some(all[usize::from(self.client) % count]);
-        let any = |dice: &mut Random, count: usize| Some(all[dice.below(count as u64) as usize]);
-        match to {
-            Destination::Replica(replica) => Some(replica),
-            Destination::AnyReplica if stays => home(all.len()),
-            Destination::AnyReplica => any(&mut self.dice, all.len()),
-            Destination::AnyUpdatable if self.dice.chance(30) => any(&mut self.dice, all.len()),
-            Destination::AnyUpdatable if stays => home(updatable),
-            Destination::AnyUpdatable => any(&mut self.dice, updatable),
-            Destination::FrontEnd(_) => None,
+    /// Returns the settings of its session.
+    pub fn setup(&self, scenario: &Scenario, common: &Common) -> ClientSetup {
+        let group = common.group(self.knows);
+        let address = |id| group.is_member(id).then(|| node_address(id));
+        let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
+        ClientSetup {
+            front_end: FrontEndId(self.client.into()),
+            incarnation: self.incarnation,
+            codec: common.codec(self.knows),
+            earlier: self.knows.then(|| common.codec(false)).into_iter().collect(),
+            replicas: group.places().map(address).collect(),
+            retry_after: RETRY_AFTER,
+            give_up_after: RETRY_AFTER * 50,
+            sending: RequestPolicy {
+                update_copies: scenario.set.copies as u16,
+                hedge,
+                ..RequestPolicy::default()
+            },
         }
+    }
+
+    /// Chooses mostly the fastest replica, and sometimes any other, so that sessions move between replicas.
+    fn route(&mut self, group: Group) -> Route {
+        if self.dice.chance(700) {
+            return Route::Fastest;
+        }
+        let all: Vec<_> = group.members().collect();
+        Route::Only(self.dice.one(&all))
     }
 }
 
@@ -76,118 +79,129 @@ fn client_address(client: u16, moves: u16) -> SocketAddr {
 }
 
 impl<J: Judge> Cluster<J> {
+    /// Returns the time on the clocks of clients.
+    fn time(&self) -> Duration {
+        Duration::from_micros(self.now)
+    }
+
     pub(super) fn errand(&mut self, number: usize) {
         let errand = self.scenario.errands[number];
-        let client = usize::from(errand.client);
+        let (client, now) = (usize::from(errand.client), self.time());
         if self.vanished[client] {
             return;
         }
-        self.tell(|| format!("client {client} does {:?}", errand.what));
-        let sends = self.callers[client].ask(errand.what);
+        let seat = &mut self.clients[client];
+        let route = seat.route(self.common.group(seat.knows));
+        self.callers[client].driver().set_route(route);
+        let sent = self.callers[client].driver().state().next;
+        self.callers[client].ask(now, errand.what);
+        if self.callers[client].driver().state().next == sent {
+            self.tell(|| format!("client {client} delays its next request: {:?}", errand.what));
+        }
         self.counts.errands += 1;
-        self.send_from_client(client, sends);
+        self.send_from_client(client);
     }
 
-    pub(super) fn patience(&mut self, client: u16) {
-        let (now, index) = (self.now, usize::from(client));
+    /// Lets the session of a client check its timers.
+    pub(super) fn wake(&mut self, client: u16) {
+        let (now, index) = (self.time(), usize::from(client));
+        if self.clients[index].due != Some(self.now) {
+            return;
+        }
+        self.clients[index].due = None;
         if self.vanished[index] {
             return;
         }
-        let in_flight = self.callers[index].in_flight();
-        let seat = &mut self.clients[index];
-        seat.waits.retain(|number, _| in_flight.contains(number));
-        seat.restless = seat.waits.values().any(|(_, wait)| *wait == RETRY_MS * BACK_OFF_MAX);
-        for number in in_flight {
-            let seat = &mut self.clients[index];
-            let (due, wait) =
-                *seat.waits.entry(number).or_insert((now + RETRY_MS * 1_000, RETRY_MS));
-            if now >= due {
-                let wait = (wait * 2).min(RETRY_MS * BACK_OFF_MAX);
-                seat.waits.insert(number, (now + wait * 1_000, wait));
-                self.counts.repeats += 1;
-                let timer = NodeInput::Timer(Timer::Retry { number });
-                let sends = self.callers[index].step(timer);
-                self.send_from_client(index, sends);
-            }
-        }
-        self.at(now + RETRY_MS * 500, Event::Patience(client));
+        let driver = self.callers[index].driver();
+        // The request may go to another replica, because the chosen one may not answer.
+        driver.set_route(Route::Fastest);
+        driver.handle_time(now);
+        self.callers[index].look(now);
+        self.counts.wakes += 1;
+        self.send_from_client(index);
     }
 
-    /// The process of a client ends, and another one goes on with its session, from another port.
+    /// Ends the process of a client. Another process continues the session from another port.
     pub(super) fn renew(&mut self, client: u16, knows: bool) {
-        let index = usize::from(client);
-        let seat = &mut self.clients[index];
+        let seat = &mut self.clients[usize::from(client)];
         seat.roam();
         seat.knows |= knows;
-        seat.waits.clear();
-        seat.parts.clear();
-        let group = self.common.group(seat.knows);
         let keeps = self.common.client_slip() == Some(ClientSlip::KeepsItsIncarnation);
+        seat.incarnation += u32::from(!keeps);
         self.tell(|| format!("client {client} goes on in another process"));
-        let sends = self.callers[index].renew(group, keeps);
+        self.open_session(client);
+    }
+
+    /// Opens the session of a client with the incarnation of its present process.
+    pub(super) fn open_session(&mut self, client: u16) {
+        let (now, index) = (self.time(), usize::from(client));
+        let setup = self.clients[index].setup(&self.scenario, &self.common);
+        self.callers[index].renew(now, setup, &self.common);
         if !self.vanished[index] {
-            self.send_from_client(index, sends);
+            self.send_from_client(index);
         }
     }
 
-    fn send_from_client(&mut self, client: usize, sends: Vec<(Destination, Message<J::Service>)>) {
+    /// Sends the datagrams of a client's session, and schedules its next check of the timers.
+    pub(super) fn send_from_client(&mut self, client: usize) {
         let me = Sender::FrontEnd(FrontEndId(client as u64));
         let Seat { address: from, knows, .. } = self.clients[client];
-        let (codec, group) = (self.common.codec(knows), self.common.group(knows));
-        for (to, message) in sends {
-            let address = match (self.clients[client].chooses(to, group), to) {
-                (Some(replica), _) => node_address(replica),
-                (None, Destination::FrontEnd(FrontEndId(other))) => {
-                    self.clients[other as usize].address
-                }
-                (None, _) => continue,
+        let driver = self.callers[client].driver();
+        let (mut datagrams, told) = (driver.take_datagrams(), driver.take_told());
+        let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
+        for (FrontEndId(other), message) in told {
+            let Ok(encoded) = self.common.codec(knows).datagrams(me, &message) else {
+                return self.fail("every message to a client can be sent");
             };
-            let Ok(datagrams) = codec.datagrams(me, &message) else {
-                return self.fail("every request of a run can be sent");
-            };
-            datagrams.into_iter().for_each(|bytes| self.send(from, address, bytes));
+            let to = self.clients[other as usize].address;
+            datagrams.extend(encoded.into_iter().map(|bytes| (to, bytes)));
+        }
+        for (to, bytes) in datagrams {
+            self.tell_message(client, "sends", &bytes);
+            self.send(from, to, bytes);
+        }
+        if let Some(at) = wake_at {
+            self.wake_client(client, at.max(self.now + 1));
+        }
+    }
+
+    fn tell_message(&mut self, client: usize, does: &str, bytes: &[u8]) {
+        if self.story.is_none() {
+            return;
+        }
+        let codec = self.common.codec(self.clients[client].knows);
+        if let Ok((_, Packet::Message(message))) = codec.decode::<J::Service>(bytes) {
+            self.tell(|| format!("client {client} {does} {message:?}"));
+        }
+    }
+
+    /// Schedules a check of a client's timers for this time, unless an earlier one is scheduled.
+    pub(super) fn wake_client(&mut self, client: usize, at: u64) {
+        let due = &mut self.clients[client].due;
+        if due.is_none_or(|due| at < due) {
+            *due = Some(at);
+            self.at(at, Event::Wake(client as u16));
         }
     }
 
     pub(super) fn arrive_at_client(&mut self, client: u16, bytes: &[u8]) {
-        let index = usize::from(client);
+        let (now, index) = (self.time(), usize::from(client));
         if self.vanished[index] {
             return;
         }
+        self.tell_message(index, "receives", bytes);
         let codec = self.common.codec(self.clients[index].knows);
-        let Ok((sender, packet)) = codec.decode::<J::Service>(bytes) else {
-            self.counts.unreadable += 1;
-            return;
-        };
-        let message = match packet {
-            Packet::Message(message) => message,
-            Packet::AnswerPart(part) => match self.whole_answer(index, part) {
-                Some(message) => message,
-                None => return,
-            },
-            _ => return,
-        };
-        // Everyone may refuse at once; its timer runs on.
-        let sends = self.callers[index].step(NodeInput::Message(sender, message));
-        self.send_from_client(index, sends);
+        match codec.decode::<J::Service>(bytes) {
+            Err(_) => self.counts.unreadable += 1,
+            Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {
+                self.callers[index].hear(now, from, &body, bytes);
+            }
+            Ok(_) => {
+                self.callers[index].driver().handle_datagram(now, bytes);
+                self.callers[index].look(now);
+            }
+        }
+        self.send_from_client(index);
         self.look(Moment::Any);
-    }
-
-    /// As the deployed client does it.
-    fn whole_answer(&mut self, client: usize, part: AnswerPart) -> Option<Message<J::Service>> {
-        if !self.callers[client].in_flight().contains(&part.id.serial.number) {
-            return None;
-        }
-        let (id, ts, parts) = (part.id, part.ts.clone(), part.parts);
-        let kept = &mut self.clients[client].parts;
-        kept.retain(|_, other| other.id == id && other.ts == ts && other.parts == parts);
-        kept.insert(part.part, part);
-        if kept.len() < usize::from(parts) {
-            return None;
-        }
-        let bytes: Vec<u8> = std::mem::take(kept).into_values().flat_map(|p| p.bytes).collect();
-        let codec = self.common.codec(self.clients[client].knows);
-        let answer = codec.decode_answer::<J::Service>(&bytes).ok()?;
-        Some(Message::QueryReply { id, ts, answer })
     }
 }

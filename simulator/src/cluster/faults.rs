@@ -1,4 +1,4 @@
-//! Faults as they befall a run, and how they end.
+//! Begins and ends the faults of a run.
 
 use super::*;
 use crate::slips::ClientSlip;
@@ -20,7 +20,7 @@ impl<J: Judge> Cluster<J> {
                 host.is_none_or(|host| host.status().joining)
             };
             if waits(who) || waits(much as u16) {
-                // One with an empty disk would wait for the other for ever, as it should.
+                // A replica with an empty disk would correctly wait for the other one forever.
                 self.counts.skipped += 1;
                 return;
             }
@@ -29,7 +29,7 @@ impl<J: Judge> Cluster<J> {
             return self.network.sever((who, much as u16));
         }
         let id = ReplicaId(who);
-        // Whoever puts a disk in place watches over it, and over those who know better.
+        // An operator who restores a disk watches this replica, and its peers that know its lost updates.
         let is_up = self.nodes[id.index()].host.is_some();
         let watched = self.nodes.iter().any(|node| node.suspect.is_some());
         if watched || !is_up {
@@ -48,11 +48,6 @@ impl<J: Judge> Cluster<J> {
                 disk.disk.fails_at = Some(disk.disk.steps() + much);
             }
             Kind::Kill => self.stop(id, until),
-            Kind::Downgrade | Kind::Upgrade => {
-                let newest = kind == Kind::Upgrade;
-                node.speaks = if newest { WIRE_VERSION } else { WIRE_VERSION_BEFORE };
-                self.stop(id, until);
-            }
             Kind::CrashStart => {
                 self.lose_power(id);
                 self.nodes[id.index()].start_fails = Some(much);
@@ -108,18 +103,17 @@ impl<J: Judge> Cluster<J> {
             Kind::Renew => self.renew(fault.who, false),
             Kind::Return => {
                 self.vanished[client] = false;
-                let caller = &mut self.callers[client];
                 let slip = Some(ClientSlip::ForgetsItsNumbers);
-                if self.common.client_slip() == slip && caller.is_through() {
-                    *caller.next_number() = 0;
+                if self.common.client_slip() == slip && self.callers[client].is_through() {
+                    self.open_session(fault.who);
                 }
-                self.at(self.now, Event::Patience(fault.who));
+                self.wake_client(client, self.now);
             }
             _ => self.vanished[client] = true,
         }
     }
 
-    /// The process ends; the bytes of its files are as it left them, synced or not.
+    /// Kills the process. Its files keep all written bytes, whether they were synced or not.
     pub(super) fn stop(&mut self, id: ReplicaId, until: u64) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
@@ -129,7 +123,8 @@ impl<J: Judge> Cluster<J> {
         self.at(until, Event::Start(id));
     }
 
-    /// From nobody whom the judge knows, past the network. It must be refused, and change nothing.
+    /// Sends it from an unknown client, without the simulated network. The replica must reject it and not
+    /// change.
     fn boast(&mut self, id: ReplicaId, more: u64) {
         let knows = self.nodes[id.index()].knows;
         let (group, codec) = (self.common.group(knows), self.common.codec(knows));
@@ -139,7 +134,8 @@ impl<J: Judge> Cluster<J> {
         }
         let front_end = FrontEndId(u64::MAX - self.counts.events);
         let (serial, op) = (Serial::default(), self.judge.boast());
-        // What waits for it may make as many records first, and the lie would have come true.
+        // Otherwise, blocked updates could create that many records first, and the false claim would become
+        // true.
         let ahead = INBOX_MAX as u64 + more;
         let prev = group.zero().with(id, host.state().replica.count_of(id) + ahead);
         let request = RequestId { front_end, serial };
@@ -151,7 +147,7 @@ impl<J: Judge> Cluster<J> {
     }
 
     fn part(&mut self, fault: Fault, until: u64) {
-        let everyone = (self.nodes.len() + self.clients.len()) as u16;
+        let everyone = self.everyone();
         match fault.kind {
             Kind::Partition => {
                 let side = |place: Place| fault.much >> (place % 16) & 1;
@@ -170,7 +166,7 @@ impl<J: Judge> Cluster<J> {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.as_mut() else { return };
         let done = host.checkpoint();
-        // A checkpoint is written and synced whatever was synced before.
+        // A checkpoint is always written and synced.
         if done.is_ok() {
             let disk = host.storage_mut().file.disk();
             let slips = matches!(self.common.slip, Some(Slip::Storage(_)));
@@ -184,8 +180,8 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// Another disk is put in place of this one's. Only where a peer knows better: else to be refused is not
-    /// to be expected.
+    /// Replaces the disk of a replica by another one. If no peer knows updates that the other disk lacks, the
+    /// replica cannot detect the loss, so it keeps its own disk.
     fn swap_disk(&mut self, id: ReplicaId, kind: Kind) {
         let node = &mut self.nodes[id.index()];
         let (disk, first) = match kind {
@@ -225,13 +221,13 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// Nothing goes wrong any more: links are mended but for those that are severed, disks have room, clients
-    /// that are left go on.
+    /// Ends all faults: links work again except severed ones, disks have space, and the remaining clients
+    /// continue.
     pub fn calm(&mut self) {
         self.tell(|| "calm".into());
         self.network.mend();
         let now = self.now;
-        // Whoever was replaced and runs on, unheard, is stopped by hand.
+        // The operator stops a replaced replica that is still running.
         let has_come = self.nodes.last().is_some_and(|node| !node.absent);
         let old = self.common.replaced.filter(|_| has_come);
         if let Some(old) = old.filter(|old| !self.nodes[old.index()].absent) {
@@ -253,7 +249,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// Severed links are whole again. Were there any?
+    /// Repairs the severed links. Returns whether there were any.
     pub fn join(&mut self) -> bool {
         let joined = self.network.join();
         if joined {
@@ -262,17 +258,17 @@ impl<J: Judge> Cluster<J> {
         joined
     }
 
-    /// 1 for a run of thousands of updates.
+    /// Returns 1 for a run of thousands of updates, else 0.
     pub fn is_large(&self) -> usize {
         self.scenario.set.large as usize
     }
 
-    /// How many times a property was looked at.
+    /// Returns the number of checks of all properties.
     pub fn looks(&self) -> u64 {
         self.judge.looks()
     }
 
-    /// What the network did.
+    /// The counters of the network.
     pub fn weather(&self) -> crate::network::Weather {
         self.network.weather
     }

@@ -1,9 +1,9 @@
-//! What the judge sees of a run, and when.
+//! The points in a run at which the judge checks it.
 
 use super::*;
 
 impl<J: Judge> Cluster<J> {
-    /// Lets the judge see what a host did. Returns how many datagrams could not be read.
+    /// Shows the steps of a host to the judge. Returns how many datagrams could not be read.
     pub(super) fn note(&mut self, id: ReplicaId, stopped: bool) -> u64 {
         let node = &mut self.nodes[id.index()];
         let notes = node.notes.take();
@@ -21,7 +21,7 @@ impl<J: Judge> Cluster<J> {
         unreadable
     }
 
-    /// Judges what is now.
+    /// Judges the present state.
     pub fn look(&mut self, moment: Moment) {
         let judged: Vec<_> = self.nodes.iter().map(|node| node.suspect.is_none()).collect();
         let broken = self.judge.broken(&self.callers, &self.vanished, &judged, moment);
@@ -35,17 +35,23 @@ impl<J: Judge> Cluster<J> {
         self.callers.iter().map(Caller::left).sum()
     }
 
-    /// What would be broken if this were the end.
+    /// Returns the property that would be violated if the run ended now.
     pub fn unfinished(&mut self) -> Option<String> {
+        // A replica with an empty disk correctly waits for a peer behind a severed link. All is judged again
+        // when the links are whole.
+        let joins = |node: &Node<_>| node.host.as_ref().is_some_and(|host| host.status().joining);
+        if self.network.is_severed() && self.nodes.iter().any(joins) {
+            return None;
+        }
         let is_up = |node: &Node<_>| {
             node.absent || node.host.is_some() && node.suspect.is_none() && !node.waits
         };
         if !self.nodes.iter().all(is_up) {
-            return Some("every replica manager is up again".into());
+            return Some("every replica restarts".into());
         }
         let mut callers = self.callers.iter().zip(&self.vanished);
         if callers.any(|(c, gone)| !gone && !c.is_through() && !self.judge.waits_in_vain(c)) {
-            return Some("every request ends up answered".into());
+            return Some("every request is eventually answered".into());
         }
         let judged = vec![true; self.nodes.len()];
         let moment = if self.network.is_severed() { Moment::Spread } else { Moment::End };

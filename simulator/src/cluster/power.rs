@@ -1,28 +1,28 @@
-//! Hosts that stop, lose power, start again, and are refused.
+//! Hosts that stop, lose power, restart, or refuse to serve because they have lost state.
 
 use super::*;
 use chinwag::runtime::FaultyDisk;
 use std::rc::Rc;
 
 impl<J: Judge> Cluster<J> {
-    /// A host has stopped with an error.
+    /// Handles a host that has stopped with an error.
     pub(super) fn stopped(&mut self, id: ReplicaId, error: &HostError) {
         self.tell(|| format!("rm{} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
         match (error, node.suspect) {
-            (HostError::StateLost { .. }, Some(suspect)) => self.refused(id, suspect),
-            (HostError::StateLost { .. }, None) => {
-                self.fail("no replica manager is refused that has lost nothing");
+            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, Some(suspect)) => {
+                self.refused(id, suspect);
+            }
+            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, None) => {
+                self.fail("a replica without data loss is never refused");
             }
             (HostError::Replaced, _) if self.common.replaced == Some(id) => self.leave(id),
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
-            (error, _) => {
-                self.fail(format!("a replica manager goes on while its disk does: {error}"))
-            }
+            (error, _) => self.fail(format!("a replica runs as long as its disk works: {error}")),
         }
     }
 
-    /// It found out that it lost state.
+    /// Handles a replica that has detected the loss of its state.
     fn refused(&mut self, id: ReplicaId, suspect: Suspect) {
         self.counts.refused += 1;
         self.network.favoured.clear();
@@ -37,7 +37,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// Power is lost now, and comes back later.
+    /// Cuts the power of a replica, and schedules its restart.
     pub(super) fn lose_power(&mut self, id: ReplicaId) {
         let Some(host) = self.nodes[id.index()].host.take() else { return };
         let left = self.remains(host.into_storage().file.disk());
@@ -47,7 +47,7 @@ impl<J: Judge> Cluster<J> {
         self.at(self.now + down, Event::Start(id));
     }
 
-    /// What is left of a disk, by the dice.
+    /// Returns the disk after power loss. Chance decides which unsynced data remains.
     fn remains(&mut self, disk: &SimDisk) -> SimDisk {
         let survival = self.dice.one(&[0, 500, 900, 1_000]);
         let piece = self.dice.one(&[1, 7, 64, 512]) as usize;
@@ -76,7 +76,7 @@ impl<J: Judge> Cluster<J> {
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
         if nothing && first.is_none() && !node.was_up {
-            // The power went before its very first start was over.
+            // Power was lost before the first start was complete, so the directory is created again.
             let number = Some(u64::from(id.0) + 1);
             opened = node.open(&common, (kept.clone(), number), now, node_address);
         }
@@ -88,7 +88,7 @@ impl<J: Judge> Cluster<J> {
             self.tell(|| format!("rm{} does not start: {error}", id.0));
             match has_lied {
                 true => self.end = Some(End::Refused),
-                false => self.fail(format!("what was written can be read back: {error}")),
+                false => self.fail(format!("written data can be read back: {error}")),
             }
             return;
         }
@@ -96,7 +96,7 @@ impl<J: Judge> Cluster<J> {
         let (waits, is_sound) = (node.waits, node.suspect.is_none());
         let is_newcomer = common.group(true).is_newcomer(id);
         match first.is_none() && !waited {
-            // By a seeded bug, it does not wait at its first start.
+            // With this seeded bug, the new replica does not wait for a copy at its first start.
             false if is_newcomer && !waits => self.has_copy(id),
             true if is_sound => {
                 if self.nodes[id.index()].knows && !is_newcomer {
@@ -109,7 +109,7 @@ impl<J: Judge> Cluster<J> {
         self.due(id, now);
     }
 
-    /// Power is lost while it reads back what it held, and comes back later.
+    /// Cuts the power of a replica while it recovers its state, and schedules its restart.
     fn lose_power_in_recovery(&mut self, id: ReplicaId, disk: SimDisk) {
         self.tell(|| format!("rm{} loses power while it recovers", id.0));
         self.counts.recoveries_cut += 1;
@@ -125,13 +125,13 @@ impl<J: Judge> Cluster<J> {
         match self.judge.read_back(id, host.state()) {
             ReadBack::Sound => {}
             ReadBack::Less | ReadBack::Strange if has_lied => self.lied_to(id),
-            ReadBack::Less => self.fail("what a replica manager told of survives power loss"),
-            ReadBack::Strange => self.fail("what is read back is what was written"),
+            ReadBack::Less => self.fail("sent data survives a power failure"),
+            ReadBack::Strange => self.fail("recovered data equals written data"),
         }
     }
 
-    /// A disk that lied has lost something. If a peer holds more of this one's own records than it does, it
-    /// is to be refused; else nobody can know, and nothing more can be promised.
+    /// Handles the loss of confirmed data. If a peer holds more of the replica's own records than the replica
+    /// itself, the replica must detect the loss. Otherwise nobody can detect it, and no guarantee remains.
     fn lied_to(&mut self, id: ReplicaId) {
         match self.is_known_to_lack(id) {
             true => self.suspect(id, Suspect::LiedTo),
@@ -148,7 +148,7 @@ impl<J: Judge> Cluster<J> {
         self.network.favoured = vec![id.0];
     }
 
-    /// Does a peer that is up hold more of its own records than it does itself?
+    /// Returns whether a running peer holds more of the replica's own records than the replica itself.
     pub(super) fn is_known_to_lack(&self, id: ReplicaId) -> bool {
         let count = |node: &Node<J::Service>| {
             node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id))

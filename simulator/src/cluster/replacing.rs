@@ -1,13 +1,13 @@
-//! A replica manager is replaced as `docs/operations.md` says: everyone starts anew, each at its own moment,
-//! with a configuration that says so, and records it; the newcomer takes a copy when all have.
+//! A replica is replaced as `docs/operations.md` says: each replica restarts, at its own moment, with the
+//! changed configuration, and records the replacement. Then the new replica copies the data.
 
 use super::*;
 use crate::random::Random;
 
-/// Who starts anew with the changed configuration.
+/// The process that restarts with the changed configuration.
 #[derive(Clone, Copy, Debug)]
 pub enum Starts {
-    /// A replica manager; power is lost at this step of its disk, if that is drawn.
+    /// A replica; power is lost at this step of its disk, if that is drawn.
     Replica(ReplicaId, Option<u64>),
     /// A client.
     Client(u16),
@@ -31,13 +31,13 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// It is gone for good, and its disk with it.
+    /// The replica and its disk are lost permanently.
     pub(super) fn leave(&mut self, old: ReplicaId) {
         self.tell(|| format!("rm{} is gone for good", old.0));
         let node = &mut self.nodes[old.index()];
         (node.host, node.disk, node.absent) = (None, None, true);
         if node.suspect.take().is_some() {
-            // Nobody need find out any more that another disk was put in place of its own.
+            // The replica is gone, so nobody needs to detect that its disk was replaced.
             node.own_disk = None;
             self.network.favoured.clear();
         }
@@ -46,7 +46,7 @@ impl<J: Judge> Cluster<J> {
 
     pub(super) fn changed(&mut self, who: Starts) {
         if self.nodes.iter().any(|node| node.suspect.is_some()) {
-            // Whoever watches over a disk has no time for it now.
+            // The operator stops watching restored disks now.
             return self.at(self.now + 200_000, Event::Changed(who));
         }
         match who {
@@ -67,7 +67,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// A newcomer has its copy.
+    /// Handles a new replica that has received its copy.
     pub(super) fn has_copy(&mut self, id: ReplicaId) {
         self.tell(|| format!("rm{} has its copy", id.0));
         let node = &mut self.nodes[id.index()];

@@ -1,56 +1,58 @@
-//! A client of a run of few updates: the models' own, with all that it remembers for the judge.
+//! A client in a run of few updates: the client of the models, with all its notes for the judge.
 
 use crate::{
+    driver::Driver,
     judge::Caller,
     node::Common,
     scenario::{Scenario, Task},
-    slips::Slip,
 };
 use chinwag::{
-    Destination, FrontEnd, FrontEndId, Group, Input, Message, Request, Routing, Timer,
-    services::{OrSetOp, Post, RegisterOp},
+    FrontEnd, FrontEndId, Request, Routing,
+    runtime::ClientSetup,
+    services::{BankOp, OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
-    application::{Act, Application, Op, REGISTER, TAGS_MAX, Tag, Tags, name},
+    application::{Act, Application, Op, Operations, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::Serves,
-    party::{Client, ClientLocal, Happening, Line, Sent},
+    party::{Client, ClientLocal, Disk, Happening, Line},
 };
-use std::{cell::Cell, collections::VecDeque};
+use std::{cell::Cell, collections::VecDeque, time::Duration};
 
-/// A client of a few requests: the models' own, with all its ghosts.
+/// A client with few requests. It contains the client of the models.
 pub struct FewCaller {
     client: Client,
+    driver: Driver<Application>,
     pub(super) local: ClientLocal,
-    /// The tag of the next update: shared out beforehand, since what one client does must not depend on
-    /// what others do.
+    /// The tags of the client's next updates. They are assigned in advance, because the actions of one client
+    /// must not depend on those of others.
     tags: Vec<Tag>,
     pub(super) is_new: Cell<bool>,
-    /// What it was told while it waited for an answer: it listens when it has that, or it would be said to
-    /// have known of it when it asked.
-    held: VecDeque<Input<Application>>,
-    /// Updates that were under way when its process ended: they may run, and need not.
+    /// Messages of other clients that arrived while it waited for an answer: sender, content and datagram. It
+    /// takes them after the answer, because it did not know of them when it asked.
+    held: VecDeque<(FrontEndId, Vec<u8>, Vec<u8>)>,
+    /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Tags,
-    /// Where somebody is replaced: entries of timestamps afterwards, and what it is, told in these.
+    /// In a run with a replacement: the length of timestamps after it, and the client's state with such
+    /// timestamps.
     wide: Option<(usize, ClientLocal)>,
 }
 
 impl Caller<Application> for FewCaller {
-    fn step(&mut self, input: Input<Application>) -> Vec<(Destination, Message<Application>)> {
-        let is_told = matches!(input, Input::Message(_, Message::Tell { .. }));
-        if is_told && self.local.must.is_some() {
-            self.held.push_back(input);
-            return Vec::new();
-        }
-        let mut sends = self.takes(input);
-        while self.local.must.is_none()
-            && let Some(told) = self.held.pop_front()
-        {
-            sends.extend(self.takes(told));
-        }
-        sends
+    fn driver(&mut self) -> &mut Driver<Application> {
+        &mut self.driver
     }
 
-    fn ask(&mut self, task: Task) -> Vec<(Destination, Message<Application>)> {
+    fn look(&mut self, now: Duration) {
+        self.takes(now, None);
+        while self.local.must.is_none()
+            && let Some((from, body, datagram)) = self.held.pop_front()
+        {
+            self.driver.handle_datagram(now, &datagram);
+            self.takes(now, Some((from, &body)));
+        }
+    }
+
+    fn ask(&mut self, now: Duration, task: Task) {
         let line = match task {
             Task::Update => Line::Update(self.tags.remove(0)),
             Task::Independent => Line::Independent(self.tags.remove(0)),
@@ -58,83 +60,71 @@ impl Caller<Application> for FewCaller {
             Task::Tell(to) => Line::Tell(to.into()),
         };
         self.client.script.push(line);
-        // Of a request that is not under way: it only makes the client go on with its script.
-        self.step(Input::Timer(Timer::Retry { number: u64::MAX }))
+        self.look(now);
     }
 
-    fn renew(&mut self, group: Group, keeps_incarnation: bool) -> Vec<Sent> {
-        let state = &self.local.state;
-        let under_way = state.in_flight.values().map(|sent| &sent.request).chain(&state.outbox);
-        let under_way: Vec<_> = under_way.cloned().collect();
-        under_way.iter().rev().for_each(|request| self.abandon(request));
-        self.client.node.incarnation += u32::from(!keeps_incarnation);
-        self.client.node.group = group;
-        let entries = group.updatable.into();
-        self.local.state = self.client.node.start(self.local.state.ts.widened(entries));
+    fn hear(&mut self, now: Duration, from: FrontEndId, body: &[u8], datagram: &[u8]) {
+        self.held.push_back((from, body.into(), datagram.into()));
+        self.look(now);
+    }
+
+    fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common) {
+        let entries = setup.codec.group.updatable.into();
+        let left = self.driver.renew(setup, common);
+        left.iter().rev().for_each(|request| self.abandon(request));
+        self.local.state = self.driver.state().clone();
         if let Some(seen) = &mut self.local.last {
             seen.ts = seen.ts.widened(entries);
         }
         self.local.must = None;
         self.held.clear();
-        let (next, sends) = self.client.resume(&self.local);
-        self.becomes(next);
-        sends
-    }
-
-    fn in_flight(&self) -> Vec<u64> {
-        self.local.state.in_flight.keys().copied().collect()
+        self.becomes(self.local.clone());
+        self.look(now);
     }
 
     fn left(&self) -> usize {
-        let (state, script) = (&self.local.state, self.client.script.len());
-        script - self.local.at + state.in_flight.len() + state.outbox.len()
-    }
-
-    fn is_through(&self) -> bool {
-        let state = &self.local.state;
-        let waits = self.local.must.is_some() || self.local.at < self.client.script.len();
-        !waits && state.in_flight.is_empty() && state.outbox.is_empty()
-    }
-
-    fn next_number(&mut self) -> &mut u64 {
-        &mut self.local.state.next
+        self.client.script.len() - self.local.at + self.driver.left()
     }
 }
 
 impl FewCaller {
-    /// One that has done nothing.
-    pub fn new(scenario: &Scenario, common: &Common, client: u16) -> Self {
-        let Scenario { set, errands, serves, .. } = scenario;
+    /// Creates a client that has done nothing.
+    pub fn new(
+        scenario: &Scenario,
+        common: &Common,
+        client: u16,
+        driver: Driver<Application>,
+    ) -> Self {
+        let Scenario { errands, serves, .. } = scenario;
         let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        let mut node = FrontEnd::new(FrontEndId(client.into()), 0, common.group, Routing::Any);
-        node.copies = set.copies as u16;
-        if let Some(Slip::Rules(mutant)) = common.slip {
-            node = node.with_rules(mutant.rules);
-        }
         let client = Client {
-            node,
+            // This value only describes the session, which runs a client of its own.
+            node: FrontEnd::new(FrontEndId(client.into()), 0, common.group, Routing::Any),
             script: Vec::new(),
             route: None,
             retries: 0,
+            restarts: 0,
             seen: common.group.zero(),
             op: operation(*serves),
-            // An independent update promises no order in its session, which the judge of histories would ask
-            // for.
+            // The history checker assumes that all updates of a session are ordered, but independent updates
+            // are not.
             keeps_history: !errands.iter().any(|e| e.what == Task::Independent),
             gives_up: false,
+            driver: Disk::Honest,
+            duties: false,
         };
         let (local, _) = client.start();
         let (tags, held) = (tags.collect(), VecDeque::new());
         let entries = common.replaced.map(|_| usize::from(common.group(true).updatable));
         let wide = entries.map(|entries| (entries, local.clone()));
         let (is_new, abandoned) = (Cell::new(true), Tags::default());
-        let mut caller = Self { client, local, tags, is_new, held, abandoned, wide };
+        let mut caller = Self { client, driver, local, tags, is_new, held, abandoned, wide };
         caller.becomes(caller.local.clone());
         caller
     }
 
-    /// What it is, for the judge.
+    /// Returns the client's state for the judge.
     pub(super) fn shown(&self) -> &ClientLocal {
         self.wide.as_ref().map_or(&self.local, |(_, wide)| wide)
     }
@@ -151,7 +141,7 @@ impl FewCaller {
         self.local = next;
     }
 
-    /// Nobody waits for it any longer: an update may run or not, and is none of its session any more.
+    /// Removes an abandoned request from the session. An abandoned update may or may not take effect.
     fn abandon(&mut self, request: &Request<Application>) {
         let happened = match request {
             Request::Update(op) | Request::Independent(op) => {
@@ -168,7 +158,7 @@ impl FewCaller {
         }
     }
 
-    /// Each update that was abandoned as the only one of a session, for the judge of histories.
+    /// Returns a separate session for each abandoned update, because the history checker must know of it.
     pub(super) fn sessions_of_abandoned(&self) -> Vec<ClientLocal> {
         let tags = (0..TAGS_MAX as Tag).filter(|tag| self.abandoned.has(*tag));
         let session =
@@ -176,19 +166,33 @@ impl FewCaller {
         tags.filter(|_| self.client.keeps_history).map(session).collect()
     }
 
-    fn takes(&mut self, input: Input<Application>) -> Vec<(Destination, Message<Application>)> {
-        let (next, sends) = self.client.step(&self.local, input);
+    /// Processes the results of the session, and a message of another client.
+    fn takes(&mut self, now: Duration, told: Option<(FrontEndId, &[u8])>) {
+        let (mut next, driver) = (self.local.clone(), &mut self.driver);
+        if let Some((FrontEndId(from), body)) = told {
+            self.client.hear(&mut next, from, body);
+        }
+        next.state = driver.state().clone();
+        let events = driver.take_events();
+        self.client.react(&self.local, &mut next, events, &mut |next, request| {
+            driver.request(now, request);
+            next.state = driver.state().clone();
+        });
         if next != self.local {
             self.becomes(next);
         }
-        sends
     }
 }
 
-/// What each update does.
-pub(super) fn operation(serves: Serves) -> fn(Tag) -> Op {
-    match serves {
-        Serves::Transcript | Serves::Bank => |tag| Op { tag, act: Act::Note },
+/// Returns the operation of each update.
+pub(super) fn operation(serves: Serves) -> Operations {
+    Operations::Of(match serves {
+        Serves::User(all) => return Operations::User(all),
+        Serves::Transcript | Serves::NaiveBank => |tag| Op { tag, act: Act::Note },
+        Serves::Bank | Serves::Interest => |tag| {
+            let op = if tag % 3 == 0 { BankOp::Deposit(5) } else { BankOp::Withdraw(3) };
+            Op { tag, act: Act::Bank(op) }
+        },
         Serves::Counter => |tag| Op { tag, act: Act::Count(1 << tag) },
         Serves::Set => |tag| {
             let element = name(tag % 3);
@@ -199,8 +203,8 @@ pub(super) fn operation(serves: Serves) -> fn(Tag) -> Op {
         Serves::Registers => |tag| {
             let key = REGISTER.to_owned();
             let op = match tag % 7 {
-                6 => RegisterOp::Delete(key),
-                _ => RegisterOp::Put { key, value: name(tag) },
+                6 => StoreOp::Delete(key),
+                _ => StoreOp::Put { key, value: name(tag) },
             };
             Op { tag, act: Act::Register(op) }
         },
@@ -210,5 +214,5 @@ pub(super) fn operation(serves: Serves) -> fn(Tag) -> Op {
             let reply = Post::reply(first, name(tag));
             Op { tag, act: Act::Post(if tag % 2 == 0 { post } else { reply }) }
         },
-    }
+    })
 }

@@ -1,4 +1,4 @@
-//! Who is a member, who is not yet or not any more, and what a newcomer has of the others.
+//! Present, future and former members of the cluster, and the data that a new replica copies.
 
 use super::{Few, FewCaller, Snapshot};
 use crate::{node::Common, widen};
@@ -9,7 +9,7 @@ use chinwag_models::{
     view::View,
 };
 
-/// A newcomer waits.
+/// Returns the first stage of a replica. A new replica waits for its copy.
 pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
     match common.group.is_member(id) {
         true => Life::Up,
@@ -18,7 +18,7 @@ pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
 }
 
 impl Few {
-    /// Of these replica managers, those that serve, and those that are lost; of the others nothing is judged.
+    /// Returns a view of the replicas that serve or are lost. Nothing is judged about the others.
     pub(super) fn view<'a>(
         &'a self,
         clients: &[&'a ClientLocal],
@@ -31,8 +31,8 @@ impl Few {
         View { setting: &self.setting, managers, lost, clients: clients.to_vec() }
     }
 
-    /// What a newcomer holds, others received before it: for each origin, up to where it says. What it has
-    /// executed and does not remember, it was given as forgotten.
+    /// Other replicas received the records of a new replica first, for each origin up to its timestamp. An
+    /// update that it has applied but not remembered was already forgotten in the copy.
     pub(super) fn take_copy(&mut self, me: ReplicaId, state: &ManagerState<Application>) {
         let state = widen::state(state, self.setting.group);
         let held: &Timestamp = state.replica.replica_ts();
@@ -54,7 +54,7 @@ impl Few {
         self.new.insert(me);
     }
 
-    /// What several hold when it is acknowledged is not lost with one of them.
+    /// An update that several replicas hold when it is acknowledged is not lost with one of them.
     pub(super) fn lost_though_held(&self, callers: &[FewCaller]) -> Option<String> {
         let held = self.view(&[], |_| true).managers.into_iter().flat_map(|(_, m)| m.records());
         let held: Tags = held.map(|r| r.update.op.tag).collect();

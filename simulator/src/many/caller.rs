@@ -1,29 +1,28 @@
-//! A client of a run of thousands of updates: a front end, and sets of updates for what it did and saw.
+//! A client of a run of thousands of updates: the protocol's client, and sets of its own and of seen updates.
 
 use crate::{
+    driver::Driver,
     judge::Caller,
     ledger::{Entry, Ledger, Tags, entry},
+    node::Common,
     scenario::Task,
 };
-use chinwag::{
-    Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Input, Message,
-    Request,
-};
+use chinwag::{Event, FrontEndId, FrontEndState, Request, runtime::ClientSetup};
 use chinwag_models::model::Serves;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     rc::Rc,
+    time::Duration,
 };
 
-type Sent = (Destination, Message<Ledger>);
-
-/// What each update must run after: what its client had done, read and been told of.
+/// The dependencies of each update: the updates that its client had sent, read or been told about.
 pub(super) type Causes = Rc<RefCell<BTreeMap<u32, Tags>>>;
 
-/// A client of many requests.
+/// A client with many requests.
 pub struct ManyCaller {
-    pub(super) node: FrontEnd,
+    pub(super) driver: Driver<Ledger>,
+    /// The state of the protocol's client at the last check.
     pub(super) state: FrontEndState<Ledger>,
     pub(super) serves: Serves,
     pub(super) tags: VecDeque<u32>,
@@ -31,17 +30,19 @@ pub struct ManyCaller {
     pub(super) own: Tags,
     pub(super) stamped: Tags,
     pub(super) seen: Tags,
-    /// What each question that is not answered must show, in order, with its place in the history.
+    /// The updates that the answer to each outstanding query must contain, in order, with the query's place
+    /// in the history.
     pub(super) must: VecDeque<(Tags, usize)>,
     pub(super) history: Vec<Happening>,
     pub(super) broken: Option<&'static str>,
-    /// Updates that were under way when its process ended: they may run, and need not.
+    /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Vec<u32>,
 }
 
 pub(super) enum Happening {
     Wrote(u32),
-    /// None while there is no answer. Its place is where it was asked: what is asked later waits for it.
+    /// The result, or `None` while there is no answer. The entry is at the place of the query, because later
+    /// requests wait for it.
     Read(Option<Tags>),
 }
 
@@ -83,21 +84,21 @@ impl ManyCaller {
 }
 
 impl Caller<Ledger> for ManyCaller {
-    fn step(&mut self, input: Input<Ledger>) -> Vec<Sent> {
-        let before = self.state.clone();
-        // What was said before the timestamp is heard; the front end merges both at once.
-        let mut fx = Effects::default();
-        self.node.handle(&mut self.state, input, &mut fx);
-        for event in fx.events {
+    fn driver(&mut self) -> &mut Driver<Ledger> {
+        &mut self.driver
+    }
+
+    fn look(&mut self, _now: Duration) {
+        let before = std::mem::replace(&mut self.state, self.driver.state().clone());
+        for event in self.driver.take_events() {
             self.observe(event, &before);
         }
         if !self.state.ts.covers(&before.ts) {
-            self.broken = Some("no timestamp goes down");
+            self.broken = Some("timestamps never decrease");
         }
-        fx.sends
     }
 
-    fn ask(&mut self, task: Task) -> Vec<Sent> {
+    fn ask(&mut self, now: Duration, task: Task) {
         let request = match task {
             Task::Update => {
                 let builds_on = self.knows(&self.own);
@@ -113,17 +114,18 @@ impl Caller<Ledger> for ManyCaller {
                 Request::Query(())
             }
             Task::Tell(to) => {
-                // What is still under way is told of in its turn.
+                // Outstanding requests are included later.
                 let body = self.knows(&self.own).bytes().to_vec();
                 Request::Tell { to: FrontEndId(to.into()), body }
             }
         };
-        self.step(Input::Request(request))
+        self.driver.request(now, request);
+        self.look(now);
     }
 
-    fn renew(&mut self, group: Group, keeps_incarnation: bool) -> Vec<Sent> {
-        let sent = self.state.in_flight.values().map(|sent| &sent.request);
-        let under_way = sent.chain(&self.state.outbox).filter_map(|request| match request {
+    fn renew(&mut self, _now: Duration, setup: ClientSetup, common: &Common) {
+        let left = self.driver.renew(setup, common);
+        let under_way = left.iter().filter_map(|request| match request {
             Request::Update(op) | Request::Independent(op) => Some(op.tag),
             Request::Query(()) | Request::Tell { .. } => None,
         });
@@ -136,25 +138,10 @@ impl Caller<Ledger> for ManyCaller {
         under_way.iter().for_each(|tag| self.own.remove(*tag));
         self.abandoned.extend(under_way);
         self.must.clear();
-        self.node.incarnation += u32::from(!keeps_incarnation);
-        self.node.group = group;
-        self.state = self.node.start(self.state.ts.widened(group.updatable.into()));
-        Vec::new()
-    }
-
-    fn in_flight(&self) -> Vec<u64> {
-        self.state.in_flight.keys().copied().collect()
-    }
-
-    fn next_number(&mut self) -> &mut u64 {
-        &mut self.state.next
+        self.state = self.driver.state().clone();
     }
 
     fn left(&self) -> usize {
-        self.state.in_flight.len() + self.state.outbox.len()
-    }
-
-    fn is_through(&self) -> bool {
-        self.state.in_flight.is_empty() && self.state.outbox.is_empty()
+        self.driver.left()
     }
 }

@@ -1,4 +1,6 @@
-//! What several test programs use.
+//! Helpers of several tests.
+
+pub mod blocking;
 
 use chinwag_simulator::{
     End, Scenario, run,
@@ -11,7 +13,7 @@ pub fn slip(name: &str) -> Slip {
     found.expect("the table has it").1
 }
 
-/// What is broken when the scenario runs with this bug in, if anything is.
+/// Returns the property that the scenario violates with this bug, if any.
 pub fn broken(scenario: &Scenario, name: &str) -> Option<String> {
     match run(scenario, Some(slip(name)), false).end {
         End::Broken(what) => Some(what),

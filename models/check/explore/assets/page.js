@@ -5,7 +5,7 @@ import { card, el, message, table } from './cards.js';
 const $ = (id) => document.getElementById(id);
 const RANDOM_STEPS = 10;
 const STEP_MARGIN = 24; // pixels at the left of the step that the diagram is scrolled to
-const ALL_FORMATS = ['svg', 'itf.json', 'shiviz.log', 'txt', 'scenario.txt', 'replay.json'];
+const ALL_FORMATS = ['svg', 'itf.json', 'shiviz.log', 'txt', 'scenario.txt'];
 
 let here = null; // the place that is shown
 let shown = null; // the server's answer for it
@@ -286,7 +286,7 @@ function drawFamous() {
     ['Seeded bugs that nobody can tell from the protocol: they have no counterexample',
       catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.slip}; ${m.why}`))],
     ['Corner cases: how it comes that …', catalogue.witnesses.map((w) =>
-      w.model && link(hashOf(start(w.model, null), w.name), w.name, `${w.source}, in ${w.model}`))],
+      w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],
     ['Corner cases, as scenarios', catalogue.scenarios.flatMap((s) => [
       link(hashOf(startOfRun(s.run, null)), s.run, s.about),
       ...s.mutants.map((m) => link(hashOf(startOfRun(s.run, m.bug)), `${s.run}, with “${m.bug}”`, m.by)),

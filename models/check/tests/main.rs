@@ -1,0 +1,8 @@
+//! Tests of the program `check`.
+
+mod check_cli;
+mod explorer;
+mod merge;
+mod mistyped;
+mod report;
+mod words;

@@ -1,0 +1,5 @@
+//! Tests of the history checker.
+
+mod history_formats;
+mod history_large;
+mod history_small;

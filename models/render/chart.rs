@@ -1,0 +1,92 @@
+//! Charts of numbers, for reports and measurements.
+
+use plotters::prelude::*;
+
+/// Width and height of a chart, in pixels.
+const SIZE: (u32, u32) = (800, 480);
+
+/// Colours that people with a colour vision deficiency can distinguish.
+const COLOURS: [RGBColor; 4] =
+    [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(213, 94, 0), RGBColor(0, 158, 115)];
+
+/// One line of a chart.
+#[derive(Clone, Debug)]
+pub struct Series {
+    /// The name in the legend.
+    pub name: String,
+    /// The points, from left to right.
+    pub points: Vec<(f64, f64)>,
+    /// Draws a dot at each point instead of a line.
+    pub dots: bool,
+    /// The number of the colour: series with the same number have the same colour.
+    pub colour: usize,
+}
+
+/// The scale of the vertical axis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scale {
+    /// From 0.
+    Linear,
+    /// From 1, with equal distances between powers of ten.
+    Logarithmic,
+}
+
+/// Draws a chart as SVG. The axes have these names.
+///
+/// # Errors
+///
+/// A message if the chart cannot be drawn.
+pub fn chart(
+    x_name: &str,
+    y_name: &str,
+    scale: Scale,
+    series: &[Series],
+) -> Result<String, String> {
+    let mut svg = String::new();
+    let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+    let drawn = draw(&area, [x_name, y_name], scale, series);
+    drop(area);
+    drawn.map_err(|error| format!("the chart cannot be drawn: {error}")).map(|()| svg)
+}
+
+type Drawn<'a> = Result<(), DrawingAreaErrorKind<<SVGBackend<'a> as DrawingBackend>::ErrorType>>;
+
+fn draw<'a>(
+    area: &DrawingArea<SVGBackend<'a>, plotters::coord::Shift>,
+    [x_name, y_name]: [&str; 2],
+    scale: Scale,
+    series: &[Series],
+) -> Drawn<'a> {
+    let height = |y: f64| match scale {
+        Scale::Linear => y,
+        Scale::Logarithmic => y.max(1.0).log10(),
+    };
+    let label = |height: &f64| match scale {
+        Scale::Linear => format!("{height}"),
+        Scale::Logarithmic => format!("{:.0}", 10_f64.powf(*height)),
+    };
+    let points = || series.iter().flat_map(|one| &one.points);
+    let x_max = points().map(|point| point.0).fold(1.0, f64::max);
+    let y_max = points().map(|point| height(point.1)).fold(0.1, f64::max);
+    area.fill(&WHITE)?;
+    let mut chart = ChartBuilder::on(area)
+        .margin(16)
+        .x_label_area_size(40)
+        .y_label_area_size(70)
+        .build_cartesian_2d(0.0..x_max * 1.05, 0.0..y_max * 1.1)?;
+    chart.configure_mesh().x_desc(x_name).y_desc(y_name).y_label_formatter(&label).draw()?;
+    for one in series {
+        let colour = COLOURS[one.colour % COLOURS.len()];
+        let points = one.points.iter().map(|(x, y)| (*x, height(*y)));
+        let drawn = match one.dots {
+            true => chart.draw_series(points.map(|at| Circle::new(at, 3, colour.filled())))?,
+            false => {
+                chart.draw_series(LineSeries::new(points, colour.stroke_width(2)).point_size(3))?
+            }
+        };
+        let legend = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour);
+        drawn.label(&one.name).legend(legend);
+    }
+    chart.configure_series_labels().background_style(WHITE).border_style(BLACK).draw()?;
+    area.present()
+}

@@ -1,0 +1,281 @@
+//! Shows one run of a model, or of a deployed cluster, to people and to other tools.
+//!
+//! This module knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
+//! terminal diagram ([`text`]), a picture ([`svg`]), a trace for Apalache and Quint ([`itf`]) or a log for
+//! ShiViz ([`shiviz`]).
+
+mod canvas;
+mod chart;
+mod diff;
+mod flights;
+mod itf;
+mod shiviz;
+mod svg;
+mod text;
+mod words;
+
+#[cfg(test)]
+mod sample;
+#[cfg(test)]
+mod tests;
+
+pub use chart::{Scale, Series, chart};
+pub use diff::diff;
+pub use itf::itf;
+pub use shiviz::shiviz;
+pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
+pub use text::{TextStyle, text};
+pub use words::{legible, visible};
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// One run: the participants, the steps in their order, and the result.
+///
+/// Strings can have any content, also from the network. Every renderer escapes or replaces characters that
+/// its format does not allow. Invalid indices are not drawn.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Run {
+    /// A headline, such as "a manager forgets an acknowledged update".
+    pub title: String,
+    /// The model, or the deployment, that the run belongs to, with its bounds.
+    pub model: String,
+    /// The property in words.
+    pub claim: String,
+    /// The result in a few words: "violated at step 7".
+    pub verdict: String,
+    /// The kind of result.
+    pub outcome: Outcome,
+    /// Why, a sentence each, such as the two operations that conflict.
+    pub explain: Vec<String>,
+    /// The participants, from left to right.
+    pub lanes: Vec<Lane>,
+    /// The steps, in their order. Step 1 of the pictures is the first one that is not a
+    /// [`StepKind::Start`].
+    pub steps: Vec<Step>,
+    /// The steps from this index on repeat forever (the lasso of a liveness counterexample).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeats_from: Option<usize>,
+    /// How the short forms of its texts are read; nothing if they have none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub notation: String,
+    /// The command that replays the run.
+    pub replay: String,
+}
+
+/// The kind of result. It only affects the emphasis.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outcome {
+    /// A counterexample: the claim does not hold.
+    Violated,
+    /// A witness: the claim says that this can happen, and it did.
+    Witnessed,
+    /// A recording that nobody has judged.
+    #[default]
+    Recorded,
+}
+
+/// One participant and its lifeline.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Lane {
+    /// A short name, such as `rm0`; unique in the run.
+    pub name: String,
+    /// The kind of participant, which determines its colour and its place in the legend.
+    pub kind: LaneKind,
+    /// Its whole state before the first step.
+    #[serde(default)]
+    pub start: Value,
+}
+
+/// The kind of a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LaneKind {
+    /// A replica.
+    Manager,
+    /// A front end with its client.
+    FrontEnd,
+    /// Anything else, such as the network or a clock.
+    Other,
+}
+
+/// One thing that happened, at one participant.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Step {
+    /// Index of the participant. For [`StepKind::Loss`], of the one that will not get the message.
+    pub lane: usize,
+    /// The action, with the participant as the subject: "receives update fe0#1 from fe0".
+    pub action: String,
+    /// Whether the participant acted or was acted upon.
+    #[serde(default)]
+    pub kind: StepKind,
+    /// The message this step took from the network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received: Option<MessageRef>,
+    /// The messages this step gave to the network.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sent: Vec<SentMessage>,
+    /// The changes in the participant's state; see [`diff`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Change>,
+    /// The participant's whole state afterwards; null when it is not known, or did not change.
+    #[serde(default)]
+    pub state: Value,
+    /// How the claim is violated here, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub violates: Option<String>,
+    /// The step belongs to the fair continuation of a liveness counterexample.
+    #[serde(default)]
+    pub fair: bool,
+}
+
+/// Whether a participant acted or was acted upon.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StepKind {
+    /// The participant followed its program.
+    #[default]
+    Action,
+    /// An initial action of the participant. It is not counted.
+    Start,
+    /// Something was done to it: it crashed, its clock jumped, its link was cut.
+    Fault,
+    /// The network lost the message in `received`; no participant acted.
+    Loss,
+}
+
+/// A message as its receiver sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageRef {
+    /// The `id` of the [`SentMessage`]. The latest earlier step that sent it is its origin.
+    pub id: u64,
+    /// The message, if no step of the run sent it.
+    pub label: String,
+    /// The sender, if no step of the run sent the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<usize>,
+}
+
+/// A message as its sender sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentMessage {
+    /// Names the message in the run. Received twice, it was duplicated; never, it was in flight at
+    /// the end.
+    pub id: u64,
+    /// Index of the addressee; `None` when any participant may take it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<usize>,
+    /// The message in a few words: `gossip [0,0]..[1,0] +1`.
+    pub label: String,
+}
+
+/// One difference between two states.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// Where: `value_ts`, `timestamp_table[1]`, `log`.
+    pub path: String,
+    /// The same for people, if that is something else: "value timestamp".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The previous content, if any.
+    pub before: Option<String>,
+    /// The new content, if any.
+    pub after: Option<String>,
+}
+
+impl Change {
+    /// Where, for people.
+    fn place(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.path)
+    }
+}
+
+impl Run {
+    /// Whether the run refutes its claim.
+    pub fn is_counterexample(&self) -> bool {
+        self.outcome == Outcome::Violated || self.steps.iter().any(|step| step.violates.is_some())
+    }
+
+    /// Returns a copy that has no steps.
+    pub fn without_steps(&self) -> Self {
+        Self {
+            title: self.title.clone(),
+            model: self.model.clone(),
+            claim: self.claim.clone(),
+            verdict: self.verdict.clone(),
+            outcome: self.outcome,
+            explain: self.explain.clone(),
+            lanes: self.lanes.clone(),
+            steps: Vec::new(),
+            repeats_from: self.repeats_from,
+            notation: self.notation.clone(),
+            replay: self.replay.clone(),
+        }
+    }
+
+    /// The name of a lane, or `?` when there is no such lane.
+    fn lane_name(&self, lane: usize) -> &str {
+        self.lanes.get(lane).map_or("?", |lane| &lane.name)
+    }
+
+    /// The number that a step has in words and pictures: those of the start have 0.
+    pub fn number(&self, index: usize) -> usize {
+        let starts = self.steps.iter().take_while(|step| step.kind == StepKind::Start).count();
+        (index + 1).saturating_sub(starts)
+    }
+
+    /// Returns the name of the part that begins with this step, if any: the fair continuation of a liveness
+    /// counterexample, or the repeated part.
+    fn part_beginning_at(&self, index: usize) -> Option<String> {
+        if self.repeats_from == Some(index) {
+            let (first, last) = (self.number(index), self.number(self.steps.len() - 1));
+            return Some(match first == last {
+                true => format!("step {first} repeats forever"),
+                false => format!("steps {first} to {last} repeat forever"),
+            });
+        }
+        let begins = self.steps[index].fair && (index == 0 || !self.steps[index - 1].fair);
+        let words = match self.steps[index].kind {
+            StepKind::Loss => {
+                "no more faults: messages in flight are lost, and all later ones arrive unless every \
+                 receiver \
+                 ignores them"
+            }
+            _ => "no more faults: from here on, every message arrives and nothing crashes",
+        };
+        begins.then(|| words.to_owned())
+    }
+}
+
+/// Writes the run as `STEM.txt`, `STEM.svg`, `STEM.itf.json`, `STEM.shiviz.log` and `STEM.json`.
+///
+/// Creates `dir` when it is missing and overwrites files of the same names. Returns the paths in
+/// that order. `stem` is used as it is: the caller keeps path separators out of it.
+pub fn write_all(dir: &Path, stem: &str, run: &Run) -> io::Result<Vec<PathBuf>> {
+    fs::create_dir_all(dir)?;
+    let write = |format| {
+        let path = dir.join(format!("{stem}.{format}"));
+        fs::write(&path, file(run, format).unwrap_or_default())?;
+        Ok(path)
+    };
+    FORMATS.into_iter().map(write).collect()
+}
+
+/// The formats of [`file`](fn@file), which are also the endings of the files' names.
+pub const FORMATS: [&str; 5] = ["txt", "svg", "itf.json", "shiviz.log", "json"];
+
+/// Returns the run as a file in one of the [`FORMATS`], or nothing for another format.
+pub fn file(run: &Run, format: &str) -> Option<String> {
+    Some(match format {
+        "txt" => text(run, &TextStyle::plain(100)),
+        "svg" => svg(run),
+        "itf.json" => format!("{:#}\n", itf(run)),
+        "shiviz.log" => shiviz(run),
+        "json" => format!("{:#}\n", serde_json::json!(run)),
+        _ => return None,
+    })
+}

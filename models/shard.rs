@@ -1,0 +1,45 @@
+//! Splits work over machines.
+
+use std::{fmt, str::FromStr};
+
+/// Most shards of one piece of work.
+pub const SHARDS_MAX: u64 = 10_000;
+
+/// One of several equal shares, written `2/8`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Shard {
+    /// Which one, from 1.
+    pub number: u64,
+    /// How many there are.
+    pub of: u64,
+}
+
+impl Shard {
+    /// All of the work.
+    pub const WHOLE: Self = Self { number: 1, of: 1 };
+
+    /// Whether the item at this place, from 0, belongs to this share.
+    pub fn has(self, place: u64) -> bool {
+        place % self.of == self.number - 1
+    }
+}
+
+impl fmt::Display for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.of)
+    }
+}
+
+impl FromStr for Shard {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parts = text.split_once('/').map(|(number, of)| (number.parse(), of.parse()));
+        match parts {
+            Some((Ok(number), Ok(of))) if (1..=of).contains(&number) && of <= SHARDS_MAX => {
+                Ok(Self { number, of })
+            }
+            _ => Err(format!("use I/N with 1 to {SHARDS_MAX} shards, such as 2/8")),
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Tests of the models and their properties.
+
+#[path = "support/small.rs"]
+mod small;
+mod support;
+
+mod agreement;
+mod brute_force;
+mod consistency;
+mod engines;
+mod exported;
+mod histories;
+mod judges;
+mod reductions;
+mod user;

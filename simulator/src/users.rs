@@ -1,0 +1,89 @@
+//! Services of other programs: the simulated clients send the operations of their models.
+
+use chinwag::runtime::command::{Services, Syntax, WithService};
+use chinwag_models::{model::Serves, user};
+use std::sync::OnceLock;
+
+static OPERATIONS: OnceLock<Vec<Serves>> = OnceLock::new();
+
+/// From now on, simulates the services of a program. Each run uses the operations of one model.
+pub fn install<P: Services>() -> Result<(), String> {
+    let mut all = Vec::new();
+    for name in P::names() {
+        all.extend(P::with(name, Operations).into_iter().flatten());
+    }
+    let all = all.into_iter().collect::<Result<Vec<_>, _>>()?;
+    if all.is_empty() {
+        let names = P::names().join(", ");
+        return Err(format!("the service {names} has no models: list some in `Service::models`"));
+    }
+    let _ = OPERATIONS.set(all);
+    Ok(())
+}
+
+/// Returns the operations of a model of the user's service. Numbers above the last model begin again with the
+/// first.
+pub fn operations(model: u64) -> Option<Serves> {
+    let all = OPERATIONS.get()?;
+    Some(all[(model % all.len() as u64) as usize])
+}
+
+/// Returns the number of the model that has these operations.
+pub fn number(serves: Serves) -> usize {
+    OPERATIONS.get().and_then(|all| all.iter().position(|one| *one == serves)).unwrap_or_default()
+}
+
+struct Operations;
+
+impl WithService for Operations {
+    type Output = Vec<Result<Serves, String>>;
+
+    fn run<S: Syntax>(self) -> Self::Output {
+        let operations = |model| Ok(user::model(model)?.serves);
+        S::models().into_iter().map(operations).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Scenario;
+    use chinwag::runtime::command::{AsJson, Only};
+    use chinwag::{AppliedUpdate, Model, Request, Service, model};
+    use serde::{Deserialize, Serialize};
+
+    #[derive(
+        Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    )]
+    struct Largest(u8);
+
+    impl Service for Largest {
+        const NAME: &'static str = "largest";
+        type Op = u8;
+        type Query = ();
+        type Answer = u8;
+
+        fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
+            self.0 = self.0.max(*update.op);
+        }
+
+        fn answer(&self, (): &()) -> u8 {
+            self.0
+        }
+
+        fn models() -> Vec<Model<Self>> {
+            let with = |name, op| model(name).client([Request::Update(op), Request::Query(())]);
+            vec![with("one", 1), with("two", 2), with("three", 3)]
+        }
+    }
+
+    /// The reduced scenario of a failure can have a different seed than the original run.
+    #[test]
+    fn scenario_keeps_its_model_when_its_seed_changes() {
+        super::install::<Only<AsJson<Largest>>>().unwrap();
+        for seed in 0..6 {
+            let scenario = Scenario { seed: seed + 1, ..Scenario::of_seed(seed, false) };
+            let again = Scenario::parse(&scenario.to_string()).unwrap();
+            assert_eq!(again.serves, scenario.serves);
+        }
+    }
+}

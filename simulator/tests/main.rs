@@ -1,0 +1,9 @@
+//! Tests of the simulator.
+
+mod support;
+
+mod client;
+mod program;
+mod replacing;
+mod scenarios;
+mod simulation;

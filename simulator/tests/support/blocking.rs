@@ -1,0 +1,204 @@
+//! Deployed blocking clients in the simulated cluster: time passes there while they wait.
+
+use chinwag::{
+    Message, Service,
+    runtime::{Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Transport},
+};
+use chinwag_models::model::Serves;
+use chinwag_simulator::{
+    Scenario,
+    cluster::{Cluster, clients::Seat},
+    driver::Driver,
+    judge::{Caller, Judge},
+    node::{Common, SimHost},
+    scenario::{Setting, Task},
+};
+use std::{
+    cell::{RefCell, RefMut},
+    io,
+    marker::PhantomData,
+    net::SocketAddr,
+    rc::Rc,
+    time::Duration,
+};
+
+/// A simulated cluster that several clients share.
+pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
+
+struct World<S: Service> {
+    cluster: Cluster<Unjudged<S>>,
+    /// The updates, queries and status requests of all clients, by replica.
+    sent: [Vec<u64>; 3],
+}
+
+/// The socket of a client.
+pub struct Socket<S: Service>(Shared<S>, SocketAddr);
+
+pub type TestClient<S> = Client<S, Socket<S>, Shared<S>>;
+
+impl<S: Service> Clone for Shared<S> {
+    fn clone(&self) -> Self {
+        Self(Rc::clone(&self.0))
+    }
+}
+
+impl<S: Service> Shared<S> {
+    /// Replicas that have started and know each other.
+    pub fn new(replicas: u16) -> Self {
+        let count = u64::from(replicas);
+        let set = Setting {
+            replicas: count,
+            updatable: count,
+            acknowledged_by: 1,
+            delay_ms: 1,
+            ..Setting::default()
+        };
+        let (serves, level) = (Serves::Transcript, Level::Fsync);
+        let scenario = Scenario { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
+        let cluster = Cluster::new(&scenario, None, false, None);
+        let sent = [(); 3].map(|()| vec![0; replicas.into()]);
+        let shared = Self(Rc::new(RefCell::new(World { cluster, sent })));
+        shared.pass(Duration::from_secs(1));
+        shared
+    }
+
+    /// Repairs all links. From now on, datagrams between clients and each replica take this long.
+    pub fn delays<const N: usize>(&self, ms: [u64; N]) {
+        let network = &mut self.0.borrow_mut().cluster.network;
+        network.join();
+        for (replica, ms) in (0..).zip(ms) {
+            let links = [(replica, N as u16), (N as u16, replica)];
+            network.fixed.extend(links.map(|link| (link, ms * 1_000)));
+        }
+    }
+
+    /// From now on, two replicas do not hear each other. The number after the last replica stands for all
+    /// clients.
+    pub fn sever(&self, a: u16, b: u16) {
+        self.0.borrow_mut().cluster.network.sever((a, b));
+    }
+
+    /// From now on, the replica hears neither clients nor peers, and they do not hear it.
+    pub fn cut_off(&self, replica: u16) {
+        let clients = self.0.borrow().cluster.nodes.len() as u16;
+        (0..=clients).for_each(|other| self.sever(replica, other));
+    }
+
+    /// A client that tries `first` first, because the first choice follows from the client's number.
+    pub fn client(
+        &self,
+        first: u16,
+        give_up_after: Duration,
+        sending: RequestPolicy,
+    ) -> TestClient<S> {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let number = (cluster.guests.len() * cluster.nodes.len()) as u16 + first;
+        let seat = Seat::new(number);
+        cluster.guests.insert(seat.address, Default::default());
+        let setup = seat.setup(&cluster.scenario, &cluster.common);
+        let setup = ClientSetup { give_up_after, sending, ..setup };
+        Client::new(setup, Socket(self.clone(), seat.address), self.clone())
+    }
+
+    /// Time passes.
+    pub fn pass(&self, time: Duration) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let end = cluster.now + time.as_micros() as u64;
+        while cluster.next(end) {}
+        assert_eq!(cluster.end, None);
+    }
+
+    pub fn host(&self, replica: u16) -> RefMut<'_, SimHost<S>> {
+        RefMut::map(self.0.borrow_mut(), |world| {
+            let node = &mut world.cluster.nodes[usize::from(replica)];
+            node.host.as_mut().expect("no test stops a replica")
+        })
+    }
+
+    /// Returns the number of updates, queries and status requests to each replica since the last call.
+    pub fn sent(&self) -> [Vec<u64>; 3] {
+        let sent = &mut self.0.borrow_mut().sent;
+        let none = sent.clone().map(|counts| vec![0; counts.len()]);
+        std::mem::replace(sent, none)
+    }
+}
+
+impl<S: Service> Clock for Shared<S> {
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.0.borrow().cluster.now)
+    }
+}
+
+impl<S: Service> Transport for Socket<S> {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        let World { cluster, sent } = &mut *self.0.0.borrow_mut();
+        let codec = cluster.common.codec(false);
+        let kind = match codec.decode::<S>(bytes).expect("a client sends what can be read").1 {
+            Packet::Message(Message::Update(_)) => 0,
+            Packet::Message(Message::Query { .. }) => 1,
+            Packet::StatusRequest => 2,
+            other => panic!("a client sends {other:?}"),
+        };
+        sent[kind][usize::from(to.port() - 4_000)] += 1;
+        cluster.send(self.1, to, bytes.to_vec());
+        Ok(())
+    }
+
+    fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        wait: Duration,
+    ) -> io::Result<Option<(usize, SocketAddr)>> {
+        let cluster = &mut self.0.0.borrow_mut().cluster;
+        let end = cluster.now + wait.as_nanos().div_ceil(1_000) as u64;
+        loop {
+            let inbox = cluster.guests.get_mut(&self.1).expect("the client has an address");
+            if let Some((from, bytes)) = inbox.pop_front() {
+                buffer[..bytes.len()].copy_from_slice(&bytes);
+                return Ok(Some((bytes.len(), from)));
+            }
+            if !cluster.next(end) {
+                assert_eq!(cluster.end, None);
+                return Ok(None);
+            }
+        }
+    }
+}
+
+/// Leaves all judgement to the test, and has no clients of a scenario.
+struct Unjudged<S>(PhantomData<S>);
+
+enum Nobody {}
+
+impl<S: Service> Judge for Unjudged<S> {
+    type Service = S;
+    type Caller = Nobody;
+
+    fn new(_: &Scenario, _: &Common) -> Self {
+        Self(PhantomData)
+    }
+
+    fn caller(&self, _: u16, _: Driver<S>) -> Nobody {
+        unreachable!("the scenario has no clients")
+    }
+
+    fn boast(&self) -> S::Op {
+        unreachable!("the scenario has no faults")
+    }
+}
+
+impl<S: Service> Caller<S> for Nobody {
+    fn driver(&mut self) -> &mut Driver<S> {
+        match *self {}
+    }
+
+    fn look(&mut self, _: Duration) {}
+
+    fn ask(&mut self, _: Duration, _: Task) {}
+
+    fn renew(&mut self, _: Duration, _: ClientSetup, _: &Common) {}
+
+    fn left(&self) -> usize {
+        0
+    }
+}

@@ -1,0 +1,226 @@
+//! JSON of the user's types, in which integers of 64 bits and more are text.
+//!
+//! JavaScript reads every number as a double, so `8816227382550578956` would become `8816227382550579000`.
+//! Types say `u64` or `i64` wherever they stand, so all of them are written as text: `"8816227382550578956"`.
+//! In a request, every integer can be text or a number.
+
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{
+        DeserializeOwned, Error, IntoDeserializer, Unexpected, Visitor,
+        value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer},
+    },
+    forward_to_deserialize_any,
+};
+use serde_json::{Value, ser::Formatter};
+use std::io::{self, Write};
+
+/// Reads a value. The error names the place in the JSON and the problem.
+pub fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
+    let value = Value::deserialize(&mut serde_json::Deserializer::from_slice(text));
+    let value = value.map_err(|error| error.to_string())?;
+    serde_path_to_error::deserialize(Input(value)).map_err(|error| {
+        match error.path().iter().len() {
+            0 => error.inner().to_string(),
+            _ => format!("`{}`: {}", error.path(), error.inner()),
+        }
+    })
+}
+
+/// Writes a value. Errors: JSON has no such value, for example a map with structures as keys.
+pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
+    let mut out = Vec::new();
+    value
+        .serialize(&mut serde_json::Serializer::with_formatter(&mut out, LongNumbers::default()))?;
+    Ok(out)
+}
+
+/// Writes long integers as text. An integer that is the key of an object is text already.
+#[derive(Default)]
+struct LongNumbers {
+    in_text: bool,
+}
+
+impl LongNumbers {
+    fn integer(&self, to: &mut (impl Write + ?Sized), digits: impl ToString) -> io::Result<()> {
+        let quote = if self.in_text { "" } else { "\"" };
+        write!(to, "{quote}{}{quote}", digits.to_string())
+    }
+}
+
+impl Formatter for LongNumbers {
+    fn write_u64<W: Write + ?Sized>(&mut self, to: &mut W, value: u64) -> io::Result<()> {
+        self.integer(to, value)
+    }
+
+    fn write_i64<W: Write + ?Sized>(&mut self, to: &mut W, value: i64) -> io::Result<()> {
+        self.integer(to, value)
+    }
+
+    fn write_u128<W: Write + ?Sized>(&mut self, to: &mut W, value: u128) -> io::Result<()> {
+        self.integer(to, value)
+    }
+
+    fn write_i128<W: Write + ?Sized>(&mut self, to: &mut W, value: i128) -> io::Result<()> {
+        self.integer(to, value)
+    }
+
+    fn begin_string<W: Write + ?Sized>(&mut self, to: &mut W) -> io::Result<()> {
+        self.in_text = true;
+        to.write_all(b"\"")
+    }
+
+    fn end_string<W: Write + ?Sized>(&mut self, to: &mut W) -> io::Result<()> {
+        self.in_text = false;
+        to.write_all(b"\"")
+    }
+}
+
+/// JSON in which an integer can be text, also as the key of an object.
+struct Input(Value);
+
+impl<'de> IntoDeserializer<'de, serde_json::Error> for Input {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+macro_rules! integers {
+    ($($method:ident $visit:ident $type:ty;)*) => {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
+            match &self.0 {
+                Value::String(text) => match text.parse::<$type>() {
+                    Ok(number) => visitor.$visit(number),
+                    Err(_) => Err(Error::invalid_value(Unexpected::Str(text), &visitor)),
+                },
+                _ => self.deserialize_any(visitor),
+            }
+        })*
+    };
+}
+
+impl<'de> Deserializer<'de> for Input {
+    type Error = serde_json::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
+        match self.0 {
+            Value::Array(items) => {
+                let mut items = SeqDeserializer::new(items.into_iter().map(Input));
+                let value = visitor.visit_seq(&mut items)?;
+                items.end().map(|()| value)
+            }
+            Value::Object(fields) => {
+                let fields =
+                    fields.into_iter().map(|(key, value)| (Input(key.into()), Input(value)));
+                let mut fields = MapDeserializer::new(fields);
+                let value = visitor.visit_map(&mut fields)?;
+                fields.end().map(|()| value)
+            }
+            plain => plain.deserialize_any(visitor),
+        }
+    }
+
+    integers! {
+        deserialize_u8 visit_u8 u8;
+        deserialize_u16 visit_u16 u16;
+        deserialize_u32 visit_u32 u32;
+        deserialize_u64 visit_u64 u64;
+        deserialize_u128 visit_u128 u128;
+        deserialize_i8 visit_i8 i8;
+        deserialize_i16 visit_i16 i16;
+        deserialize_i32 visit_i32 i32;
+        deserialize_i64 visit_i64 i64;
+        deserialize_i128 visit_i128 i128;
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
+        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        match self.0 {
+            Value::Object(fields) if fields.len() == 1 => {
+                let fields =
+                    fields.into_iter().map(|(key, value)| (Input(key.into()), Input(value)));
+                visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::new(fields)))
+            }
+            other => other.deserialize_enum(name, variants, visitor),
+        }
+    }
+
+    forward_to_deserialize_any! {
+        bool f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map struct
+        identifier ignored_any
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{collections::BTreeMap, fmt::Debug};
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Id(u64);
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Everything {
+        Nothing,
+        Newtype(Id),
+        Tuple(i64, Option<u64>, String),
+        Struct { small: u32, large: u128, float: f64, map: BTreeMap<u64, Vec<i128>> },
+    }
+
+    fn same<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: T, text: &str) {
+        assert_eq!(String::from_utf8(write(&value).unwrap()).unwrap(), text);
+        assert_eq!(parse::<T>(text.as_bytes()).unwrap(), value);
+    }
+
+    #[test]
+    fn long_integers_are_text_everywhere() {
+        same(Everything::Nothing, r#""Nothing""#);
+        same(Everything::Newtype(Id(u64::MAX)), r#"{"Newtype":"18446744073709551615"}"#);
+        same(Everything::Tuple(-1, Some(2), "3".into()), r#"{"Tuple":["-1","2","3"]}"#);
+        same(Everything::Tuple(0, None, "\"".into()), r#"{"Tuple":["0",null,"\""]}"#);
+        let map = BTreeMap::from([(7, vec![i128::MIN])]);
+        same(
+            Everything::Struct { small: 5, large: u128::MAX, float: 0.5, map },
+            concat!(
+                r#"{"Struct":{"small":5,"large":"340282366920938463463374607431768211455","float":0.5,"#,
+                r#""map":{"7":["-170141183460469231731687303715884105728"]}}}"#,
+            ),
+        );
+    }
+
+    #[test]
+    fn integers_in_requests_can_be_numbers() {
+        let found: Everything = parse(br#"{"Tuple":[-1,2,"3"]}"#).unwrap();
+        assert_eq!(found, Everything::Tuple(-1, Some(2), "3".into()));
+    }
+
+    #[test]
+    fn error_names_the_place_and_the_problem() {
+        let problem = |text: &str| parse::<Everything>(text.as_bytes()).unwrap_err();
+        let number = problem(r#"{"Tuple":["a",null,""]}"#);
+        assert_eq!(number, "`Tuple[0]`: invalid value: string \"a\", expected i64");
+        assert_eq!(problem("{"), "EOF while parsing an object at line 1 column 1");
+        assert!(
+            problem(r#"{"Add":1}"#).contains("unknown variant `Add`, expected one of `Nothing`")
+        );
+        assert!(problem(r#"{"Nothing":null,"Newtype":1}"#).contains("expected"));
+    }
+}

@@ -1,0 +1,18 @@
+//! The HTTP API of a cluster, for programs in any language. `docs/http.md` describes it for users.
+//!
+//! The server is a client of its cluster: each request borrows a session of `sessions`, and any replica can
+//! answer it. So the API of a replica and that of a gateway are the same program.
+
+mod access;
+mod idempotency;
+mod json;
+mod page;
+mod problem;
+mod routes;
+mod seen;
+mod server;
+mod sessions;
+mod watch;
+
+pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, Settings, serve};
+pub use sessions::{ANSWER_WITHIN, SESSIONS_MAX};

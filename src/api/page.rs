@@ -1,0 +1,27 @@
+//! The page on which people browse and edit the keys of a store. Its scripts use the API as any client does.
+
+use axum::{
+    Router,
+    http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE},
+    routing::get,
+};
+use chinwag::runtime::live::{CARDS, STYLE};
+
+/// The page can load only files of the same server, nothing inline, and nothing in a frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The files of the page. They contain no data, so everybody may have them.
+pub fn files() -> Router {
+    let file = |kind: &'static str, text: &'static str| {
+        let headers =
+            [(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (CACHE_CONTROL, "no-cache")];
+        get(move || async move { (headers, text) })
+    };
+    Router::new()
+        .route("/", file("text/html; charset=utf-8", include_str!("page/data.html")))
+        .route("/data.css", file("text/css", include_str!("page/data.css")))
+        .route("/data.js", file("text/javascript", include_str!("page/data.js")))
+        .route("/page.css", file("text/css", STYLE))
+        .route("/cards.js", file("text/javascript", CARDS))
+}

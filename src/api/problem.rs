@@ -1,0 +1,73 @@
+//! Errors as clients of the API get them.
+
+use axum::{
+    http::{StatusCode, header::CONTENT_TYPE},
+    response::{IntoResponse, Response},
+};
+use chinwag::{Refusal, runtime::ClientError};
+use serde::Serialize;
+
+/// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
+#[derive(Debug, Serialize)]
+pub struct Problem {
+    /// The status code of the response.
+    status: u16,
+    /// The kind of the error, for programs.
+    code: &'static str,
+    /// The error and its remedy, for people.
+    message: String,
+    /// Can the update of this request be in effect, now or later?
+    may_take_effect: bool,
+}
+
+impl Problem {
+    /// An error of a request that has no effect.
+    pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        Self { status: status.as_u16(), code, message: message.into(), may_take_effect: false }
+    }
+
+    /// The request has a mistake.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid_request", message)
+    }
+}
+
+impl From<ClientError> for Problem {
+    fn from(error: ClientError) -> Self {
+        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
+        let (status, code) = match &error {
+            ClientError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "request_too_large"),
+            ClientError::AnswerTooLarge { .. } => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "answer_too_large")
+            }
+            ClientError::Refused(reason) => match reason {
+                Refusal::ReadOnly => (unavailable, "read_only"),
+                Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
+                Refusal::Overloaded => (unavailable, "overloaded"),
+                Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+                Refusal::LogFull => (StatusCode::INSUFFICIENT_STORAGE, "log_full"),
+                Refusal::Restored => (StatusCode::GONE, "session_lost"),
+                Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
+                Refusal::OtherVersion { .. } => (unavailable, "other_version"),
+            },
+            ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
+            ClientError::NoAddress(_) => (unavailable, "no_address"),
+            ClientError::EarlierUpdatePending | ClientError::TimedOut => {
+                (StatusCode::GATEWAY_TIMEOUT, "timeout")
+            }
+            ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
+            ClientError::OutcomeUnknown { .. } => (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown"),
+        };
+        let may_take_effect = !error.had_no_effect();
+        Self { may_take_effect, ..Self::new(status, code, error.to_string()) }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).expect("it was made from a status code");
+        let mut body = serde_json::to_vec(&self).expect("text and numbers can be written");
+        body.push(b'\n');
+        (status, [(CONTENT_TYPE, "application/json")], body).into_response()
+    }
+}

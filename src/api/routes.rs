@@ -1,0 +1,244 @@
+//! The requests of the API. `openapi.json` describes them.
+
+use crate::{
+    access::{Rights, Tokens, guard},
+    idempotency::identifier,
+    json, page,
+    problem::Problem,
+    seen::Seen,
+    sessions::Sessions,
+    watch::watch,
+};
+use axum::{
+    Extension, Router,
+    body::{Body, to_bytes},
+    extract::{Path, Query, Request, State},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
+    middleware,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use chinwag::{
+    Order,
+    runtime::{Status, Subscriptions, command::Syntax},
+    services::{Page, StoreOp, StoreQuery},
+};
+use serde::Deserialize;
+use serde_json::json;
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// Bytes of the body of a request.
+pub const BODY_BYTES_MAX: usize = 2 << 20;
+
+/// How long a client can take to send the body of a request.
+pub const BODY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long replicas have to say which updates they have.
+pub const STATUS_WITHIN: Duration = Duration::from_millis(500);
+
+/// The header of queries that reflect every ordered update that was acknowledged before.
+const FRESH: &str = "Chinwag-Fresh";
+
+/// The description of the API, which a test compares with the paths.
+const DESCRIPTION: &str = include_str!("openapi.json");
+
+pub type Api<S> = State<Arc<Sessions<S>>>;
+type Result<T = Response> = std::result::Result<T, Problem>;
+
+/// All paths, for the cluster of these sessions.
+pub fn routes<S: Syntax>(
+    sessions: Sessions<S>,
+    subscriptions: Option<Subscriptions<S>>,
+    tokens: Option<Tokens>,
+) -> Router {
+    let unknown = || async {
+        Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
+    };
+    let method = || async {
+        let why = "this path has no such method: see /v1/openapi.json";
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
+    };
+    Router::new()
+        .route("/v1/update", post(update::<S>))
+        .route("/v1/query", post(query::<S>))
+        .route("/v1/kv", get(entries::<S>))
+        .route("/v1/kv/{*key}", get(read::<S>).put(write::<S>).delete(delete::<S>))
+        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions)))
+        .route("/v1/replicas", get(replicas::<S>))
+        .route("/v1/openapi.json", get(|| async { document("application/json", DESCRIPTION) }))
+        .fallback(unknown)
+        .method_not_allowed_fallback(method)
+        .layer(middleware::from_fn_with_state(tokens.map(Arc::new), guard))
+        .with_state(Arc::new(sessions))
+        .merge(page::files())
+}
+
+fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
+    ([(CONTENT_TYPE, kind)], text)
+}
+
+async fn update<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    request: Request,
+) -> Result {
+    let (head, body) = request.into_parts();
+    let op = json::parse(&content(body).await?).map_err(Problem::invalid)?;
+    change(&api, &rights, &head.headers, op).await
+}
+
+async fn query<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    request: Request,
+) -> Result {
+    let (head, body) = request.into_parts();
+    let query = json::parse(&content(body).await?).map_err(Problem::invalid)?;
+    let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
+    Ok(seen.respond([b"{\"answer\":", &written(&answer)?[..], b"}"].concat()))
+}
+
+/// Sends an update to the cluster.
+async fn change<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    op: S::Op,
+) -> Result {
+    rights.check_write(S::key_of_update(&op))?;
+    let id = identifier(headers, &written(&op)?)?;
+    let mut session = api.begin(id).await?;
+    let seen = Seen::of(headers, &mut session, api.cluster())?;
+    let is_ordered = S::order(&op) != Order::Causal;
+    let done = session.update(op).await?;
+    let mut response = json!({ "id": done.id });
+    if is_ordered {
+        response["position"] = done.ts.ordered().to_string().into();
+    }
+    Ok(seen.after(&session).respond(response.to_string()))
+}
+
+/// Sends a query to the cluster.
+async fn ask<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    query: S::Query,
+) -> Result<(S::Answer, Seen)> {
+    rights.check_read(S::prefix_of_query(&query))?;
+    let mut session = api.begin(None).await?;
+    let seen = Seen::of(headers, &mut session, api.cluster())?;
+    if headers.get(FRESH).is_some_and(|value| value == "true") {
+        session.synchronize().await?;
+    } else if seen.is_nothing() {
+        // Otherwise, a query directly after an update could miss it.
+        session.catch_up().await?;
+    }
+    let answer = session.query(query).await?;
+    Ok((answer, seen.after(&session)))
+}
+
+async fn write<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    Path(key): Path<String>,
+    request: Request,
+) -> Result {
+    let (head, body) = request.into_parts();
+    let value = String::from_utf8(content(body).await?.to_vec())
+        .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
+    let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
+    change(&api, &rights, &head.headers, op).await
+}
+
+async fn delete<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    Path(key): Path<String>,
+    headers: HeaderMap,
+) -> Result {
+    let op = S::store_update(StoreOp::Delete(key)).ok_or_else(no_store::<S>)?;
+    change(&api, &rights, &headers, op).await
+}
+
+async fn read<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    Path(key): Path<String>,
+    headers: HeaderMap,
+) -> Result {
+    let why = format!("key {key:?} has no value");
+    let query = S::store_query(StoreQuery::Get(key)).ok_or_else(no_store::<S>)?;
+    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    match S::is_nothing(&answer) {
+        true => Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response())),
+        false => Ok(seen.respond(written(&answer)?)),
+    }
+}
+
+/// Selects a page of entries.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    #[serde(default)]
+    prefix: String,
+    after: Option<String>,
+    limit: Option<u32>,
+}
+
+async fn entries<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    selection: std::result::Result<Query<Selection>, axum::extract::rejection::QueryRejection>,
+    headers: HeaderMap,
+) -> Result {
+    let selection = selection.map_err(|error| Problem::invalid(error.body_text()))?;
+    let Query(Selection { prefix, after, limit }) = selection;
+    let query = StoreQuery::Entries(Page { prefix, after, limit });
+    let query = S::store_query(query).ok_or_else(no_store::<S>)?;
+    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    Ok(seen.respond(written(&answer)?))
+}
+
+pub fn no_store<S: Syntax>() -> Problem {
+    let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
+    Problem::new(StatusCode::NOT_FOUND, "no_store", why)
+}
+
+/// Tells which replicas have applied everything that the session has seen.
+async fn replicas<S: Syntax>(State(api): Api<S>, headers: HeaderMap) -> Result {
+    let mut session = api.begin(None).await?;
+    let seen = Seen::of(&headers, &mut session, api.cluster())?;
+    let statuses = session.statuses(STATUS_WITHIN).await;
+    let state = |(replica, status): (usize, &Option<Status>)| match status {
+        None => json!({ "replica": replica, "answers": false, "has_session": false }),
+        Some(status) => {
+            let has_session = status.value_ts.covers(session.seen());
+            json!({ "replica": replica, "answers": true, "has_session": has_session })
+        }
+    };
+    let all: Vec<_> = statuses.iter().enumerate().map(state).collect();
+    Ok(seen.respond(json!({ "replicas": all }).to_string()))
+}
+
+fn written(value: &impl serde::Serialize) -> Result<Vec<u8>> {
+    json::write(value).map_err(|error| {
+        let why = format!("the value has no form in JSON: {error}");
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
+    })
+}
+
+async fn content(body: Body) -> Result<axum::body::Bytes> {
+    match timeout(BODY_WITHIN, to_bytes(body, BODY_BYTES_MAX)).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(_)) => {
+            let why = format!("the body is not whole, or has more than {BODY_BYTES_MAX} bytes");
+            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
+        }
+        Err(_) => {
+            let why = format!("the body did not arrive within {BODY_WITHIN:?}");
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The sessions with the cluster that requests borrow.
+//!
+//! An HTTP request brings the updates that its client has seen, in tokens. So any session can serve it, after
+//! [`AsyncClient::restart`]. Replicas store an entry for every session that ever was, which is the reason for
+//! keeping a few instead of making one for each request.
+
+use crate::problem::Problem;
+use axum::http::StatusCode;
+use chinwag::{
+    FrontEndId, RequestId, Serial, Service,
+    runtime::{AsyncClient, Config, udp},
+};
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+/// How many requests are sent to the cluster at the same time. Others wait for their turn.
+pub const SESSIONS_MAX: usize = 256;
+
+/// How long a request waits for the cluster, and before that for its turn.
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The sessions of one server.
+pub struct Sessions<S: Service> {
+    config: Config,
+    idle: Mutex<Vec<Own<S>>>,
+    turns: Arc<Semaphore>,
+}
+
+struct Own<S: Service> {
+    client: AsyncClient<S>,
+    next: RequestId,
+}
+
+/// A session in use, which has seen nothing at first.
+pub struct Session<S: Service> {
+    own: Option<Own<S>>,
+    home: Arc<Sessions<S>>,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl<S: Service> Sessions<S> {
+    pub fn new(config: Config) -> Self {
+        Self { config, idle: Mutex::default(), turns: Arc::new(Semaphore::new(SESSIONS_MAX)) }
+    }
+
+    /// The name of the cluster.
+    pub fn cluster(&self) -> &str {
+        &self.config.cluster
+    }
+
+    /// Borrows a session. Its next request has the identifier `id`, or else a new one.
+    pub async fn begin(self: &Arc<Self>, id: Option<RequestId>) -> Result<Session<S>, Problem> {
+        let turn = timeout(ANSWER_WITHIN, Arc::clone(&self.turns).acquire_owned()).await;
+        let Ok(Ok(turn)) = turn else {
+            let why = format!(
+                "{SESSIONS_MAX} requests are in progress here, which is the limit. Try again later"
+            );
+            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why));
+        };
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let mut own = match idle {
+            Some(own) => own,
+            None => self.connect().await.map_err(|error| {
+                let why = format!("the server has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?,
+        };
+        own.client.restart(id.unwrap_or(own.next));
+        own.next.serial.number += 1;
+        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn })
+    }
+
+    async fn connect(&self) -> std::io::Result<Own<S>> {
+        let front_end = udp::random_front_end()?;
+        let (zero, config) = (self.config.group().zero(), &self.config);
+        let client = AsyncClient::connect(config, (front_end, 0), zero, ANSWER_WITHIN).await?;
+        Ok(Own { client, next: first(front_end) })
+    }
+}
+
+fn first(front_end: FrontEndId) -> RequestId {
+    RequestId { front_end, serial: Serial::default() }
+}
+
+impl<S: Service> Deref for Session<S> {
+    type Target = AsyncClient<S>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.own.as_ref().expect("it is there until the session is dropped").client
+    }
+}
+
+impl<S: Service> DerefMut for Session<S> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.own.as_mut().expect("it is there until the session is dropped").client
+    }
+}
+
+impl<S: Service> Drop for Session<S> {
+    fn drop(&mut self) {
+        let mut idle = self.home.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.extend(self.own.take());
+    }
+}

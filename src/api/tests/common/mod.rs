@@ -1,0 +1,96 @@
+//! Replicas and the HTTP API in this process, and requests to it.
+
+use chinwag::runtime::{Config, Server, Start, command::Syntax, udp};
+use chinwag_api::Settings;
+use serde_json::Value;
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+/// The API on any port of loopback, for everybody on this machine.
+pub fn open_to_all() -> Settings {
+    let address = (Ipv4Addr::LOCALHOST, 0).into();
+    Settings { address, tokens: None, certificate: None, private_key: None }
+}
+
+/// Replicas, each with its API. They end with it.
+pub struct Cluster {
+    pub urls: Vec<String>,
+    pub configs: Vec<Config>,
+    stop: Vec<Arc<AtomicBool>>,
+    _directory: tempfile::TempDir,
+}
+
+/// A response.
+#[derive(Debug)]
+pub struct Reply {
+    pub status: u16,
+    pub session: String,
+    pub cookies: Vec<String>,
+    pub body: Value,
+}
+
+impl Cluster {
+    pub fn start<S: Syntax>(replicas: u16, settings: &Settings) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses: Vec<_> =
+            udp::free_addresses(replicas).unwrap().iter().map(SocketAddr::to_string).collect();
+        let (mut urls, mut configs, mut stop) = (Vec::new(), Vec::new(), Vec::new());
+        for id in 0..replicas {
+            let path = directory.path().join(format!("rm{id}.toml"));
+            let text = format!(
+                "cluster = 'api'\nservice = '{}'\nreplicas = {addresses:?}\n\
+                 [replica]\nid = {id}\ndata_dir = 'rm{id}'\ngossip_interval_ms = 20",
+                S::name()
+            );
+            fs::write(&path, text).unwrap();
+            let config = Config::read(&path).unwrap();
+            let start = Start { init: true, ..Start::default() };
+            let server = Server::<S>::start(config.clone(), start).unwrap();
+            stop.push(server.stop_flag());
+            let subscriptions = Some(server.subscriptions());
+            thread::spawn(|| server.run());
+            urls.push(chinwag_api::serve(config.clone(), settings, subscriptions).unwrap());
+            configs.push(config);
+        }
+        Self { urls, configs, stop, _directory: directory }
+    }
+
+    /// Sends a request such as `POST update` to the API of a replica, with these headers.
+    pub fn ask(&self, at: usize, what: &str, headers: &[(&str, &str)], body: &str) -> Reply {
+        let (method, path) = what.split_once(' ').unwrap();
+        let mut request =
+            ureq::http::Request::builder().method(method).uri(format!("{}/{path}", self.urls[at]));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let agent = ureq::Agent::config_builder()
+            .http_status_as_error(false)
+            .allow_non_standard_methods(true)
+            .timeout_global(Some(Duration::from_secs(60)))
+            .build()
+            .new_agent();
+        let mut response = agent.run(request.body(body.to_string()).unwrap()).unwrap();
+        let all = |name| {
+            let found = response.headers().get_all(name).iter();
+            found.map(|value| value.to_str().unwrap().to_string()).collect::<Vec<_>>()
+        };
+        let (session, cookies) = (all("Chinwag-Session").concat(), all("Set-Cookie"));
+        let body = response.body_mut().read_to_string().unwrap();
+        let body = serde_json::from_str(&body).unwrap_or_else(|_| panic!("{what}: {body:?}"));
+        Reply { status: response.status().as_u16(), session, cookies, body }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.stop.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
+    }
+}

@@ -1,0 +1,77 @@
+//! The paths for the store, and the description of all paths.
+
+use crate::common::{Cluster, open_to_all};
+use chinwag::services::Store;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+#[test]
+fn keys_have_paths() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let mut session = String::new();
+    let mut ask = |at, what: &str, body: &str| {
+        let reply = cluster.ask(at, what, &[("Chinwag-Session", &session)], body);
+        session = reply.session;
+        (reply.status, reply.body)
+    };
+    let text = |text: &str| json!([{ "text": text }]);
+
+    for key in ["a/door", "a/%C3%BC%2F%3F", "b"] {
+        assert_eq!(ask(0, &format!("PUT kv/{key}"), "open").0, 200);
+    }
+    assert_eq!(ask(1, "GET kv/a/door", ""), (200, json!({ "values": text("open") })));
+    let page = |key: &str| json!({ "entries": [[key, text("open")]] });
+    assert_eq!(ask(0, "GET kv?prefix=a/&limit=1", "").1, page("a/door"));
+    assert_eq!(ask(0, "GET kv?prefix=a/&after=a/door", "").1, page("a/ü/?"));
+    assert_eq!(ask(0, "GET kv?limit=many", "").0, 400);
+
+    assert_eq!(ask(0, "DELETE kv/a/door", "").0, 200);
+    let (status, body) = ask(1, "GET kv/a/door", "");
+    assert_eq!((status, &body["code"]), (404, &json!("no_value")));
+}
+
+#[test]
+fn replicas_tell_whether_they_have_the_updates_of_a_session() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let session = cluster.ask(0, "PUT kv/door", &[], "open").session;
+    let end = Instant::now() + Duration::from_secs(60);
+    let both = json!([
+        { "replica": 0, "answers": true, "has_session": true },
+        { "replica": 1, "answers": true, "has_session": true },
+    ]);
+    let ask = || cluster.ask(0, "GET replicas", &[("Chinwag-Session", &session)], "").body;
+    while ask() != json!({ "replicas": both }) {
+        assert!(Instant::now() < end, "{}", ask());
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn description_has_every_path_and_method() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let description = cluster.ask(0, "GET openapi.json", &[], "").body;
+    let paths = description["paths"].as_object().unwrap();
+
+    let routes = include_str!("../routes.rs").split(".route(\"").skip(1);
+    let routes = routes.filter_map(|rest| rest.split('"').next());
+    let routes: BTreeSet<_> = routes.map(|path| path.replace("{*", "{")).collect();
+    assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), routes);
+
+    for (path, described) in paths {
+        for method in ["get", "put", "post", "delete"] {
+            let path = path.strip_prefix("/v1/").unwrap().replace("{key}", "door");
+            let what = format!("{} {path}", method.to_uppercase());
+            let exists = cluster.ask(0, &what, &[], "").status != 405;
+            assert_eq!(described.get(method).is_some(), exists, "{what}");
+        }
+    }
+    let problem = &description["components"]["schemas"]["Problem"];
+    let fields: Vec<_> =
+        problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let found = cluster.ask(0, "GET nothing", &[], "").body;
+    assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
+}

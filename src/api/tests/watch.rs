@@ -1,0 +1,51 @@
+//! Changes as server-sent events.
+
+use crate::common::{Cluster, open_to_all};
+use chinwag::services::Store;
+use serde_json::{Value, json};
+use std::{
+    io::{BufRead, BufReader},
+    time::Duration,
+};
+
+/// The events of one connection: the position and the content of each.
+fn events(
+    cluster: &Cluster,
+    at: usize,
+    what: &str,
+) -> impl Iterator<Item = (String, Value)> + use<> {
+    let agent = ureq::Agent::config_builder()
+        .timeout_recv_body(Some(Duration::from_secs(60)))
+        .build()
+        .new_agent();
+    let response = agent.get(format!("{}/watch?{what}", cluster.urls[at])).call().unwrap();
+    let lines = BufReader::new(response.into_body().into_reader()).lines();
+    let mut fields = lines.map(Result::unwrap).filter_map(|line| {
+        line.split_once(": ").map(|(name, value)| (name.to_string(), value.to_string()))
+    });
+    std::iter::from_fn(move || {
+        let mut next = |name| Some(fields.find(|field| field.0 == name)?.1);
+        Some((next("id")?, serde_json::from_str(&next("data")?).unwrap()))
+    })
+}
+
+#[test]
+fn watcher_gets_each_change_and_resumes_at_another_replica() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let put = |value| cluster.ask(0, "PUT kv/door", &[], value);
+    let answer = |value: &str| json!({ "values": [{ "text": value }] });
+
+    let mut first = events(&cluster, 0, "key=door");
+    assert_eq!(first.next().unwrap().1["answer"], json!({ "values": [] }));
+    put("open");
+    let (position, event) = first.next().unwrap();
+    assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("open")));
+    assert_eq!(event["updates"][0]["op"], json!({ "put": { "key": "door", "value": "open" } }));
+    drop(first);
+
+    put("shut");
+    let mut second = events(&cluster, 1, &format!("key=door&since={position}"));
+    let event = second.next().unwrap().1;
+    assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("shut")));
+    assert_eq!(event["updates"].as_array().unwrap().len(), 1);
+}

@@ -1,0 +1,100 @@
+//! `GET /v1/watch`: the changes of an answer, as server-sent events.
+
+use crate::{
+    access::Rights,
+    json,
+    problem::Problem,
+    routes::{Api, no_store},
+    seen::Seen,
+};
+use axum::{
+    Extension,
+    extract::{Query, State, rejection::QueryRejection},
+    http::{HeaderMap, StatusCode},
+    response::{
+        IntoResponse, Response, Sse,
+        sse::{Event, KeepAlive},
+    },
+};
+use chinwag::{
+    runtime::{Since, SubscribeError, Subscription, Subscriptions, command::Syntax},
+    services::{Page, StoreQuery},
+};
+use futures_util::{Stream, stream::unfold};
+use serde::Deserialize;
+use std::convert::Infallible;
+
+/// The header in which a browser repeats the position of the last event, when it connects again.
+const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The query to watch, and the position from which to continue.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Watched {
+    query: Option<String>,
+    key: Option<String>,
+    prefix: Option<String>,
+    since: Option<String>,
+}
+
+impl Watched {
+    fn query<S: Syntax>(self) -> Result<S::Query, Problem> {
+        let of_store = |query| S::store_query(query).ok_or_else(no_store::<S>);
+        match (self.query, self.key, self.prefix) {
+            (Some(query), None, None) => json::parse(query.as_bytes()).map_err(Problem::invalid),
+            (None, Some(key), None) => of_store(StoreQuery::Get(key)),
+            (None, None, Some(prefix)) => {
+                of_store(StoreQuery::Entries(Page { prefix, ..Page::default() }))
+            }
+            _ => Err(Problem::invalid("name one of `query`, `key` and `prefix`")),
+        }
+    }
+}
+
+/// Sends an event for the current answer, and then for every later change.
+pub async fn watch<S: Syntax>(
+    State(api): Api<S>,
+    Extension(rights): Extension<Rights>,
+    Extension(subscriptions): Extension<Option<Subscriptions<S>>>,
+    watched: Result<Query<Watched>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Some(subscriptions) = subscriptions else {
+        let why = "a gateway cannot follow changes: use the HTTP API of a replica";
+        return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "no_watch", why));
+    };
+    let Query(watched) = watched.map_err(|error| Problem::invalid(error.body_text()))?;
+    let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+    let since = match last.or(watched.since.as_deref()) {
+        Some(position) => {
+            let position = position.parse();
+            Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
+        }
+        None => {
+            let mut session = api.begin(None).await?;
+            Seen::of(&headers, &mut session, api.cluster())?;
+            Since::Session(session.token())
+        }
+    };
+    let query = watched.query::<S>()?;
+    rights.check_read(S::prefix_of_query(&query))?;
+    let subscription = subscriptions.subscribe(query, since).map_err(|error| match error {
+        SubscribeError::Token(_) => Problem::invalid(format!("since: {error}")),
+        SubscribeError::TooMany => {
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
+        }
+    })?;
+    Ok(Sse::new(events(subscription)).keep_alive(KeepAlive::default()).into_response())
+}
+
+/// Ends when the replica stops, or when an answer has no form in JSON.
+fn events<S: Syntax>(
+    subscription: Subscription<S>,
+) -> impl Stream<Item = Result<Event, Infallible>> {
+    unfold(subscription, |mut subscription| async {
+        let notification = subscription.next().await?;
+        let data = String::from_utf8(json::write(&*notification).ok()?).ok()?;
+        let event = Event::default().id(notification.position.to_string()).data(data);
+        Some((Ok(event), subscription))
+    })
+}

@@ -1,0 +1,397 @@
+//! Identifiers, log records, and all messages of the protocol.
+//!
+//! | message | from | to |
+//! |---|---|---|
+//! | `Update`, `Query` | client | replica |
+//! | `UpdateReply`, `QueryReply`, `Refused` | replica | client |
+//! | `Gossip`, `Pull`, `Sequencing` | replica | replica |
+//! | `Tell` | client | client |
+
+use super::{ReplicaId, RequestId, Sequencing, Service, ServiceTypes, Timestamp};
+use crate::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
+
+/// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FrontEndId(pub u64);
+
+/// The number of a request among all requests of its client.
+///
+/// A client that has lost its state returns with a higher incarnation, and never uses a number twice.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Serial {
+    /// Increased at least by one whenever the client starts without its old state.
+    pub incarnation: u32,
+    /// Increased by one with each request of an incarnation.
+    pub number: u64,
+}
+
+/// The identity of a log record: the replica that made it, and its number there.
+///
+/// An update that several replicas have accepted has several records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RecordKey {
+    /// The replica that accepted the update.
+    pub origin: ReplicaId,
+    /// The entry of `origin` in the timestamp of the record. The first record of each replica has 1.
+    pub seq: u64,
+}
+
+/// A request to change the data.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Update<S: Service> {
+    /// The identifier of the request.
+    pub id: RequestId,
+    /// The client will never again send a request before this one. At most `id.serial`.
+    pub acknowledged: Serial,
+    /// The dependencies: everything that the client had seen.
+    pub prev: Timestamp,
+    /// The operation.
+    pub op: S::Op,
+}
+
+/// An update in the log of a replica.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct LogRecord<S: Service> {
+    /// The replica that accepted the update.
+    pub origin: ReplicaId,
+    /// `prev` with the entry of `origin` replaced by that replica's own count.
+    ///
+    /// If the origin had raised its barrier, the timestamp also covers the ordered update at that position:
+    /// see [`Votes::barrier`](super::Votes::barrier).
+    pub ts: Timestamp,
+    /// The request itself.
+    pub update: Update<S>,
+}
+
+impl<S: Service> LogRecord<S> {
+    /// Returns the identity of the record.
+    pub fn key(&self) -> RecordKey {
+        RecordKey { origin: self.origin, seq: self.ts.get(self.origin) }
+    }
+
+    /// Returns the ordered update that must be applied before this causal one, because its origin had raised
+    /// the barrier.
+    pub fn awaited_barrier(&self, value_ts: &Timestamp) -> Option<RecordKey> {
+        let origin = ReplicaId::SEQUENCER;
+        let is_behind = self.origin != origin && self.ts.ordered() > value_ts.ordered();
+        is_behind.then(|| RecordKey { origin, seq: self.ts.ordered() })
+    }
+
+    /// Returns whether the timestamp follows from the dependencies.
+    pub fn is_stamped(&self) -> bool {
+        let (prev, ordered) = (&self.update.prev, self.ts.ordered());
+        prev.ordered() <= ordered
+            && self.ts == prev.with(self.origin, self.key().seq).with(ReplicaId::SEQUENCER, ordered)
+    }
+}
+
+/// A gossip message, or a fragment of one.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Gossip<S: Service> {
+    /// Records that the receiver may lack, in ascending order of [`LogRecord::key`].
+    pub log: Vec<Arc<LogRecord<S>>>,
+    /// The replica timestamp of the sender, if `complete`. Otherwise only the records in `log`, because a
+    /// fragment must not claim records that it does not carry.
+    pub ts: Timestamp,
+    /// Whether this is the only or the last fragment.
+    pub complete: bool,
+    /// The sender needs an acknowledgement, and will repeat the message until it gets one.
+    pub asks: bool,
+    /// The timestamp table of the sender, if it forwards gossip for others. Otherwise empty.
+    pub table: Vec<Timestamp>,
+    /// The number of replacements that the sender has recorded. It is not encoded, because clusters with
+    /// different numbers ignore each other's datagrams.
+    pub epoch: u16,
+}
+
+impl<S: Service> Gossip<S> {
+    /// Cuts a message into fragments, in order, so that the sizes of the records in each add up to at most
+    /// `room`.
+    ///
+    /// A larger record gets a fragment of its own. Replicas refuse such updates before they reach the log.
+    pub fn fragments(self, room: usize, size: impl Fn(&LogRecord<S>) -> usize) -> Vec<Self> {
+        let (mut cut, mut log, mut taken) = (Vec::new(), Vec::new(), 0_usize);
+        for record in &self.log {
+            let size = size(record);
+            if !log.is_empty() && taken.saturating_add(size) > room {
+                cut.push(self.fragment(std::mem::take(&mut log)));
+                taken = 0;
+            }
+            taken = taken.saturating_add(size);
+            log.push(Arc::clone(record));
+        }
+        cut.push(Self { log, ..self });
+        cut
+    }
+
+    /// Returns a fragment that is not the last one. It claims only the records that it carries.
+    fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
+        let mut ts = Timestamp::zero(self.ts.len());
+        log.iter().for_each(|record| ts.set(record.origin, record.key().seq));
+        Self { log, ts, complete: false, table: Vec::new(), ..*self }
+    }
+}
+
+/// The reason why a replica refuses a request. Each one means that nothing was recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Refusal {
+    /// A read-only replica accepts no updates. Any other replica does.
+    ReadOnly,
+    /// The request depends on an update of this replica that it does not have. Either the client is wrong, or
+    /// the replica has lost data.
+    MissingDependency,
+    /// Too many requests are waiting here. Try again later, or at another replica.
+    Overloaded,
+    /// There is no room in the journal. Try again later, or at another replica.
+    DiskFull,
+    /// The log has reached the driver's limit, because a member is absent for which the records are kept.
+    /// Trying again helps when that member is back or replaced.
+    LogFull,
+    /// The request builds on updates that are lost: the cluster was restored from an older backup. No
+    /// replica manager will ever take it.
+    Restored,
+    /// The request has data of other types than the replica can read.
+    OtherVersion {
+        /// The types of the client.
+        client: ServiceTypes,
+        /// The types of the replica.
+        replica: ServiceTypes,
+    },
+    /// The replica knows another update with the same key: see [`RequestId::of_key`].
+    KeyReused,
+}
+
+/// All messages of the protocol.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub enum Message<S: Service> {
+    /// A client changes data.
+    Update(Update<S>),
+    /// An update is in the log. The client merges `ts` into its timestamp.
+    UpdateReply {
+        /// The request that is answered.
+        id: RequestId,
+        /// Covers every record of the update that the replica has.
+        ts: Timestamp,
+        /// The decided operation, if the update is an ordered one. See [`Service::decide`].
+        decided: Option<S::Op>,
+    },
+    /// A client reads data.
+    Query {
+        /// The identifier of the query.
+        id: RequestId,
+        /// The dependencies, which the answer must reflect.
+        prev: Timestamp,
+        /// The content of the query.
+        query: S::Query,
+    },
+    /// The answer to a query.
+    QueryReply {
+        /// The request that is answered.
+        id: RequestId,
+        /// The value timestamp at the time of the answer.
+        ts: Timestamp,
+        /// The answer.
+        answer: S::Answer,
+    },
+    /// The replica refuses the request.
+    Refused {
+        /// The request that is answered.
+        id: RequestId,
+        /// The reason.
+        reason: Refusal,
+    },
+    /// Records, and the replica timestamp of the sender.
+    Gossip(Gossip<S>),
+    /// A replica lacks a record, and asks for all records that it does not have.
+    Pull {
+        /// The replica timestamp of the sender.
+        replica_ts: Timestamp,
+    },
+    /// A step of the vote on ordered updates.
+    Sequencing(Sequencing<S>),
+    /// A message from one client to another, with the timestamp of its sender.
+    Tell {
+        /// Everything that the sender had seen.
+        ts: Timestamp,
+        /// The content, which the protocol does not interpret.
+        body: Vec<u8>,
+    },
+}
+
+impl<S: Service> Message<S> {
+    /// Returns the kind of the message, for counters and diagrams.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Message::Update(_) => "update",
+            Message::UpdateReply { .. } => "update reply",
+            Message::Query { .. } => "query",
+            Message::QueryReply { .. } => "query reply",
+            Message::Refused { .. } => "refused",
+            Message::Gossip(_) => "gossip",
+            Message::Pull { .. } => "pull",
+            Message::Sequencing(Sequencing::Forward(_)) => "forward",
+            Message::Sequencing(Sequencing::NewView { .. }) => "new view",
+            Message::Sequencing(Sequencing::Joined { .. }) => "joined",
+            Message::Sequencing(Sequencing::Propose(_)) => "propose",
+            Message::Sequencing(Sequencing::Accepted { .. }) => "accepted",
+            Message::Sequencing(Sequencing::Chosen { .. }) => "chosen",
+            Message::Sequencing(Sequencing::RaiseBarrier { .. }) => "raise barrier",
+            Message::Sequencing(Sequencing::BarrierRaised { .. }) => "barrier raised",
+            Message::Tell { .. } => "tell",
+        }
+    }
+}
+
+impl<S: Hashable> Message<S> {
+    /// Compares in an arbitrary total order, for sorting only.
+    pub fn total_cmp(&self, other: &Self) -> Ordering {
+        use Message::*;
+        match (self, other) {
+            (Update(a), Update(b)) => update_cmp(a, b),
+            (
+                UpdateReply { id: a, ts: x, decided: p },
+                UpdateReply { id: b, ts: y, decided: q },
+            ) => a.cmp(b).then_with(|| x.total_cmp(y)).then_with(|| p.cmp(q)),
+            (Query { id: a, prev: x, query: p }, Query { id: b, prev: y, query: q }) => {
+                a.cmp(b).then_with(|| x.total_cmp(y)).then_with(|| p.cmp(q))
+            }
+            (QueryReply { id: a, ts: x, answer: p }, QueryReply { id: b, ts: y, answer: q }) => {
+                a.cmp(b).then_with(|| x.total_cmp(y)).then_with(|| p.cmp(q))
+            }
+            (Refused { id: a, reason: p }, Refused { id: b, reason: q }) => (a, p).cmp(&(b, q)),
+            (Gossip(a), Gossip(b)) => gossip_cmp(a, b),
+            (Pull { replica_ts: a }, Pull { replica_ts: b }) => a.total_cmp(b),
+            (Sequencing(a), Sequencing(b)) => a.total_cmp(b),
+            (Tell { ts: a, body: p }, Tell { ts: b, body: q }) => {
+                a.total_cmp(b).then_with(|| p.cmp(q))
+            }
+            _ => self.kind().cmp(other.kind()),
+        }
+    }
+}
+
+pub(super) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
+    (a.id, a.acknowledged, &a.op)
+        .cmp(&(b.id, b.acknowledged, &b.op))
+        .then_with(|| a.prev.total_cmp(&b.prev))
+}
+
+fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
+    let tables = || {
+        let pairs = a.table.iter().zip(&b.table).map(|(x, y)| x.total_cmp(y));
+        pairs.fold(a.table.len().cmp(&b.table.len()), Ordering::then)
+    };
+    let records = || records_cmp(&a.log, &b.log);
+    (a.epoch, a.complete, a.asks)
+        .cmp(&(b.epoch, b.complete, b.asks))
+        .then_with(|| a.ts.total_cmp(&b.ts))
+        .then_with(records)
+        .then_with(tables)
+}
+
+pub(super) fn records_cmp<S: Hashable>(
+    a: &[Arc<LogRecord<S>>],
+    b: &[Arc<LogRecord<S>>],
+) -> Ordering {
+    let pairs = a.iter().zip(b).map(|(x, y)| {
+        let origins = x.origin.cmp(&y.origin);
+        origins.then_with(|| x.ts.total_cmp(&y.ts)).then_with(|| update_cmp(&x.update, &y.update))
+    });
+    pairs.fold(a.len().cmp(&b.len()), Ordering::then)
+}
+
+/// For each client, the number below which all requests are finished: see [`Update::acknowledged`].
+pub type Watermarks = BTreeMap<FrontEndId, Serial>;
+
+/// `fe0`.
+impl fmt::Debug for FrontEndId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "fe{}", self.0)
+    }
+}
+
+/// `#3`, or `#2.3` in the second incarnation after the first.
+impl fmt::Debug for Serial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.incarnation {
+            0 => write!(f, "#{}", self.number),
+            n => write!(f, "#{n}.{}", self.number),
+        }
+    }
+}
+
+/// `rm1:2`.
+impl fmt::Debug for RecordKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}:{}", self.origin, self.seq)
+    }
+}
+
+/// `fe0#3 Add(1) after [0,0]`.
+impl<S: Service> fmt::Debug for Update<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)
+    }
+}
+
+/// `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
+impl<S: Service> fmt::Debug for LogRecord<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?} {:?}", self.key(), self.ts, self.update)
+    }
+}
+
+/// `gossip [2,0] +1 {rm0:2}`; a fragment that is not the last has `..` after its timestamp.
+impl<S: Service> fmt::Debug for Gossip<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let more = if self.complete { "" } else { ".." };
+        write!(f, "gossip {:?}{more}", self.ts)?;
+        if !self.log.is_empty() {
+            let keys: Vec<_> = self.log.iter().map(|r| r.key()).collect();
+            write!(f, " +{} {keys:?}", keys.len())?;
+        }
+        if self.asks {
+            f.write_str(" (asks)")?;
+        }
+        if !self.table.is_empty() {
+            write!(f, " table {:?}", self.table)?;
+        }
+        Ok(())
+    }
+}
+
+impl<S: Service> fmt::Debug for Message<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Message::Update(update) => write!(f, "update {update:?}"),
+            Message::UpdateReply { id, ts, decided: None } => write!(f, "reply {id:?} at {ts:?}"),
+            Message::UpdateReply { id, ts, decided: Some(op) } => {
+                write!(f, "reply {id:?} {op:?} at {ts:?}")
+            }
+            Message::Query { id, prev, query } => {
+                write!(f, "query {id:?} {query:?} after {prev:?}")
+            }
+            Message::QueryReply { id, ts, answer } => {
+                write!(f, "answer {id:?} {answer:?} at {ts:?}")
+            }
+            Message::Refused { id, reason } => write!(f, "refused {id:?} {reason:?}"),
+            Message::Gossip(gossip) => gossip.fmt(f),
+            Message::Pull { replica_ts } => write!(f, "pull beyond {replica_ts:?}"),
+            Message::Sequencing(message) => message.fmt(f),
+            Message::Tell { ts, body } => {
+                write!(f, "tell {:?} at {ts:?}", String::from_utf8_lossy(body))
+            }
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! The durable state of a replica, and the only way to change it.
+//!
+//! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
+//! the state.
+
+mod converting;
+mod restoring;
+
+pub use restoring::{RESTORES_MAX, Restore};
+
+use super::{
+    AppliedUpdate, FrontEndId, LogRecord, ProcessedRecord, Proposal, RecordKey, ReplicaId,
+    RequestId, Rules, Serial, Service, Timestamp, View, Votes, Watermarks,
+    pending::Pending,
+    rules::{Forgetting, Known},
+};
+use crate::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// A change of the durable state, as the journal contains it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub enum Change<S: Service> {
+    /// New records, from a client or from gossip, together with the new replica timestamp.
+    Log {
+        /// The replica timestamp afterwards.
+        replica_ts: Timestamp,
+        /// The records, in ascending order.
+        records: Vec<Arc<LogRecord<S>>>,
+    },
+    /// Records that every replica has, and that this one has applied, leave the log.
+    Discard {
+        /// The last discarded record of each origin.
+        upto: Timestamp,
+    },
+    /// The replica has joined a view of the vote on ordered updates.
+    Join {
+        /// The view.
+        view: View,
+    },
+    /// The replica has accepted a proposal of ordered updates.
+    Accept {
+        /// The proposal.
+        proposal: Arc<Proposal<S>>,
+    },
+    /// The replica has raised its barrier, because an immediate update follows.
+    RaiseBarrier {
+        /// The position of the immediate update.
+        position: u64,
+    },
+}
+
+/// The data with its log and timestamps.
+///
+/// The fields are private, because [`Replica::commit`] is the only way to change them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Replica<S: Service> {
+    /// The data.
+    value: S,
+    /// The merged timestamps of all applied records. `replica_ts` covers it.
+    value_ts: Timestamp,
+    /// For each origin, the number of its records that have arrived, without gaps.
+    replica_ts: Timestamp,
+    /// Exactly the records with `discarded < seq <= replica_ts`.
+    log: BTreeMap<RecordKey, Arc<LogRecord<S>>>,
+    /// The records in the log that are blocked, with their missing dependencies.
+    pending: Pending,
+    /// The deduplication table: applied updates, each with the merged timestamps of its applied records.
+    ///
+    /// A repeated update is answered with this timestamp.
+    executed: BTreeMap<RequestId, Timestamp>,
+    /// For each client, the number below which all requests are finished. New requests below it are refused.
+    finished: Watermarks,
+    /// The records that have left the log. Every replica had them at that moment, so this is also a lower
+    /// bound for the replica timestamp of every member.
+    discarded: Timestamp,
+    /// From which backups the cluster was restored, the oldest first.
+    restores: Vec<Restore>,
+    /// Promises in the vote on ordered updates.
+    votes: Votes<S>,
+    /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
+    decided: BTreeMap<RequestId, S::Op>,
+}
+
+impl<S: Service> Replica<S> {
+    /// Creates the initial state for a cluster with this number of replicas that accept updates.
+    pub fn empty(entries: usize) -> Self {
+        let zero = Timestamp::zero(entries);
+        Self {
+            value: S::default(),
+            value_ts: zero.clone(),
+            replica_ts: zero.clone(),
+            log: BTreeMap::new(),
+            pending: Pending::default(),
+            executed: BTreeMap::new(),
+            finished: Watermarks::new(),
+            discarded: zero,
+            restores: Vec::new(),
+            votes: Votes::default(),
+            decided: BTreeMap::new(),
+        }
+    }
+
+    /// Makes one change, and applies all updates that become ready.
+    pub fn commit(&mut self, rules: &Rules, change: &Change<S>) {
+        self.commit_noting(rules, change, &mut Vec::new());
+    }
+
+    /// Makes one change, as [`Replica::commit`] does, and adds the processed records to `processed`.
+    pub fn commit_noting(
+        &mut self,
+        rules: &Rules,
+        change: &Change<S>,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        match change {
+            Change::Log { replica_ts, records } => {
+                self.replica_ts = replica_ts.clone();
+                for record in records {
+                    self.add(rules, record);
+                }
+                self.execute(rules, records.iter().map(|r| r.key()).collect(), processed);
+            }
+            Change::Discard { upto } => self.discard(rules, upto),
+            Change::Join { view } => self.votes.view = *view,
+            Change::RaiseBarrier { position } => self.votes.barrier = *position,
+            Change::Accept { proposal } => {
+                self.votes.view = proposal.ballot.view;
+                self.votes.accepted = Some(Arc::clone(proposal));
+            }
+        }
+    }
+
+    fn add(&mut self, rules: &Rules, record: &Arc<LogRecord<S>>) {
+        let finished = self.finished.entry(record.update.id.front_end).or_default();
+        *finished = (*finished).max(record.update.acknowledged);
+        self.log.insert(record.key(), Arc::clone(record));
+        self.pending.add(record.key(), record.update.id);
+        self.forget(rules, record, false);
+    }
+
+    /// Applies all updates whose dependencies are met, in causal order, until none is left.
+    ///
+    /// This is part of a single change, so no query sees an intermediate value. `candidates` are blocked
+    /// records that are not in the index of missing dependencies yet.
+    fn execute(
+        &mut self,
+        rules: &Rules,
+        mut candidates: Vec<RecordKey>,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        // Ascending rank respects causality. If another blocked record comes before this one, its
+        // dependencies are smaller, so it is in the set as well and is applied first.
+        let mut ready = BTreeSet::new();
+        loop {
+            for key in candidates.drain(..) {
+                let Some(record) = self.log.get(&key) else { continue };
+                let prev = &record.update.prev;
+                let behind_barrier = || record.awaited_barrier(&self.value_ts);
+                let awaited = rules.awaits(prev, &self.value_ts, &self.replica_ts);
+                match awaited.or_else(behind_barrier) {
+                    Some(awaited) => self.pending.wait(key, awaited),
+                    None => drop(ready.insert((rules.rank(prev, key), key))),
+                }
+            }
+            let Some((_, key)) = ready.pop_first() else { return };
+            let before = self.value_ts.clone();
+            processed.push(self.run(rules, key));
+            if rules.runs_to_fixpoint() {
+                candidates = self.pending.wake(&before, &self.value_ts);
+            }
+        }
+    }
+
+    fn run(&mut self, rules: &Rules, key: RecordKey) -> ProcessedRecord<S> {
+        let record = Arc::clone(&self.log[&key]);
+        let super::Update { id, op, prev, .. } = &record.update;
+        let (id, ts) = (*id, &record.ts);
+        self.pending.remove(key, id);
+        let executed = self.executed.contains_key(&id);
+        let fresh = rules.is_fresh(executed, ts, &self.value_ts);
+        let update = AppliedUpdate { op, id, prev, ts };
+        if fresh {
+            self.value.apply(update);
+        } else {
+            self.value.merge_duplicate(update);
+        }
+        self.executed.entry(id).or_insert_with(|| ts.clone()).merge(ts);
+        if key.origin == ReplicaId::SEQUENCER {
+            self.decided.insert(id, op.clone());
+        }
+        rules.reflect(&mut self.value_ts, ts, fresh, &self.replica_ts);
+        ProcessedRecord { record, is_first: fresh }
+    }
+
+    fn discard(&mut self, rules: &Rules, upto: &Timestamp) {
+        for (origin, last) in upto.entries() {
+            let first = RecordKey { origin, seq: self.discarded.get(origin) + 1 };
+            let keys: Vec<_> = self
+                .log
+                .range(first..)
+                .map(|(key, _)| *key)
+                .take_while(|key| key.origin == origin && key.seq <= last)
+                .collect();
+            for key in keys {
+                let record = self.log.remove(&key).expect("the key was just read from the log");
+                self.pending.remove(key, record.update.id);
+                self.forget(rules, &record, true);
+            }
+        }
+        self.discarded.merge(upto);
+    }
+
+    /// Removes identifiers from the deduplication table that no replica will ever record again.
+    ///
+    /// Every replica has `record`, so every replica refuses the requests that it acknowledges. Records that a
+    /// replica made before it had `record` have arrived here, because its gossip claimed them and left no gap
+    /// (see `Rules::learn`). Therefore no further record of these identifiers can arrive. The proof is
+    /// `egc_safe` in `proofs/coq`.
+    ///
+    /// Differs from the paper: Ladin et al. use clocks and a maximum message delay instead.
+    fn forget(&mut self, rules: &Rules, record: &LogRecord<S>, everywhere: bool) {
+        if !rules.collects_on_arrival(everywhere) {
+            return;
+        }
+        let super::Update { id, acknowledged, .. } = record.update;
+        let first = RequestId { serial: Serial::default(), ..id };
+        let last = RequestId { serial: id.serial.max(acknowledged), ..id };
+        let forgotten: Vec<_> = self
+            .executed
+            .range(first..=last)
+            .map(|(candidate, _)| *candidate)
+            .filter(|candidate| {
+                rules.forgets(Forgetting {
+                    candidate: candidate.serial,
+                    record: id.serial,
+                    acknowledged,
+                    everywhere,
+                    waiting: self.pending.has(*candidate),
+                })
+            })
+            .collect();
+        for id in forgotten {
+            self.executed.remove(&id);
+            self.decided.remove(&id);
+        }
+    }
+
+    /// Returns the record whose operation was being applied when the service panicked.
+    ///
+    /// After such a panic, the state is incomplete and must not be used.
+    pub fn interrupted(&self) -> Option<&LogRecord<S>> {
+        let begun = |(key, _): &(&RecordKey, _)| {
+            self.value_ts.get(key.origin) < key.seq && !self.pending.contains(**key)
+        };
+        self.log.iter().find(begun).map(|(_, record)| &**record)
+    }
+
+    /// Returns the knowledge about an identifier.
+    pub fn known(&self, id: RequestId) -> Known {
+        Known {
+            finished: self.finished(id.front_end) > id.serial,
+            executed: self.executed.contains_key(&id),
+            waiting: self.pending.has(id),
+        }
+    }
+
+    /// Returns the merged timestamps of all received records of an update, if the update is known.
+    pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
+        let waiting = self.pending.of(id).map(|key| &self.log[&key].ts);
+        waiting.chain(self.executed.get(&id)).cloned().reduce(|mut ts, other| {
+            ts.merge(&other);
+            ts
+        })
+    }
+
+    /// Returns the decided operation of an ordered update, if the update is known.
+    pub fn decided(&self, id: RequestId) -> Option<&S::Op> {
+        let mut waiting = self.pending.of(id).filter(|key| key.origin == ReplicaId::SEQUENCER);
+        self.decided.get(&id).or_else(|| waiting.next().map(|key| &self.log[&key].update.op))
+    }
+
+    /// Returns the promises in the vote on ordered updates.
+    pub fn votes(&self) -> &Votes<S> {
+        &self.votes
+    }
+
+    /// For each origin, returns the number of its records that are applied without a gap.
+    pub fn executed_prefix(&self) -> Timestamp {
+        let mut prefix = self.replica_ts.clone();
+        for (origin, _) in self.replica_ts.entries() {
+            if let Some(first) = self.pending.first_of(origin) {
+                prefix.set(origin, first.seq - 1);
+            }
+        }
+        prefix
+    }
+
+    /// Returns the records that a peer lacks if it has the records in `known`, in ascending order.
+    ///
+    /// The cost depends on the number of returned records, not on the length of the log.
+    pub fn records_beyond(
+        &self,
+        known: &Timestamp,
+    ) -> impl Iterator<Item = &Arc<LogRecord<S>>> + use<'_, S> {
+        let ordered = (ReplicaId::SEQUENCER, known.ordered());
+        let starts: Vec<_> =
+            known.entries().filter(|start| *start != ordered).chain([ordered]).collect();
+        starts.into_iter().flat_map(|(origin, seq)| {
+            let first = RecordKey { origin, seq: seq.saturating_add(1) };
+            let last = RecordKey { origin, seq: u64::MAX };
+            self.log.range(first..=last).map(|(_, record)| record)
+        })
+    }
+
+    /// Returns the data.
+    pub fn value(&self) -> &S {
+        &self.value
+    }
+
+    /// Returns the timestamp of the applied records.
+    pub fn value_ts(&self) -> &Timestamp {
+        &self.value_ts
+    }
+
+    /// Returns the timestamp of the received records.
+    pub fn replica_ts(&self) -> &Timestamp {
+        &self.replica_ts
+    }
+
+    /// Returns the timestamp of the records that have left the log.
+    pub fn discarded(&self) -> &Timestamp {
+        &self.discarded
+    }
+
+    /// Returns the log in ascending order of its keys.
+    pub fn log(&self) -> impl ExactSizeIterator<Item = &Arc<LogRecord<S>>> {
+        self.log.values()
+    }
+
+    /// Returns one record of the log.
+    pub fn record(&self, key: RecordKey) -> Option<&Arc<LogRecord<S>>> {
+        self.log.get(&key)
+    }
+
+    /// Returns the records that are blocked on missing dependencies.
+    pub fn pending(&self) -> impl Iterator<Item = &Arc<LogRecord<S>>> {
+        self.pending.keys().map(|key| &self.log[&key])
+    }
+
+    /// Returns the number of blocked records.
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
+    pub fn waiting_of(&self, front_end: FrontEndId) -> impl Iterator<Item = RequestId> + '_ {
+        self.pending.of_front_end(front_end)
+    }
+
+    /// Returns the deduplication table.
+    pub fn executed(&self) -> &BTreeMap<RequestId, Timestamp> {
+        &self.executed
+    }
+
+    /// Returns the number below which all requests of a client are finished.
+    pub fn finished(&self, front_end: FrontEndId) -> Serial {
+        self.finished.get(&front_end).copied().unwrap_or_default()
+    }
+
+    /// Returns, for each known client, the number below which all of its requests are finished.
+    pub fn watermarks(&self) -> &Watermarks {
+        &self.finished
+    }
+
+    /// Returns the number of updates that this replica has recorded itself. It is zero for a read-only
+    /// replica.
+    pub fn count_of(&self, me: ReplicaId) -> u64 {
+        if me.index() < self.replica_ts.len() { self.replica_ts.get(me) } else { 0 }
+    }
+}

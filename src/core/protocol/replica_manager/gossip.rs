@@ -1,0 +1,223 @@
+//! Gossip between replicas: when to send it, its content, and its effect on the receiver.
+
+use super::{ManagerState, ReplicaManager};
+use crate::protocol::{
+    Change, Destination, Effects, Gossip, Message, RecordKey, ReplicaId, Service, Timer, Timestamp,
+};
+use std::sync::Arc;
+
+/// Maximum number of records in a gossip message. The others follow when the peer has acknowledged these, or
+/// asks for more.
+///
+/// Without this limit, a long log would make each message expensive, even if most records do not fit into it.
+pub const GOSSIP_LOG_MAX: usize = 16_384;
+
+/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. The runtime has
+/// no room for more in one message.
+pub const GOSSIP_ANSWER_MAX: usize = 2_048;
+
+impl ReplicaManager {
+    /// Handles gossip from a peer.
+    pub fn on_gossip<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        gossip: Gossip<S>,
+        fx: &mut Effects<S>,
+    ) {
+        if !self.rules.accepts_epoch(gossip.epoch, self.group.epoch) {
+            return;
+        }
+        let own = state.replica.count_of(self.id);
+        if self.group.is_updatable(self.id) && gossip.ts.get(self.id) > own {
+            return self.report_loss(state, gossip.ts.get(self.id), fx);
+        }
+        let known = &state.known_by_peer[from.index()];
+        let overtaken = known.covers(&gossip.ts) && *known != gossip.ts;
+        state.pending_acks[from.index()] |= self.rules.owes(gossip.asks, overtaken);
+
+        // First add the new records to the log and apply the updates that become ready. If the replica
+        // timestamp were merged first, every record would look like a known one.
+        self.merge(state, &gossip, fx);
+
+        // Then learn which records the peer has.
+        let covered = state.replica.replica_ts().covers(&gossip.ts);
+        let learn = |known: &mut Timestamp, ts: &Timestamp| {
+            *known = self.rules.learn(known, ts, gossip.complete, covered);
+        };
+        learn(&mut state.known_by_peer[from.index()], &gossip.ts);
+        for (known, relayed) in state.known_by_peer.iter_mut().zip(&gossip.table) {
+            learn(known, relayed);
+        }
+
+        // A log that is too long for one message is sent from the first record on that the peer is not known
+        // to hold. After a long partition each side lacks records of the other, so neither learns anything,
+        // and both would send the same part forever. So the next message starts after what the peer says that
+        // it holds.
+        let is_long = state.replica.log().len() > self.limits.gossip_records;
+        if gossip.complete && !covered && is_long {
+            state.claimed.insert(from, gossip.ts);
+        } else if covered {
+            state.claimed.remove(&from);
+        }
+
+        self.collect(state, fx);
+        self.answer_waiting(state, fx);
+        self.drop_needless_receipts(state);
+        self.continue_ordering(state, fx);
+    }
+
+    /// A separate acknowledgement is unnecessary if there is news for the peer anyway, because that gossip is
+    /// repeated until it has arrived.
+    pub(in crate::protocol) fn drop_needless_receipts<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+    ) {
+        for to in self.peers() {
+            let needless = self.has_own_reason(state, to);
+            state.pending_acks[to.index()] &= !needless;
+        }
+    }
+
+    fn merge<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        gossip: &Gossip<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let held = state.replica.replica_ts();
+        let mut replica_ts = held.clone();
+        let mut records = Vec::new();
+        for record in &gossip.log {
+            let RecordKey { origin, seq } = record.key();
+            let next = replica_ts.get(origin) + 1;
+            if !self.rules.takes(record.key(), next, &gossip.ts, &record.ts, held) {
+                continue;
+            }
+            replica_ts.set(origin, seq.max(replica_ts.get(origin)));
+            if self.rules.keeps(state.replica.known(record.update.id).executed) {
+                records.push(Arc::clone(record));
+            }
+        }
+        for (origin, claimed) in gossip.ts.entries() {
+            replica_ts.set(origin, self.rules.new_prefix(replica_ts.get(origin), claimed));
+        }
+        if replica_ts != *held || !records.is_empty() {
+            self.commit(state, Change::Log { replica_ts, records }, fx);
+        }
+    }
+
+    /// Handles a request for missing records.
+    ///
+    /// The timestamp in the request does not change the timestamp table. It arrives without the peer's
+    /// records, and the table must never be ahead of this replica's log: see `Rules::learn`.
+    pub fn on_pull<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        replica_ts: Timestamp,
+        fx: &mut Effects<S>,
+    ) {
+        if !replica_ts.covers(state.replica.replica_ts()) {
+            self.send_gossip(state, from, &replica_ts, self.limits.answer_records, fx);
+        }
+    }
+
+    /// Sends gossip to a peer if there is a reason.
+    pub fn on_gossip_timer<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        to: ReplicaId,
+        fx: &mut Effects<S>,
+    ) {
+        fx.start_timers.push(Timer::Gossip { to });
+        if self.has_reason(state, to) {
+            self.gossip(state, to, fx);
+        }
+    }
+
+    /// Returns whether there is a reason to send gossip to a peer: news, or a requested acknowledgement.
+    ///
+    /// News is everything that the peer has not confirmed. Gossip with news is repeated until the peer
+    /// confirms it. An acknowledgement is sent once for each request. When all replicas know that all have
+    /// everything, no reason is left, and gossip ends.
+    pub fn has_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
+        state.pending_acks[to.index()] || self.has_own_reason(state, to)
+    }
+
+    /// A read-only replica has no partners. It still sends gossip while its log is not empty, because only
+    /// its peers can confirm that they have the records, and they may assume that they have done so.
+    fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
+        let (known, replica) = (self.known_through(state, to), &state.replica);
+        let drains = !self.group.is_updatable(self.id)
+            && self.keeps_records_for(to)
+            && replica.log().len() > 0;
+        (drains || self.partners.contains(&to))
+            && self.rules.has_news(&known, replica.replica_ts(), replica.log().len())
+    }
+
+    /// Returns the records that need no further gossip to this peer.
+    ///
+    /// Normally, these are the records that the peer has. A relaying replica continues until every replica
+    /// has its updates, because on a ring only its neighbours report this.
+    fn known_through<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> Timestamp {
+        let mut known = state.known_by_peer[to.index()].clone();
+        if self.relays {
+            self.needed(state).for_each(|row| known.meet(row));
+        }
+        known
+    }
+
+    /// Sends gossip to all partners when a batch is full.
+    ///
+    /// The batch counts updates that were accepted here. Counting forwarded ones as well would multiply the
+    /// messages.
+    pub(super) fn send_full_batch<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        if self.batch > 0 && state.unsent >= self.batch {
+            state.unsent = 0;
+            for to in self.partners.iter().copied() {
+                self.gossip(state, to, fx);
+            }
+        }
+    }
+
+    fn gossip<S: Service>(&self, state: &mut ManagerState<S>, to: ReplicaId, fx: &mut Effects<S>) {
+        let known = state.known_by_peer[to.index()].clone();
+        let mut held = known.clone();
+        state.claimed.get(&to).into_iter().for_each(|claimed| held.merge(claimed));
+        self.send_gossip(state, to, &held, self.limits.gossip_records, fx);
+        state.pending_acks[to.index()] = false;
+        let held = state.replica.replica_ts();
+        state.known_by_peer[to.index()] = self.rules.known_after_send(&known, held);
+    }
+
+    /// Sends the records that the peer lacks, and the replica timestamp of the same moment.
+    ///
+    /// If there are more than `records_max` records, the message contains the first ones. For the receiver,
+    /// this is a message whose last fragments were lost.
+    fn send_gossip<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        to: ReplicaId,
+        known: &Timestamp,
+        records_max: usize,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let log = replica
+            .records_beyond(known)
+            .filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id))
+            .take(records_max)
+            .cloned()
+            .collect();
+        let ts = replica.replica_ts().clone();
+        let asks = !self.known_through(state, to).covers(&ts);
+        let table = if self.relays { state.known_by_peer.clone() } else { Vec::new() };
+        let gossip = Gossip { log, ts, complete: true, asks, table, epoch: self.group.epoch };
+        fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
+    }
+}

@@ -1,0 +1,224 @@
+//! How the leader of the vote gives positions to ordered updates: the next ones in turn, and immediate ones
+//! after every replica has raised its barrier. `protocol/sequencer.rs` explains the vote.
+
+use super::{ManagerState, ReplicaManager, sequencer::send};
+use crate::protocol::{
+    Ballot, Barrier, Change, Effects, FrontEndId, LogRecord, Order, OrderedRequest, Phase,
+    Proposal, Replica, ReplicaId, RequestId, Sequencing, Serial, Service, Timer, Timestamp, Update,
+};
+use std::{collections::BTreeMap, iter, ops::Bound, sync::Arc};
+
+impl ReplicaManager {
+    /// Proposes the next updates, if this replica leads and the last proposal is chosen.
+    pub(super) fn propose_next<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let Phase::Leader { proposal: None, barrier, .. } = &state.sequencer.phase else { return };
+        // The service decides by the value, which must reflect all earlier ordered updates.
+        let ordered = replica.replica_ts().ordered();
+        if replica.value_ts().ordered() != ordered {
+            return;
+        }
+        let prepared = barrier.as_ref().filter(|barrier| barrier.position == ordered + 1);
+        if let Some(barrier) = prepared {
+            let (fence, tries) = (S::fence(), self.limits.barrier_tries);
+            let refused = fence.filter(|_| barrier.tries >= tries);
+            let request = state.sequencer.requests.get(&barrier.id);
+            if let Some(request) = request
+                && (refused.is_some() || self.is_prepared(state, barrier))
+            {
+                let update = request.update.clone();
+                self.propose_updates(state, vec![update], refused, fx);
+            }
+            return;
+        }
+        let next = self.next_requests(state);
+        match next.first() {
+            Some(first) if S::order(&first.op) == Order::Immediate => {
+                let id = first.id;
+                self.prepare(state, id, ordered + 1, fx);
+            }
+            Some(_) => self.propose_updates(state, next, None, fx),
+            // An earlier leader has prepared an immediate update, and causal updates wait for its position.
+            None if replica.votes().is_barrier_open(ordered) => {
+                if let Some(fence) = S::fence() {
+                    let serial = Serial { incarnation: 0, number: ordered + 1 };
+                    let id = RequestId { front_end: FrontEndId(u64::MAX), serial };
+                    let prev = self.group.zero();
+                    let update = Update { id, acknowledged: serial, prev, op: fence.clone() };
+                    self.propose_updates(state, vec![update], Some(fence), fx);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Returns the updates for the next proposal: an immediate one alone, or several forced ones.
+    ///
+    /// They begin after the last update that was proposed, so that every client has its turn.
+    fn next_requests<S: Service>(&self, state: &ManagerState<S>) -> Vec<Update<S>> {
+        let (replica, requests) = (&state.replica, &state.sequencer.requests);
+        let accepted = replica.votes().accepted.as_ref();
+        let last = accepted.and_then(|proposal| Some(proposal.records.last()?.update.id));
+        let first = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = requests.range((first, Bound::Unbounded));
+        let earlier = last.into_iter().flat_map(|last| requests.range(..=last));
+        let updates = later.chain(earlier).map(|(_, request)| &request.update);
+        let mut ready = updates.filter(|update| {
+            replica.value_ts().covers(&update.prev)
+                && !self.rules.has_position(replica.known(update.id))
+        });
+        let Some(first) = ready.next() else { return Vec::new() };
+        let is_forced = |update: &&Update<S>| S::order(&update.op) != Order::Immediate;
+        let others = ready.take_while(|update| is_forced(&first) && is_forced(update));
+        iter::once(first).chain(others).take(self.limits.ordered_batch).cloned().collect()
+    }
+
+    /// Gives positions to these updates and proposes them. The service decides them, if `decided` does not.
+    fn propose_updates<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        updates: Vec<Update<S>>,
+        decided: Option<S::Op>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let (mut records, mut so_far) = (Vec::new(), Vec::new());
+        for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
+            let decide = || replica.value().decide(&so_far, &update.op);
+            let op = decided.clone().unwrap_or_else(decide);
+            so_far.push(op.clone());
+            let prev = self.rules.ordered_prev(replica.value_ts(), &update.prev);
+            let prev = prev.with(ReplicaId::SEQUENCER, position - 1);
+            let ts = prev.with(ReplicaId::SEQUENCER, position);
+            let update = Update { prev, op, ..update };
+            records.push(Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update }));
+        }
+        let view = replica.votes().view;
+        let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return };
+        (*count, *barrier) = (*count + 1, None);
+        let ballot = Ballot { view, count: *count };
+        self.propose(state, Arc::new(Proposal { ballot, records }), fx);
+    }
+
+    /// Asks all replicas that take updates to raise their barriers.
+    pub(super) fn prepare<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        id: RequestId,
+        position: u64,
+        fx: &mut Effects<S>,
+    ) {
+        self.raise_barrier(state, position, fx);
+        let Phase::Leader { barrier, .. } = &mut state.sequencer.phase else { return };
+        *barrier = Some(Barrier { id, position, raised_by: BTreeMap::new(), tries: 1 });
+        self.to_voters(Sequencing::RaiseBarrier { position }, fx);
+        fx.start_timers.push(Timer::Order);
+        self.propose_next(state, fx);
+    }
+
+    fn raise_barrier<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        position: u64,
+        fx: &mut Effects<S>,
+    ) {
+        if position > state.replica.votes().barrier {
+            self.commit(state, Change::RaiseBarrier { position }, fx);
+        }
+    }
+
+    pub(super) fn on_raise_barrier<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        position: u64,
+        fx: &mut Effects<S>,
+    ) {
+        self.raise_barrier(state, position, fx);
+        // If the leader fails now, another replica must take the position.
+        fx.start_timers.push(Timer::Order);
+        let replica_ts = state.replica.replica_ts().clone();
+        send(from, Sequencing::BarrierRaised { position, replica_ts }, fx);
+    }
+
+    pub(super) fn on_barrier_raised<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        position: u64,
+        replica_ts: Timestamp,
+        fx: &mut Effects<S>,
+    ) {
+        let Phase::Leader { barrier: Some(barrier), .. } = &mut state.sequencer.phase else {
+            return;
+        };
+        if barrier.position == position {
+            let is_behind = !self.rules.has_caught_up(&replica_ts, state.replica.replica_ts());
+            barrier.raised_by.insert(from, replica_ts);
+            if is_behind {
+                self.pull_from(state, from, fx);
+            }
+            self.propose_next(state, fx);
+        }
+    }
+
+    /// Whether all barriers are raised, and this replica has all updates that were recorded before.
+    pub(super) fn is_prepared<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        barrier: &Barrier,
+    ) -> bool {
+        let held = state.replica.replica_ts();
+        self.rules.is_barrier_complete(barrier.raised_by.len(), self.voters().count())
+            && barrier.raised_by.values().all(|reported| self.rules.has_caught_up(reported, held))
+    }
+
+    /// Asks all replicas again, and for updates that have not arrived.
+    ///
+    /// A replica that has answered must also hear that the leader is at work, or it would replace the leader.
+    pub(super) fn prepare_again<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let Phase::Leader { barrier: Some(barrier), .. } = &mut state.sequencer.phase else {
+            return;
+        };
+        barrier.tries = barrier.tries.saturating_add(1);
+        let (position, raised_by) = (barrier.position, barrier.raised_by.clone());
+        self.to_voters(Sequencing::RaiseBarrier { position }, fx);
+        for (peer, reported) in raised_by {
+            if !state.replica.replica_ts().covers(&reported) {
+                self.pull_from(state, peer, fx);
+            }
+        }
+        fx.start_timers.push(Timer::Order);
+        self.propose_next(state, fx);
+    }
+
+    /// Whether the client can get the reply to a recorded update. After an immediate update, no replica may
+    /// answer a query without it.
+    pub(super) fn is_settled<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        known_by_peer: &[Timestamp],
+        update: &Update<S>,
+        ts: &Timestamp,
+    ) -> bool {
+        S::order(&update.op) != Order::Immediate
+            || S::fence().is_some_and(|fence| replica.decided(update.id) == Some(&fence))
+            || self.peers().all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
+    }
+
+    /// Keeps a repeated update whose reply must wait.
+    pub(super) fn reply_later<S: Service>(&self, state: &mut ManagerState<S>, update: Update<S>) {
+        let requests = &mut state.sequencer.requests;
+        if self.rules.has_room(requests.len(), self.limits.pending_updates) {
+            requests.insert(update.id, OrderedRequest { update, replies: true });
+        }
+    }
+}

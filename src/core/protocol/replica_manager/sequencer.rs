@@ -1,0 +1,381 @@
+//! The vote on ordered updates, as handlers of a replica. `protocol/sequencer.rs` explains the vote.
+
+use super::{ManagerState, ReplicaManager};
+use crate::protocol::{
+    Ballot, Change, Destination, Effects, Message, OrderedRequest, Phase, Proposal, Refusal,
+    ReplicaId, Sequencer, Sequencing, Service, Timer, Update, View, Votes,
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+impl ReplicaManager {
+    /// The other replicas that vote: all members that take updates.
+    pub(super) fn voters(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        let group = self.group;
+        self.peers().filter(move |peer| group.is_updatable(*peer))
+    }
+
+    /// Whether this many votes of other replicas, and that of this one, are a majority.
+    fn is_chosen(&self, others: usize) -> bool {
+        self.rules.is_majority(others + 1, self.voters().count() + 1)
+    }
+
+    pub(super) fn to_voters<S: Service>(&self, message: Sequencing<S>, fx: &mut Effects<S>) {
+        self.voters().for_each(|peer| send(peer, message.clone(), fx));
+    }
+
+    /// Handles an ordered update: one of a client, or one that another replica has forwarded.
+    pub(super) fn on_ordered_update<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        update: Update<S>,
+        replies: bool,
+        fx: &mut Effects<S>,
+    ) {
+        let id = update.id;
+        let requests = &mut state.sequencer.requests;
+        let has_room = self.rules.has_room(requests.len(), self.limits.pending_updates);
+        if !has_room && !requests.contains_key(&id) {
+            return if replies {
+                fx.refuse(id, Refusal::Overloaded)
+            };
+        }
+        // More requests do not postpone the end of the leader's time.
+        if requests.is_empty() {
+            fx.start_timers.push(Timer::Order);
+        }
+        let replies = replies || requests.get(&id).is_some_and(|known| known.replies);
+        requests.insert(id, OrderedRequest { update: update.clone(), replies });
+        self.pull_for(state, &update.prev, fx);
+        let view = state.replica.votes().view;
+        match state.sequencer.phase {
+            Phase::Leader { .. } => self.propose_next(state, fx),
+            Phase::Candidate { .. } => {}
+            // A leader that restarts has forgotten its proposals, so it must not lead on.
+            Phase::Follower if view.round == 0 || view.leader == self.id => {
+                self.start_view(state, fx);
+            }
+            Phase::Follower if replies => send(view.leader, Sequencing::Forward(update), fx),
+            Phase::Follower => {}
+        }
+    }
+
+    /// Handles a message of another replica about ordered updates.
+    pub fn on_sequencing<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        message: Sequencing<S>,
+        fx: &mut Effects<S>,
+    ) {
+        if !self.group.is_updatable(self.id) {
+            return;
+        }
+        match message {
+            Sequencing::Forward(update) => {
+                if !self.rules.has_position(state.replica.known(update.id)) {
+                    self.on_ordered_update(state, update, false, fx);
+                }
+            }
+            Sequencing::NewView { view } => self.on_new_view(state, from, view, fx),
+            Sequencing::Joined { view, accepted, .. } => {
+                if view != state.replica.votes().view {
+                    return;
+                }
+                if let Phase::Candidate { joined } = &mut state.sequencer.phase {
+                    joined.insert(from, accepted);
+                    self.lead_if_joined(state, fx);
+                }
+            }
+            Sequencing::Propose(proposal) => self.on_proposal(state, proposal, fx),
+            Sequencing::Accepted { ballot } => {
+                let Phase::Leader { proposal: Some(proposal), accepted_by, .. } =
+                    &mut state.sequencer.phase
+                else {
+                    return;
+                };
+                if proposal.ballot == ballot {
+                    accepted_by.insert(from);
+                    self.choose_if_accepted(state, fx);
+                }
+            }
+            Sequencing::Chosen { ballot } => {
+                let accepted = state.replica.votes().accepted.as_ref();
+                if accepted.is_some_and(|accepted| accepted.ballot == ballot) {
+                    self.record_chosen(state, fx);
+                }
+            }
+            Sequencing::RaiseBarrier { position } => {
+                self.on_raise_barrier(state, from, position, fx);
+            }
+            Sequencing::BarrierRaised { position, replica_ts } => {
+                self.on_barrier_raised(state, from, position, replica_ts, fx);
+            }
+        }
+    }
+
+    /// Tries to become the leader.
+    fn start_view<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let view = View { round: state.replica.votes().view.round + 1, leader: self.id };
+        self.commit(state, Change::Join { view }, fx);
+        let accepted = state.replica.votes().accepted.clone();
+        state.sequencer.phase = Phase::Candidate { joined: [(self.id, accepted)].into() };
+        fx.start_timers.push(Timer::Order);
+        self.to_voters(Sequencing::NewView { view }, fx);
+        self.lead_if_joined(state, fx);
+    }
+
+    fn on_new_view<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        view: View,
+        fx: &mut Effects<S>,
+    ) {
+        let mine = state.replica.votes().view;
+        if view < mine {
+            // Otherwise a replica that missed a view would try to lead an old one forever.
+            return send(from, Sequencing::NewView { view: mine }, fx);
+        }
+        if view.leader == self.id {
+            // With a weak level of durability, power loss can take a view that this replica has led.
+            if view > mine {
+                self.commit(state, Change::Join { view }, fx);
+                self.start_view(state, fx);
+            }
+            return;
+        }
+        if view > mine {
+            self.commit(state, Change::Join { view }, fx);
+            self.follow(state, view.leader, fx);
+        }
+        let Votes { accepted, barrier, .. } = state.replica.votes().clone();
+        send(view.leader, Sequencing::Joined { view, accepted, barrier }, fx);
+    }
+
+    /// Another replica leads. Each replica forwards the requests of its own clients to it.
+    fn follow<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        leader: ReplicaId,
+        fx: &mut Effects<S>,
+    ) {
+        let Sequencer { phase, offered, requests } = &mut state.sequencer;
+        (*phase, *offered) = (Phase::Follower, None);
+        requests.retain(|_, request| request.replies);
+        for request in requests.values() {
+            send(leader, Sequencing::Forward(request.update.clone()), fx);
+        }
+        // The new leader gets its full time. Otherwise, replicas could replace each other without end.
+        if !requests.is_empty() {
+            fx.start_timers.push(Timer::Order);
+        }
+    }
+
+    /// Leads if a majority has joined the view, and completes the newest proposal first.
+    ///
+    /// An earlier leader may have told a client that this proposal is chosen.
+    fn lead_if_joined<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let Phase::Candidate { joined } = &state.sequencer.phase else { return };
+        if !self.is_chosen(joined.len() - 1) {
+            return;
+        }
+        let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
+        let newest = accepted.reduce(|one, other| {
+            let is_newer = self.rules.is_newer(other.1.ballot, one.1.ballot);
+            if is_newer { other } else { one }
+        });
+        let held = state.replica.replica_ts();
+        let open = newest.filter(|(_, last)| self.rules.is_open(last.last(), held.ordered()));
+        let mut proposal = None;
+        if let Some((peer, open)) = open {
+            let missing = open.prev().is_some_and(|prev| !held.covers(prev));
+            if missing {
+                return self.pull_from(state, peer, fx);
+            }
+            let ballot = Ballot { view: state.replica.votes().view, count: 1 };
+            proposal = Some(Arc::new(Proposal { ballot, records: open.records.clone() }));
+        }
+        let count = u64::from(proposal.is_some());
+        state.sequencer.phase =
+            Phase::Leader { count, proposal: None, accepted_by: BTreeSet::new(), barrier: None };
+        match proposal {
+            Some(proposal) => self.propose(state, proposal, fx),
+            None => self.propose_next(state, fx),
+        }
+    }
+
+    pub(super) fn pull_from<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        peer: ReplicaId,
+        fx: &mut Effects<S>,
+    ) {
+        if peer != self.id {
+            let replica_ts = state.replica.replica_ts().clone();
+            fx.sends.push((Destination::Replica(peer), Message::Pull { replica_ts }));
+        }
+    }
+
+    pub(super) fn propose<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        next: Arc<Proposal<S>>,
+        fx: &mut Effects<S>,
+    ) {
+        let Phase::Leader { proposal, accepted_by, .. } = &mut state.sequencer.phase else {
+            return;
+        };
+        *proposal = Some(Arc::clone(&next));
+        accepted_by.clear();
+        fx.start_timers.push(Timer::Order);
+        self.to_voters(Sequencing::Propose(next), fx);
+        self.choose_if_accepted(state, fx);
+    }
+
+    fn on_proposal<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        proposal: Arc<Proposal<S>>,
+        fx: &mut Effects<S>,
+    ) {
+        let (votes, ballot) = (state.replica.votes(), proposal.ballot);
+        let last = votes.accepted.as_ref().map(|accepted| accepted.ballot);
+        if !self.rules.may_accept(ballot, votes.view, last) {
+            if last == Some(ballot) {
+                send(ballot.view.leader, Sequencing::Accepted { ballot }, fx);
+            } else if ballot.view < votes.view {
+                // Otherwise a leader that cannot reach its successor would repeat the proposal forever.
+                send(ballot.view.leader, Sequencing::NewView { view: votes.view }, fx);
+            }
+            return;
+        }
+        // A majority must hold the dependencies, or the update could never be applied after the loss of the
+        // leader.
+        let held = state.replica.replica_ts();
+        if !proposal.prev().is_some_and(|prev| self.rules.may_vote(prev, held)) {
+            self.pull_from(state, ballot.view.leader, fx);
+            state.sequencer.offered = Some(proposal);
+            return;
+        }
+        if ballot.view != votes.view {
+            self.follow(state, ballot.view.leader, fx);
+        }
+        state.sequencer.offered = None;
+        self.commit(state, Change::Accept { proposal }, fx);
+        send(ballot.view.leader, Sequencing::Accepted { ballot }, fx);
+    }
+
+    fn choose_if_accepted<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let Phase::Leader { proposal, accepted_by, .. } = &mut state.sequencer.phase else {
+            return;
+        };
+        if !self.is_chosen(accepted_by.len()) {
+            return;
+        }
+        let Some(proposal) = proposal.take() else { return };
+        let ballot = proposal.ballot;
+        // This is the leader's own vote. It is durable before anyone hears that the proposal is chosen.
+        self.commit(state, Change::Accept { proposal }, fx);
+        self.to_voters(Sequencing::Chosen { ballot }, fx);
+        self.record_chosen(state, fx);
+    }
+
+    /// Adds the accepted proposal to the log, because it is chosen.
+    fn record_chosen<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let replica_ts = state.replica.replica_ts();
+        let accepted = state.replica.votes().accepted.iter().flat_map(|last| &last.records);
+        let new = accepted.filter(|record| record.key().seq > replica_ts.ordered());
+        let records: Vec<_> = new.cloned().collect();
+        if let Some(last) = records.last() {
+            let replica_ts = replica_ts.with(ReplicaId::SEQUENCER, last.key().seq);
+            self.commit(state, Change::Log { replica_ts, records }, fx);
+            self.collect(state, fx);
+            self.answer_waiting(state, fx);
+            self.drop_needless_receipts(state);
+        }
+        self.continue_ordering(state, fx);
+    }
+
+    /// Takes the next steps that new log records permit: replies, votes and proposals.
+    pub(super) fn continue_ordering<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let before = state.sequencer.requests.len();
+        state.sequencer.requests.retain(|id, request| {
+            if !self.rules.has_position(replica.known(*id)) {
+                return true;
+            }
+            let ts = replica.timestamp_of(*id).filter(|_| request.replies);
+            let is_early =
+                |ts| !self.is_settled(replica, &state.known_by_peer, &request.update, ts);
+            let waits = ts.as_ref().is_some_and(is_early);
+            if !waits {
+                self.reply(replica, *id, ts, fx);
+            }
+            waits
+        });
+        if (1..before).contains(&state.sequencer.requests.len()) {
+            fx.start_timers.push(Timer::Order); // The leader is at work.
+        }
+        if let Some(offered) = state.sequencer.offered.take() {
+            self.on_proposal(state, offered, fx);
+        }
+        self.lead_if_joined(state, fx);
+        self.propose_next(state, fx);
+    }
+
+    /// Returns whether [`Timer::Order`] runs: a request waits, or a vote is open.
+    pub fn awaits_order<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        match &state.sequencer.phase {
+            Phase::Follower => {
+                let ordered = state.replica.replica_ts().ordered();
+                let is_open = state.replica.votes().is_barrier_open(ordered);
+                is_open || !state.sequencer.requests.is_empty()
+            }
+            Phase::Candidate { .. } => true,
+            Phase::Leader { proposal, barrier, .. } => proposal.is_some() || barrier.is_some(),
+        }
+    }
+
+    /// Repeats messages that may be lost, or starts a view because the leader does not answer.
+    pub fn on_order_timer<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let (replica, view) = (&state.replica, state.replica.votes().view);
+        match &state.sequencer.phase {
+            Phase::Follower => {
+                // No leader can order an update whose dependencies are missing.
+                let can_have_position = |request: &OrderedRequest<S>| {
+                    let update = &request.update;
+                    replica.value_ts().covers(&update.prev)
+                        && !self.rules.has_position(replica.known(update.id))
+                };
+                let is_open = replica.votes().is_barrier_open(replica.replica_ts().ordered());
+                if is_open || state.sequencer.requests.values().any(can_have_position) {
+                    return self.start_view(state, fx);
+                }
+                if state.sequencer.requests.is_empty() {
+                    return;
+                }
+            }
+            Phase::Candidate { joined } => {
+                let silent = self.voters().filter(|peer| !joined.contains_key(peer));
+                silent.for_each(|peer| send(peer, Sequencing::NewView { view }, fx));
+                self.lead_if_joined(state, fx);
+            }
+            Phase::Leader { proposal: Some(proposal), accepted_by, .. } => {
+                let silent = self.voters().filter(|peer| !accepted_by.contains(peer));
+                let again = || Sequencing::Propose(Arc::clone(proposal));
+                silent.for_each(|peer| send(peer, again(), fx));
+            }
+            Phase::Leader { barrier: Some(_), .. } => return self.prepare_again(state, fx),
+            Phase::Leader { .. } => return,
+        }
+        fx.start_timers.push(Timer::Order);
+    }
+}
+
+pub(super) fn send<S: Service>(to: ReplicaId, message: Sequencing<S>, fx: &mut Effects<S>) {
+    fx.sends.push((Destination::Replica(to), Message::Sequencing(message)));
+}

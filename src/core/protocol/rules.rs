@@ -1,0 +1,313 @@
+//! Every decision of the protocol, in one table.
+//!
+//! [`STANDARD`] is the protocol. A seeded bug replaces an entry of the table, outside this crate. This is the
+//! only purpose of the table. Entries see identifiers, timestamps and booleans, never a service.
+//!
+//! `docs/protocol.md` compares the entries with the published description, and `docs/corner-cases.md`
+//! describes the situations for which they exist.
+
+use super::{Ballot, Group, RecordKey, ReplicaId, Serial, Timestamp, View};
+
+/// Knowledge of a replica about the identifier of an arriving update.
+#[derive(Clone, Copy, Debug)]
+pub struct Known {
+    /// The client has said that it will never repeat the update.
+    pub finished: bool,
+    /// The value contains the effect of the update.
+    pub executed: bool,
+    /// The log has a record of the update that is blocked on missing dependencies.
+    pub waiting: bool,
+}
+
+/// Facts that decide whether an identifier can leave the deduplication table.
+#[derive(Clone, Copy, Debug)]
+pub struct Forgetting {
+    /// The identifier.
+    pub candidate: Serial,
+    /// The identifier of the record that causes this check, from the same client.
+    pub record: Serial,
+    /// All requests of the client before this one are finished, according to that record.
+    pub acknowledged: Serial,
+    /// Every replica has that record, because it is being discarded. Otherwise it has just arrived.
+    pub everywhere: bool,
+    /// Another record of the candidate is still blocked here.
+    pub waiting: bool,
+}
+
+/// The reply to a repeated update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// The merged timestamps of all records of the update that this replica has received.
+    Recorded,
+    /// The value timestamp.
+    Value,
+    /// No reply.
+    Silence,
+}
+
+/// Defines the table, the protocol's entries, and a method to call each entry.
+macro_rules! rules {
+    ($($(#[$doc:meta])* fn $name:ident($($arg:ident: $type:ty),* $(,)?) $(-> $result:ty)? $body:block)*) => {
+        /// The decisions of the protocol, in the order in which an update meets them.
+        #[derive(Clone, Copy, Debug)]
+        pub struct Rules {
+            $($(#[$doc])* pub $name: fn($($arg: $type),*) $(-> $result)?,)*
+        }
+
+        /// The protocol.
+        pub const STANDARD: Rules = Rules {
+            $($name: |$($arg),*| { $(let _ = &$arg;)* $body },)*
+        };
+
+        impl Rules {
+            $($(#[$doc])* pub fn $name(&self, $($arg: $type),*) $(-> $result)? { (self.$name)($($arg),*) })*
+        }
+    };
+}
+
+rules! {
+    // ---- the client ----
+
+    /// A request waits until every earlier update of its session has a timestamp.
+    ///
+    /// Otherwise the client could miss its own update, even at the same replica.
+    fn waits_for_timestamps() -> bool { true }
+
+    /// After a reply to an update, the client has also seen the timestamp of the reply.
+    fn observe(ts: &mut Timestamp, reply: &Timestamp) { ts.merge(reply) }
+
+    /// After an answer to a query, the client has also seen the timestamp of the answer.
+    fn observe_answer(ts: &mut Timestamp, reply: &Timestamp) { ts.merge(reply) }
+
+    /// After a message from another client, the client has also seen everything that the other one had seen.
+    fn hear(ts: &mut Timestamp, told: &Timestamp) { ts.merge(told) }
+
+    /// All requests before the oldest unanswered one are finished.
+    fn acknowledge(oldest: Serial, next: Serial) -> Serial { oldest }
+
+    /// A repeated request keeps its number, because replicas recognise it by this number.
+    fn repeat_as(number: u64, next: u64) -> u64 { number }
+
+    // ---- limits ----
+
+    /// One more request or record is accepted only below the limit.
+    fn has_room(held: usize, max: usize) -> bool { held < max }
+
+    // ---- an update arrives ----
+
+    /// An update needs no new record if its identifier is known.
+    fn is_duplicate(known: Known) -> bool { known.finished || known.executed || known.waiting }
+
+    /// A repeated update gets a reply, because the first reply can have been lost.
+    fn repeat(known: Known) -> Repeat {
+        if known.finished { Repeat::Silence } else { Repeat::Recorded }
+    }
+
+    /// The dependencies of an update are impossible if they count more updates of this replica than it has
+    /// made.
+    fn is_plausible(prev: &Timestamp, me: ReplicaId, replica_ts: &Timestamp) -> bool {
+        prev.get(me) <= replica_ts.get(me)
+    }
+
+    /// A replica records updates under its own entry. A read-only replica has none and records no updates.
+    fn own_entry(me: ReplicaId, updatable: u16) -> Option<ReplicaId> { (me.0 < updatable).then_some(me) }
+
+    /// The timestamp of a record is its dependencies, with the replica's own count in the replica's entry.
+    fn stamp(prev: &Timestamp, me: ReplicaId, seq: u64, replica_ts: &Timestamp) -> Timestamp {
+        prev.with(me, seq)
+    }
+
+    /// Recording an update raises only the replica's own entry of its replica timestamp.
+    ///
+    /// The dependencies can name records that have not arrived here.
+    fn count(replica_ts: &Timestamp, me: ReplicaId, ts: &Timestamp) -> Timestamp {
+        replica_ts.with(me, ts.get(me))
+    }
+
+    // ---- execution ----
+
+    /// The first record that must be applied before this update. Without one, the update is ready.
+    fn awaits(prev: &Timestamp, value_ts: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
+        first_beyond(prev, value_ts)
+    }
+
+    /// Updates that are ready at the same time are applied in ascending rank.
+    ///
+    /// The rank must respect causality, because one of them can depend on another.
+    fn rank(prev: &Timestamp, key: RecordKey) -> u128 { prev.weight() }
+
+    /// Updates that become ready during a pass are applied in the same pass.
+    fn runs_to_fixpoint() -> bool { true }
+
+    /// An update is new if its identifier is not in the deduplication table.
+    ///
+    /// The value timestamp cannot tell: it can cover an update that was never applied here, and an update can
+    /// have a second record with another timestamp.
+    fn is_fresh(executed: bool, ts: &Timestamp, value_ts: &Timestamp) -> bool { !executed }
+
+    /// The value timestamp covers every processed record, also a second record of an applied update.
+    fn reflect(value_ts: &mut Timestamp, ts: &Timestamp, fresh: bool, replica_ts: &Timestamp) {
+        value_ts.merge(ts)
+    }
+
+    // ---- queries ----
+
+    /// A query is answered only if the value reflects all of its dependencies.
+    fn may_answer(prev: &Timestamp, value_ts: &Timestamp, replica_ts: &Timestamp) -> bool {
+        value_ts.covers(prev)
+    }
+
+    /// A query that cannot be answered yet is kept until it can.
+    fn holds_back() -> bool { true }
+
+    // ---- gossip is sent ----
+
+    /// A peer may lack each record that it is not known to have.
+    fn lacks(known: &Timestamp, key: RecordKey, ts: &Timestamp, me: ReplicaId) -> bool {
+        known.get(key.origin) < key.seq
+    }
+
+    /// There is news for a peer if it is not known to have everything that this replica has.
+    ///
+    /// A timestamp without records can be news, because it confirms that its sender has the records.
+    fn has_news(known: &Timestamp, replica_ts: &Timestamp, records: usize) -> bool {
+        !known.covers(replica_ts)
+    }
+
+    /// Sending a message teaches nothing about the peer, because the message can be lost.
+    fn known_after_send(known: &Timestamp, sent: &Timestamp) -> Timestamp { known.clone() }
+
+    /// Gossip that asks for an acknowledgement gets one, unless its sender has sent newer gossip since.
+    fn owes(asks: bool, overtaken: bool) -> bool { asks && !overtaken }
+
+    // ---- gossip arrives ----
+
+    /// Gossip is accepted only from replicas that have recorded the same number of replacements.
+    ///
+    /// Nobody listens to a replaced replica. Others may have accepted records from it until they recorded its
+    /// replacement, so their earlier messages must not teach anything either.
+    fn accepts_epoch(said: u16, mine: u16) -> bool { said == mine }
+
+    /// The log accepts the next expected record of each origin, as far as the message claims to reach.
+    fn takes(key: RecordKey, next: u64, claimed: &Timestamp, ts: &Timestamp, held: &Timestamp) -> bool {
+        key.seq == next && next <= claimed.get(key.origin)
+    }
+
+    /// A second record of an applied update is kept, because others depend on its timestamp.
+    fn keeps(executed: bool) -> bool { true }
+
+    /// The replica timestamp counts the records that have arrived, not those that a message claims.
+    fn new_prefix(contiguous: u64, claimed: u64) -> u64 { contiguous }
+
+    /// Only a complete message without gaps teaches which records its sender has.
+    ///
+    /// Otherwise it would be unsafe to forget identifiers: see `Replica::forget`.
+    fn learn(known: &Timestamp, ts: &Timestamp, complete: bool, covered: bool) -> Timestamp {
+        let mut known = known.clone();
+        if complete && covered {
+            known.merge(ts);
+        }
+        known
+    }
+
+    // ---- collection ----
+
+    /// A record stays in the log until every member has it.
+    fn blocks_discard(peer: ReplicaId, group: Group) -> bool { group.is_member(peer) }
+
+    /// At the start, a member is known to have the discarded records. A replacement replica is known to have
+    /// none.
+    fn knows_at_start(discarded: &Timestamp, held: &Timestamp, newcomer: bool) -> Timestamp {
+        match newcomer {
+            true => Timestamp::zero(discarded.len()),
+            false => discarded.clone(),
+        }
+    }
+
+    /// Records leave the log when every member has them and this replica has applied them.
+    ///
+    /// A replica can know that all peers have a record that is still blocked here.
+    fn discardable(known: &[&Timestamp], me: ReplicaId, executed: &Timestamp) -> Timestamp {
+        let mut floor = executed.clone();
+        known.iter().for_each(|peer| floor.meet(peer));
+        floor
+    }
+
+    /// The replica looks for identifiers to forget when it discards a record, not already when the record
+    /// arrives.
+    fn collects_on_arrival(everywhere: bool) -> bool { everywhere }
+
+    /// An identifier can be forgotten when every replica is known to refuse further copies of its update.
+    fn forgets(f: Forgetting) -> bool { f.everywhere && f.candidate < f.acknowledged && !f.waiting }
+
+    // ---- subscriptions ----
+
+    /// A replica serves a subscriber only after it has applied everything that the subscriber has seen.
+    fn may_continue(position: &Timestamp, reached: &Timestamp) -> bool { reached.covers(position) }
+
+    /// A subscriber can resume if it has seen every update that the replica has forgotten.
+    fn may_resume(position: &Timestamp, floor: &Timestamp) -> bool { position.covers(floor) }
+
+    /// A subscriber has seen an update if its position covers any record of it.
+    fn has_seen(position: &Timestamp, key: RecordKey, ts: &Timestamp, others: &[Timestamp]) -> bool {
+        position.covers(ts) || others.iter().any(|ts| position.covers(ts))
+    }
+
+    /// The floor covers the complete timestamps of all forgotten updates, not only their numbers.
+    fn feed_floor(floor: &Timestamp, upto: &Timestamp, key: RecordKey) -> Timestamp { upto.clone() }
+
+    /// After a start, the updates in the value are not known one by one.
+    fn feed_floor_at_start(value_ts: &Timestamp) -> Timestamp { value_ts.clone() }
+
+    // ---- replacement ----
+
+    /// A replacement replica copies a member only after all members have recorded the replacement.
+    ///
+    /// Any other member could still discard records that the copy lacks, and forget identifiers that the
+    /// replacement would then accept again.
+    fn may_copy(confirmed: usize, others: usize) -> bool { confirmed == others }
+
+    // ---- ordered updates ----
+
+    /// An ordered update gets no second position if its identifier is known.
+    fn has_position(known: Known) -> bool { known.finished || known.executed || known.waiting }
+
+    /// An ordered update depends on all updates in the value by which the service decided it.
+    fn ordered_prev(value_ts: &Timestamp, prev: &Timestamp) -> Timestamp { value_ts.clone() }
+
+    /// Any two majorities have a replica in common.
+    fn is_majority(votes: usize, voters: usize) -> bool { 2 * votes > voters }
+
+    /// A new leader completes the accepted proposal with the highest ballot.
+    fn is_newer(ballot: Ballot, other: Ballot) -> bool { ballot > other }
+
+    /// A new leader must complete a proposal that its own log does not contain.
+    fn is_open(last: u64, ordered: u64) -> bool { last > ordered }
+
+    /// A replica ignores proposals of views before its own, and proposals that are not new.
+    fn may_accept(ballot: Ballot, view: View, last: Option<Ballot>) -> bool {
+        ballot.view >= view && last.is_none_or(|last| ballot > last)
+    }
+
+    /// A causal update runs after the ordered update for which its replica had raised the barrier.
+    fn behind_barrier(ordered: u64, barrier: u64) -> u64 { ordered.max(barrier) }
+
+    /// An immediate update follows when all replicas that take updates have raised their barriers.
+    fn is_barrier_complete(raised: usize, others: usize) -> bool { raised == others }
+
+    /// Before an immediate update, the leader must have all updates that were recorded without the barrier.
+    fn has_caught_up(reported: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(reported) }
+
+    /// The client of an immediate update gets the reply when all replicas have the update.
+    fn is_everywhere(known: &Timestamp, ts: &Timestamp) -> bool { known.covers(ts) }
+
+    /// A replica accepts a proposal only if it holds all dependencies.
+    fn may_vote(prev: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(prev) }
+}
+
+/// The first record that `prev` counts and `ts` does not.
+pub fn first_beyond(prev: &Timestamp, ts: &Timestamp) -> Option<RecordKey> {
+    prev.entries()
+        .find(|(origin, seq)| *seq > ts.get(*origin))
+        .map(|(origin, seq)| RecordKey { origin, seq })
+}

@@ -1,0 +1,224 @@
+//! The application: the trait that a program implements to replicate its data.
+
+use super::{RequestId, Timestamp};
+use crate::{Migrations, Model};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    fmt::{self, Debug},
+    hash::Hash,
+};
+
+/// Requirements for every value that the protocol stores or sends.
+///
+/// All suitable types implement it automatically. They need no order and no hash, so numbers with fractions
+/// and JSON values are possible.
+pub trait Datum:
+    Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+}
+
+impl<T> Datum for T where
+    T: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+}
+
+/// A service whose types can be hashed. Only stateright's actors need it: see `chinwag::actor`.
+///
+/// All suitable services implement it automatically.
+pub trait Hashable:
+    Service<Op: Eq + Hash + Ord, Query: Eq + Hash + Ord, Answer: Eq + Hash + Ord> + Eq + Hash
+{
+}
+
+impl<S> Hashable for S where
+    S: Service<Op: Eq + Hash + Ord, Query: Eq + Hash + Ord, Answer: Eq + Hash + Ord> + Eq + Hash
+{
+}
+
+/// An update with its identifier and its position in the causal order.
+///
+/// Most services use only `op`. A service that distinguishes concurrent updates from ordered ones, such as a
+/// register with several values, checks whether `prev` covers a timestamp of the other update. It must then
+/// know *all* timestamps of the other update: see [`Service::merge_duplicate`].
+#[derive(Debug)]
+pub struct AppliedUpdate<'a, Op> {
+    /// The operation that the client sent.
+    pub op: &'a Op,
+    /// The identifier of the update, which is the same at every replica.
+    pub id: RequestId,
+    /// The dependencies: everything that the client had seen when it sent the update.
+    pub prev: &'a Timestamp,
+    /// The unique timestamp of this record.
+    ///
+    /// An update that two replicas recorded has two timestamps, and replicas differ in the one that they see
+    /// first. A value that stores timestamps must therefore store all of them.
+    pub ts: &'a Timestamp,
+}
+
+// Derived, they would need an `Op` that can be copied.
+impl<Op> Clone for AppliedUpdate<'_, Op> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<Op> Copy for AppliedUpdate<'_, Op> {}
+
+/// The order in which replicas apply an operation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Order {
+    /// After everything that its client had seen. Concurrent causal updates run in different orders on
+    /// different replicas. One replica is enough to take the update.
+    #[default]
+    Causal,
+    /// As `Causal`, and all forced updates run in the same order on every replica. A majority of the replicas
+    /// that take updates is necessary.
+    Forced,
+    /// As `Forced`, and the same set of *all* updates runs before it on every replica. So it need not commute
+    /// with any other update. The client gets the reply when every replica has applied it.
+    ///
+    /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
+    /// service must have a [`fence`](Service::fence).
+    Immediate,
+}
+
+/// The version of a service, and the fingerprint of its types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ServiceTypes {
+    /// [`Service::VERSION`].
+    pub version: u32,
+    /// A number for the shape of the types. Zero if it is not known, which fits all types.
+    pub fingerprint: u32,
+}
+
+/// `version 2 (types 5f3a12bc)`.
+impl fmt::Display for ServiceTypes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "version {}", self.version)?;
+        if self.fingerprint == 0 { Ok(()) } else { write!(f, " (types {:08x})", self.fingerprint) }
+    }
+}
+
+/// A replicated data type: a value, the updates that change it, and the queries that read it.
+///
+/// The value is the implementing type itself. Every replica starts with its `Default`.
+///
+/// # Law
+///
+/// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
+/// updates in different orders, both respecting causality, must then give the same answers. The law test
+/// checks this.
+///
+/// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
+/// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another
+/// [`Order`].
+pub trait Service: Datum + Default {
+    /// The name of the service in configurations, data directories and messages, for example `todo`.
+    ///
+    /// If it is empty, it is the name of the type. Replicas of services with different names refuse to work
+    /// together, so set it before you rename the type.
+    const NAME: &'static str = "";
+
+    /// The version of the types of this service. Increase it whenever you change any of them, and write a
+    /// migration from the version before.
+    ///
+    /// Stored data have no field names, so data of other types could be misread. A replica notices changed
+    /// types with an old version at its start, and refuses to run.
+    const VERSION: u32 = 1;
+
+    /// Returns the name: [`Service::NAME`], or else the name of the type.
+    fn name() -> &'static str {
+        if !Self::NAME.is_empty() {
+            return Self::NAME;
+        }
+        let path = std::any::type_name::<Self>();
+        let path = path.split('<').next().unwrap_or(path);
+        path.rsplit("::").next().unwrap_or(path)
+    }
+    /// The content of an update, which changes the value and does not read it.
+    type Op: Datum;
+    /// The content of a query, which reads the value and does not change it.
+    type Query: Datum;
+    /// The result of a query.
+    type Answer: Datum;
+
+    /// Applies one update. It cannot fail and returns nothing, because updates do not read.
+    fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
+
+    /// Receives a further timestamp of an update that was applied before. The operation must not be applied
+    /// again.
+    ///
+    /// Only services that compare timestamps need to implement this method. The replica calls it before it
+    /// applies any update whose `prev` covers this timestamp. [`Stamps`](crate::services::Stamps) explains
+    /// the reason.
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+        let _ = update;
+    }
+
+    /// The cluster's timestamps have this number of entries from now on: more after a replacement, and more
+    /// or fewer in a cluster that is restored from a backup of another size.
+    ///
+    /// Only services that store timestamps need to implement this method, with [`Timestamp::widened`].
+    fn resize_timestamps(&mut self, entries: usize) {
+        let _ = entries;
+    }
+
+    /// Returns the order that an operation needs. It must depend on the operation only.
+    fn order(op: &Self::Op) -> Order {
+        let _ = op;
+        Order::Causal
+    }
+
+    /// Decides a forced operation: returns the operation that every replica applies, for example a refusal.
+    ///
+    /// It runs once, on one replica, before the operation gets its place in the total order. All forced
+    /// operations with earlier places are reflected in the value or listed in `so_far`. Causal updates that
+    /// this replica has not seen may be missing.
+    fn decide(&self, so_far: &[Self::Op], op: &Self::Op) -> Self::Op {
+        let _ = so_far;
+        op.clone()
+    }
+
+    /// If a decided operation is a refusal, returns the reason for the client, for example `balance too low`.
+    fn refusal(decided: &Self::Op) -> Option<String> {
+        let _ = decided;
+        None
+    }
+
+    /// Returns a forced operation that changes nothing, if the service has one.
+    ///
+    /// Clients that need the newest value send it before a query: see
+    /// [`Client::synchronize`](crate::runtime::Client::synchronize). It also takes the place of an
+    /// [immediate](Order::Immediate) update that cannot be applied.
+    fn fence() -> Option<Self::Op> {
+        None
+    }
+
+    /// Answers a query.
+    fn answer(&self, query: &Self::Query) -> Self::Answer;
+
+    /// Tells whether an update can change the answer of a query, for subscriptions.
+    ///
+    /// Judge only by the operation and the query, because replicas apply concurrent updates in different
+    /// orders.
+    ///
+    /// - `Some(true)`: subscribers are told of every such update.
+    /// - `Some(false)`: the update never changes this answer.
+    /// - `None`, the default: subscribers are told if the answer has changed. A change that was taken
+    ///   back at once can be left out. The replica has to answer the query after each update to find out.
+    fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
+        let _ = (op, query);
+        None
+    }
+
+    /// Returns how data of earlier versions are read. Without it, a replica refuses them.
+    fn migrations() -> Migrations<Self> {
+        Migrations::none()
+    }
+
+    /// Describes small clusters for the model checker, which the command `check` of the service's program
+    /// runs.
+    fn models() -> Vec<Model<Self>> {
+        Vec::new()
+    }
+}

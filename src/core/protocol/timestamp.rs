@@ -1,0 +1,234 @@
+//! Vector timestamps: one count of updates for each replica, and one of the ordered updates.
+//!
+//! They are deliberately not `Ord`. A derived order would compare entry by entry, and `<=` would then say
+//! nothing about causality.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use smallvec::{SmallVec, smallvec};
+use std::{cmp::Ordering, fmt};
+
+/// The number of a replica, which is also the position of its entry in timestamps: `rm0`, `rm1` and so on.
+///
+/// Read-only replicas come after the others and have no entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ReplicaId(pub u16);
+
+impl ReplicaId {
+    /// The origin of ordered updates. It is no replica: a majority of the replicas decides which update comes
+    /// next, and any of them can then add it to its log. See `sequencer.rs`.
+    pub const SEQUENCER: Self = Self(u16::MAX);
+
+    /// Returns the position of its entry.
+    pub fn index(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+impl fmt::Debug for ReplicaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::SEQUENCER => f.write_str("ordered"),
+            Self(number) => write!(f, "rm{number}"),
+        }
+    }
+}
+
+/// Number of entries that a timestamp stores without allocation. Larger clusters work, with one allocation
+/// for each copy.
+pub const INLINE_ENTRIES: usize = 5;
+
+/// A set of updates, as one count for each replica that accepts updates.
+///
+/// It denotes all updates whose own timestamps it covers. These are *not* always the first `n` updates of
+/// each replica. All timestamps of a cluster have the same number of entries. Comparing two of different
+/// lengths is a bug in the caller, and panics.
+///
+/// One more entry, [`ReplicaId::SEQUENCER`], counts the updates with a place in the total order. It is zero
+/// and invisible in a cluster whose service has only causal operations.
+#[derive(PartialEq, Eq, Hash)]
+pub struct Timestamp(SmallVec<[u64; INLINE_ENTRIES + 1]>);
+
+/// The derived implementation copies entry by entry, which is measurably slower, and a handler makes a dozen
+/// copies.
+impl Clone for Timestamp {
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
+    }
+}
+
+impl Timestamp {
+    /// Returns the timestamp that counts no updates.
+    pub fn zero(entries: usize) -> Self {
+        Self(smallvec![0; entries + 1])
+    }
+
+    /// Returns the number of entries, without that of the ordered updates.
+    #[expect(clippy::len_without_is_empty, reason = "a group has one updatable manager at least")]
+    pub fn len(&self) -> usize {
+        self.0.len() - 1
+    }
+
+    fn place(&self, of: ReplicaId) -> usize {
+        if of == ReplicaId::SEQUENCER { self.len() } else { of.index() }
+    }
+
+    /// Returns the entry of one replica, or the number of ordered updates.
+    pub fn get(&self, of: ReplicaId) -> u64 {
+        self.0[self.place(of)]
+    }
+
+    /// Returns the number of ordered updates.
+    pub fn ordered(&self) -> u64 {
+        self.0[self.len()]
+    }
+
+    /// Returns the entries of the replicas in order, and then that of the ordered updates if it is not zero.
+    pub fn entries(&self) -> impl Iterator<Item = (ReplicaId, u64)> + '_ {
+        let ordered = Some((ReplicaId::SEQUENCER, self.ordered())).filter(|(_, n)| *n > 0);
+        self.counts().enumerate().map(|(i, n)| (ReplicaId(i as u16), n)).chain(ordered)
+    }
+
+    /// Returns the entries of the replicas in order, without the number of ordered updates.
+    pub fn counts(&self) -> impl Iterator<Item = u64> + '_ {
+        self.0[..self.len()].iter().copied()
+    }
+
+    /// Returns whether every entry is at least as large as in `other`.
+    pub fn covers(&self, other: &Self) -> bool {
+        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        self.0.iter().zip(&other.0).all(|(a, b)| a >= b)
+    }
+
+    /// Returns a copy with this number of entries. Further entries are zero, because a new replica has
+    /// recorded nothing yet.
+    ///
+    /// If there are fewer, the last one gets the sum of those that are dropped. So a timestamp that covers
+    /// another still does, and no timestamp of an update becomes zero. Only a cluster that is restored from a
+    /// backup of a larger one needs this.
+    pub fn widened(&self, entries: usize) -> Self {
+        let mut wide = self.clone();
+        let ordered = wide.0.pop().unwrap_or(0);
+        if entries > 0 && entries < self.len() {
+            wide.0[entries - 1] =
+                self.0[entries - 1..self.len()].iter().fold(0, |sum, n| sum.saturating_add(*n));
+        }
+        wide.0.resize(entries.max(1), 0);
+        wide.0.push(ordered);
+        wide
+    }
+
+    /// Raises every entry to that of `other`.
+    pub fn merge(&mut self, other: &Self) {
+        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        for (a, b) in self.0.iter_mut().zip(&other.0) {
+            *a = (*a).max(*b);
+        }
+    }
+
+    /// Lowers every entry to that of `other`.
+    pub fn meet(&mut self, other: &Self) {
+        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        for (a, b) in self.0.iter_mut().zip(&other.0) {
+            *a = (*a).min(*b);
+        }
+    }
+
+    /// Replaces one entry.
+    pub fn set(&mut self, of: ReplicaId, count: u64) {
+        let place = self.place(of);
+        self.0[place] = count;
+    }
+
+    /// A copy with one entry replaced.
+    pub fn with(&self, of: ReplicaId, count: u64) -> Self {
+        let mut ts = self.clone();
+        ts.set(of, count);
+        ts
+    }
+
+    /// Returns the sum of the entries.
+    ///
+    /// If `b` covers `a` and they differ, `a.weight() < b.weight()`. Sorting by weight therefore puts causes
+    /// before effects, which no sort by causality itself could do.
+    pub fn weight(&self) -> u128 {
+        self.0.iter().map(|n| u128::from(*n)).sum()
+    }
+
+    /// An arbitrary total order, for sorting only.
+    pub fn total_cmp(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+/// Builds a timestamp from its entries, in the order of the replica managers.
+impl FromIterator<u64> for Timestamp {
+    fn from_iter<I: IntoIterator<Item = u64>>(entries: I) -> Self {
+        Self(entries.into_iter().chain([0]).collect())
+    }
+}
+
+/// One element of a timestamp as text: the number of ordered updates is a string, such as `[2,0,"5"]`.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Entry {
+    Count(u64),
+    Ordered(String),
+}
+
+impl Serialize for Timestamp {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return self.0.serialize(serializer);
+        }
+        let ordered = Some(self.ordered()).filter(|count| *count > 0);
+        let ordered = ordered.map(|count| Entry::Ordered(count.to_string()));
+        serializer.collect_seq(self.counts().map(Entry::Count).chain(ordered))
+    }
+}
+
+impl<'de> Deserialize<'de> for Timestamp {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            let all = SmallVec::deserialize(deserializer)?;
+            let missing = || de::Error::custom("a timestamp has one entry at least");
+            return if all.len() > 1 { Ok(Self(all)) } else { Err(missing()) };
+        }
+        let entries = Vec::<Entry>::deserialize(deserializer)?;
+        let (mut counts, mut ordered) = (Vec::new(), 0);
+        for entry in entries {
+            match entry {
+                Entry::Count(count) => counts.push(count),
+                Entry::Ordered(text) => ordered = text.parse().map_err(de::Error::custom)?,
+            }
+        }
+        let mut ts: Self = counts.into_iter().collect();
+        ts.set(ReplicaId::SEQUENCER, ordered);
+        Ok(ts)
+    }
+}
+
+/// Causality: `a < b` if `b` covers `a` and they differ; concurrent timestamps do not compare.
+impl PartialOrd for Timestamp {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        match (self.covers(other), other.covers(self)) {
+            (true, true) => Some(Ordering::Equal),
+            (true, false) => Some(Ordering::Greater),
+            (false, true) => Some(Ordering::Less),
+            (false, false) => None,
+        }
+    }
+}
+
+/// `[2,0,1]`, or `[2,0,1;5]` with five ordered updates.
+impl fmt::Debug for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("[")?;
+        for (i, n) in self.counts().enumerate() {
+            write!(f, "{}{n}", if i == 0 { "" } else { "," })?;
+        }
+        if self.ordered() > 0 {
+            write!(f, ";{}", self.ordered())?;
+        }
+        f.write_str("]")
+    }
+}

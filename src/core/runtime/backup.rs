@@ -1,0 +1,307 @@
+//! A backup in a file: all that one replica held at one time, for a new cluster to start with.
+//!
+//! The file begins with some lines of text, so that `head` describes it. The image follows, and a checksum
+//! of the complete file.
+
+use super::{
+    COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, ServiceTypes, StorageError,
+    host::copy::decode, inspect, wire::earlier::recover_from,
+};
+use crate::{Group, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::{
+    fmt, fs,
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// The version of the file's form. A file of another version is refused.
+pub const BACKUP_VERSION: u16 = 1;
+
+const TITLE: &str = "chinwag backup\n";
+const CHECKSUM_BYTES: usize = 32;
+
+/// Bytes of the text at most.
+const TEXT_BYTES_MAX: usize = 1 << 16;
+
+/// The origin of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupHeader {
+    /// The version of the file's form.
+    pub format: u16,
+    /// When it was made.
+    pub made: String,
+    /// The service's name.
+    pub service: String,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The cluster's identity.
+    pub cluster_id: String,
+    /// How many replicas took updates: entries of a timestamp.
+    pub updatable: u16,
+    /// Which replica it is of.
+    pub replica: u16,
+    /// The updates that it has, by the replicas that took them.
+    pub holds: Timestamp,
+    /// How long the image is.
+    pub bytes: u64,
+}
+
+/// A backup that was read, or is to be written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    /// The origin of the backup.
+    pub header: BackupHeader,
+    image: Vec<u8>,
+}
+
+/// Why there is no backup, or nothing was restored.
+#[derive(Debug)]
+pub enum BackupError {
+    /// The file cannot be read or written.
+    Io(PathBuf, io::Error),
+    /// The file is not a backup, or was changed.
+    Damaged(PathBuf, String),
+    /// The file has a form of another version.
+    Version(PathBuf, u16),
+    /// The backup is of another service.
+    Service {
+        /// The backup's.
+        found: String,
+        /// The configuration's.
+        expected: String,
+    },
+    /// The data directory cannot be made.
+    Storage(StorageError),
+    /// The data directory belongs to another service.
+    Host(HostError),
+    /// The replica did not answer.
+    Silent(ReplicaId),
+}
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::Damaged(path, why) => write!(f, "{}: {why}. Use another backup", path.display()),
+            Self::Version(path, found) => write!(
+                f,
+                "{}: a backup of form {found}, and this program knows form {BACKUP_VERSION} only. \
+                 Use the program that made it, or a newer one",
+                path.display()
+            ),
+            Self::Service { found, expected } => write!(
+                f,
+                "the backup is of service {found:?}, and the configuration says service = {expected:?}"
+            ),
+            Self::Storage(error) => error.fmt(f),
+            Self::Host(error) => error.fmt(f),
+            Self::Silent(replica) => write!(
+                f,
+                "{replica:?} gives no backup: it does not answer, is still starting, or another backup \
+                 of it is being taken. `chinwag status` tells which; --replica asks another one"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for BackupError {}
+
+impl Backup {
+    /// Of an image that a replica gave out.
+    pub(super) fn received<S: Service>(
+        config: &Config,
+        from: ReplicaId,
+        image: Vec<u8>,
+    ) -> Result<Self, BackupError> {
+        let replica = sound::<S>(&image, config.group().updatable)?;
+        Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
+    }
+
+    fn of<S: Service>(
+        identity: &Identity,
+        replica: &Replica<S>,
+        image: Vec<u8>,
+        made: SystemTime,
+    ) -> Self {
+        let header = BackupHeader {
+            format: BACKUP_VERSION,
+            made: httpdate::fmt_http_date(made),
+            service: identity.service.clone(),
+            service_version: S::VERSION,
+            cluster: identity.cluster.clone(),
+            cluster_id: identity.cluster_id.to_string(),
+            updatable: identity.group.updatable,
+            replica: identity.replica.0,
+            holds: replica.replica_ts().clone(),
+            bytes: image.len() as u64,
+        };
+        Self { header, image }
+    }
+
+    /// Of a data directory that no process uses, or of a copy of one.
+    pub fn of_directory<S: Service>(path: &Path) -> Result<Self, BackupError> {
+        let found = inspect(path).map_err(BackupError::Storage)?;
+        let replica = found.replica::<S>().map_err(BackupError::Host)?;
+        if let Some(damage) = found.damage {
+            return Err(BackupError::Storage(damage));
+        }
+        let image = postcard::to_allocvec(&replica);
+        let image = image.map_err(|_| BackupError::Host(HostError::Unwritable))?;
+        let changed = fs::metadata(path.join("journal")).and_then(|file| file.modified());
+        let made = changed.unwrap_or_else(|_| SystemTime::now());
+        Ok(Self::of(&found.identity, &replica, image, made))
+    }
+
+    /// Reads a file and checks it.
+    pub fn read(path: &Path) -> Result<Self, BackupError> {
+        let unreadable = |error| BackupError::Io(path.into(), error);
+        let file = fs::File::open(path).map_err(unreadable)?;
+        let mut bytes = Vec::new();
+        let most = COPY_BYTES_MAX + (TEXT_BYTES_MAX + CHECKSUM_BYTES) as u64;
+        file.take(most + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        Self::parse(path, &bytes)
+    }
+
+    /// Checks the bytes of a file; the path is for errors.
+    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, BackupError> {
+        let damaged = |why: &str| BackupError::Damaged(path.into(), why.into());
+        let start = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
+        if !start.starts_with(TITLE.as_bytes()) {
+            return Err(damaged("not a backup of chinwag"));
+        }
+        let end = start.windows(2).position(|two| two == b"\n\n");
+        let text = end
+            .and_then(|end| std::str::from_utf8(&start[TITLE.len()..=end]).ok().zip(Some(end + 2)));
+        let (text, end) = text.ok_or_else(|| damaged("damaged in its first lines"))?;
+        let found = text.lines().find_map(|line| line.strip_prefix("format = "));
+        if let Some(found) =
+            found.and_then(|found| found.parse().ok()).filter(|found| *found != BACKUP_VERSION)
+        {
+            return Err(BackupError::Version(path.into(), found));
+        }
+        let header: BackupHeader =
+            toml::from_str(text).map_err(|_| damaged("damaged in its first lines"))?;
+        let expected =
+            (end as u64).saturating_add(header.bytes).saturating_add(CHECKSUM_BYTES as u64);
+        if bytes.len() as u64 != expected {
+            let found = bytes.len();
+            return Err(damaged(&format!(
+                "damaged: it has {found} bytes and should have {expected}"
+            )));
+        }
+        let (content, checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
+        if Sha256::digest(content)[..] != *checksum {
+            return Err(damaged("damaged: its checksum is wrong"));
+        }
+        Ok(Self { header, image: content[end..].to_vec() })
+    }
+
+    /// Writes the whole file to this.
+    pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
+        let text = toml::to_string(&self.header).expect("text and numbers can be written");
+        let text = format!("{TITLE}{text}\n");
+        let checksum = Sha256::new().chain_update(&text).chain_update(&self.image).finalize();
+        to.write_all(text.as_bytes())?;
+        to.write_all(&self.image)?;
+        to.write_all(&checksum)
+    }
+
+    /// Makes the file, for its owner only. It is there as a whole or not at all. Error: also if there is
+    /// such a file.
+    pub fn save(&self, path: &Path) -> Result<(), BackupError> {
+        let failed = |error| BackupError::Io(path.into(), error);
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = directory.unwrap_or(Path::new("."));
+        let mut file = tempfile_in(directory).map_err(failed)?;
+        let mut write = || {
+            self.write(&mut file.file)?;
+            file.file.sync_all()?;
+            // Unlike a rename, a link never replaces a file.
+            fs::hard_link(&file.path, path)?;
+            fs::File::open(directory)?.sync_all()
+        };
+        write().map_err(failed)
+    }
+
+    /// The replica in it, if it is this service's.
+    pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
+        let BackupHeader { replica, updatable, service_version, .. } = self.header;
+        if service_version == S::VERSION {
+            return sound(&self.image, updatable);
+        }
+        let types = ServiceTypes { version: service_version, fingerprint: 0 };
+        let node = ReplicaManager::new(ReplicaId(replica), Group::of(updatable));
+        let found = recover_from::<S>(types, &node, Some(&self.image), &[]);
+        found.map_err(BackupError::Host)
+    }
+
+    /// Makes the data directory of a replica of a new cluster, which starts with this backup.
+    ///
+    /// All replicas of the cluster must be restored from the same backup. Then they agree on the
+    /// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
+    pub fn restore<S: Service>(&self, config: &Config, start: u64) -> Result<(), BackupError> {
+        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+        self.is_of(config)?;
+        let saved = self.replica::<S>()?;
+        let identity = config.identity::<S>(ReplicaId(replica.id));
+        let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
+        let rules = ReplicaManager::new(identity.replica, identity.group);
+        let entries = identity.group.updatable.into();
+        let new = saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let image =
+            postcard::to_allocvec(&new).map_err(|_| BackupError::Host(HostError::Unwritable))?;
+        FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
+    }
+
+    /// Can a cluster of this configuration start with it?
+    pub fn is_of(&self, config: &Config) -> Result<(), BackupError> {
+        let (found, expected) = (self.header.service.clone(), config.service.clone());
+        if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
+    }
+
+    /// The same for each file and directory that holds the same.
+    fn name(&self) -> u64 {
+        let digest = Sha256::digest(&self.image);
+        u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+    }
+}
+
+fn sound<S: Service>(image: &[u8], updatable: u16) -> Result<Replica<S>, BackupError> {
+    let replica = decode::<S>(image).filter(|replica| replica.is_sound(updatable.into()));
+    replica.ok_or(BackupError::Host(HostError::Unreadable { what: "backup" }))
+}
+
+/// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
+///
+/// No earlier life of the cluster has got there, unless it made more than a million updates each second or
+/// the clock was set back.
+pub fn restore_start() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_micros().try_into().unwrap_or(0)
+}
+
+/// A file that is removed when this is dropped.
+struct Temporary {
+    path: PathBuf,
+    file: fs::File,
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn tempfile_in(directory: &Path) -> io::Result<Temporary> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let number = getrandom::u64().map_err(io::Error::other)?;
+    let path = directory.join(format!(".chinwag-backup-{number:016x}"));
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+    Ok(Temporary { path, file })
+}

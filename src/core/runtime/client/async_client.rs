@@ -1,0 +1,274 @@
+//! A client whose answers are awaited, on tokio (feature `tokio`). The session is the blocking client's, in
+//! `client/core.rs`; only the waiting is different.
+
+use crate::runtime::{
+    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Party, Route,
+    SessionError, SessionToken, Status, Transport,
+    client::{
+        CatchUp, MAIL_MAX, POSTED_MAX, Session, after_fence, session_methods, waiting::Ticket,
+    },
+    net::resolve::{LOOKUP_POLL, Lookups},
+    net::socket::{as_seen_from, canonical, is_transient},
+    net::udp::{self, Name, SystemClock},
+};
+use crate::{Event, Request, RequestId, Service, Timestamp};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+use tokio::{
+    net::UdpSocket,
+    time::{sleep, timeout},
+};
+
+/// A client of a cluster: one session, as [`Client`](crate::runtime::Client) is, with the same errors.
+///
+/// A request whose future is dropped ends as one whose time is over: a query, and an update that was not sent
+/// yet, has no effect; an update that was sent may or may not take effect, and the session goes on trying
+/// with the next request.
+pub struct AsyncClient<S: Service> {
+    core: Session<S>,
+    transport: Channel<Socket>,
+    clock: SystemClock,
+    lookups: Lookups,
+}
+
+/// Never waits by itself.
+struct Socket {
+    socket: UdpSocket,
+    is_ipv6: bool,
+}
+
+impl Transport for Socket {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        self.socket.try_send_to(bytes, as_seen_from(self.is_ipv6, to)).map(drop)
+    }
+
+    fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        _: Duration,
+    ) -> io::Result<Option<(usize, SocketAddr)>> {
+        match self.socket.try_recv_from(buffer) {
+            Ok((length, from)) => Ok(Some((length, canonical(from)))),
+            Err(error) if is_transient(error.kind()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl<S: Service> AsyncClient<S> {
+    /// A client of this cluster under this front end, that has seen `seen`; see [`udp::connect`].
+    pub async fn connect(
+        config: &Config,
+        name: Name,
+        seen: Timestamp,
+        give_up_after: Duration,
+    ) -> io::Result<Self> {
+        let clock = SystemClock::default();
+        let (mut lookups, mut found) = Lookups::of(config);
+        while lookups.must_wait(&found, clock.now()) {
+            sleep(LOOKUP_POLL).await;
+            found.extend(lookups.take());
+        }
+        let setup = udp::client_setup(config, name, &found, give_up_after)?;
+        let is_ipv6 = !setup.replicas.iter().flatten().all(SocketAddr::is_ipv4);
+        let socket = match is_ipv6 {
+            false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+            true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+        };
+        let transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        let mut core = Session::new(setup, seen);
+        core.builds_on_latest = true;
+        lookups.is_ipv6 = is_ipv6;
+        found.into_iter().for_each(|found| core.found(clock.now(), found));
+        Ok(Self { core, transport, clock, lookups })
+    }
+
+    session_methods!();
+
+    /// Begins another session that has seen nothing, so that one client can serve many sessions one after the
+    /// other.
+    ///
+    /// `next` is the identifier of its first request, and the following ones count up from there. No other
+    /// request may have it, except the same update again: replicas apply that once. An update of the earlier
+    /// session that has no reply yet may or may not take effect.
+    pub fn restart(&mut self, next: RequestId) {
+        self.core.restart(next, self.core.setup.codec.group.zero());
+    }
+
+    /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
+    /// it. Costs one round trip. Errors: no replica answered.
+    pub async fn catch_up(&mut self) -> Result<(), ClientError> {
+        let start = self.core.prepare_query(self.clock.now());
+        self.finish(start).await.map(drop)
+    }
+
+    /// Makes the session see every ordered update that was acknowledged before, and all other updates that
+    /// the reachable replicas hold now.
+    ///
+    /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
+    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update.
+    pub async fn synchronize(&mut self) -> Result<(), ClientError> {
+        self.catch_up().await?;
+        let Some(fence) = S::fence() else { return Ok(()) };
+        after_fence(Some(self.update(fence).await))
+    }
+
+    async fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {
+        while !self.core.is_caught_up(self.clock.now(), &mut start)? {
+            self.advance(start.wake_at()).await;
+        }
+        Ok(start)
+    }
+
+    /// Changes the value, and waits until a replica has stored the update.
+    pub async fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+        self.take_mail();
+        let start = self.core.prepare(self.clock.now(), &op)?;
+        let start = self.finish(start).await?;
+        let ticket = self.core.begin_update(self.clock.now(), op, &start);
+        Acknowledged::of(Waiting::new(self, ticket).end().await?)
+    }
+
+    /// Changes the value without waiting for the acknowledgement. [`AsyncClient::flush`] waits for all.
+    ///
+    /// Later requests of this session depend on the update, so the session still reads its own writes. The
+    /// client sends and repeats requests only while one of its methods is awaited. If [`POSTED_MAX`] updates
+    /// have no acknowledgement yet, this method waits for one.
+    pub async fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
+        self.take_mail();
+        let start = self.core.prepare(self.clock.now(), &op)?;
+        self.finish(start).await?;
+        while self.core.open() >= POSTED_MAX {
+            self.wait_for_first().await?;
+        }
+        let id = self.core.post(self.clock.now(), Request::Update(op));
+        self.advance(Duration::ZERO).await;
+        Ok(id)
+    }
+
+    /// Waits until a replica has stored every update of [`AsyncClient::post`]. If the future is dropped, the
+    /// updates stay in progress.
+    ///
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either.
+    pub async fn flush(&mut self) -> Result<(), ClientError> {
+        while self.core.open() > 0 {
+            self.wait_for_first().await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_first(&mut self) -> Result<(), ClientError> {
+        let ticket = self.core.first_open(self.clock.now());
+        loop {
+            if let Some(result) = self.result(ticket) {
+                return result.map(drop);
+            }
+            self.advance(Session::<S>::end_of(ticket)).await;
+        }
+    }
+
+    /// Asks for an answer that reflects all that the client has seen.
+    pub async fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.take_mail();
+        let ticket = self.core.begin_query(self.clock.now(), query)?;
+        match Waiting::new(self, ticket).end().await? {
+            Event::Answered { answer, .. } => Ok(answer),
+            _ => unreachable!("a query ends with its answer"),
+        }
+    }
+
+    /// Returns the status of each replica, or `None` for those that do not answer in time.
+    pub async fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
+        let end = self.clock.now() + wait;
+        let everyone = self.core.everyone();
+        self.core.forget_statuses();
+        let mut again = self.clock.now();
+        while self.clock.now() < end && self.core.any_silent(&everyone) {
+            if self.clock.now() >= again {
+                self.core.ask_silent(&everyone);
+                again = self.clock.now() + self.core.setup.retry_after;
+            }
+            self.advance(again.min(end)).await;
+        }
+        self.core.statuses().to_vec()
+    }
+
+    /// Handles due timers, then waits for a datagram or for `end`. Each step between two awaits is
+    /// complete, so dropping the future loses nothing.
+    async fn advance(&mut self, end: Duration) {
+        let now = self.clock.now();
+        self.core.look_up(now, &mut self.lookups);
+        self.core.handle_time(now);
+        for (to, bytes) in self.core.take_datagrams() {
+            // A lost datagram is a lost datagram; the timers run.
+            let _ = self.transport.send(to, &bytes);
+        }
+        if !self.take() {
+            let wake_at = self.core.wake_by(end);
+            let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
+            let wait = wake_at.saturating_sub(now);
+            let _ = timeout(wait, self.transport.inner().socket.readable()).await;
+            self.take();
+        }
+    }
+
+    /// The result of a request, if it has ended.
+    fn result(&mut self, ticket: Ticket) -> Option<Result<Event<S>, ClientError>> {
+        match self.core.poll(self.clock.now(), ticket) {
+            Some(Err(ClientError::OutcomeUnknown { .. }))
+                if self.transport.take_back(&self.core.addresses(ticket)) =>
+            {
+                Some(Err(self.core.retract(ticket)))
+            }
+            result => result,
+        }
+    }
+
+    /// Takes a datagram in, if one is there.
+    fn take(&mut self) -> bool {
+        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+        let received = self.transport.receive(&mut buffer, Duration::ZERO);
+        let Ok(Some((length, _))) = received else { return false };
+        self.core.handle_datagram(self.clock.now(), &buffer[..length]);
+        true
+    }
+
+    /// Handles datagrams that arrived after the last request ended.
+    fn take_mail(&mut self) {
+        (0..MAIL_MAX).any(|_| !self.core.may_have_mail() || !self.take());
+    }
+}
+
+/// A request that is waited for, until dropped.
+struct Waiting<'a, S: Service> {
+    client: &'a mut AsyncClient<S>,
+    ticket: Option<Ticket>,
+}
+
+impl<'a, S: Service> Waiting<'a, S> {
+    fn new(client: &'a mut AsyncClient<S>, ticket: Ticket) -> Self {
+        Self { client, ticket: Some(ticket) }
+    }
+
+    async fn end(mut self) -> Result<Event<S>, ClientError> {
+        while let Some(ticket) = self.ticket {
+            if let Some(result) = self.client.result(ticket) {
+                self.ticket = None;
+                return result;
+            }
+            self.client.advance(Session::<S>::end_of(ticket)).await;
+        }
+        unreachable!("it ends with its result")
+    }
+}
+
+impl<S: Service> Drop for Waiting<'_, S> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.client.core.give_up(ticket);
+        }
+    }
+}

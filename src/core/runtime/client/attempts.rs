@@ -1,0 +1,86 @@
+//! The attempts to send a request.
+
+use crate::{Group, Refusal, ReplicaId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// The attempts to send a request.
+#[derive(Clone, Debug)]
+pub(super) struct Attempts {
+    /// The request. Sent again, it is the same in every byte.
+    pub datagrams: Vec<Vec<u8>>,
+    /// The replicas that got the request.
+    pub asked: BTreeMap<ReplicaId, Asked>,
+    /// The addresses to which it went.
+    pub addresses: BTreeSet<SocketAddr>,
+    /// The replicas that got the request since the last timeout.
+    pub round: Vec<ReplicaId>,
+    pub rounds: u32,
+    pub refused: u32,
+    pub reason: Option<Refusal>,
+    /// Refused because a log is full: until then, another replica may say that it takes updates.
+    pub room_by: Option<Duration>,
+    /// No replica has said so in time.
+    pub no_room: bool,
+    /// The caller has given up. Later replies say nothing about response times, because they may have
+    /// waited in the socket.
+    pub abandoned: bool,
+    /// Since when it has been asked for.
+    pub since: Duration,
+    /// When to send it to one more.
+    pub hedge_at: Option<Duration>,
+    /// When to check next whether a replica has the dependencies of the request.
+    pub look_at: Duration,
+}
+
+/// When a replica was asked.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Asked {
+    pub last: Duration,
+    pub times: u32,
+    /// How often it has refused the request.
+    pub refused: u32,
+}
+
+impl Attempts {
+    pub fn new(datagrams: Vec<Vec<u8>>, now: Duration, look_at: Duration) -> Self {
+        Self {
+            datagrams,
+            asked: BTreeMap::new(),
+            addresses: BTreeSet::new(),
+            round: Vec::new(),
+            rounds: 0,
+            refused: 0,
+            reason: None,
+            room_by: None,
+            no_room: false,
+            abandoned: false,
+            since: now,
+            hedge_at: None,
+            look_at,
+        }
+    }
+
+    /// Has no replica said in time that it takes updates?
+    pub fn is_room_late(&self, now: Duration) -> bool {
+        self.room_by.is_some_and(|by| by <= now)
+    }
+
+    /// Was a copy of the update sent that nobody has refused? It may be recorded, now or later.
+    ///
+    /// A refused copy is not recorded later: a sealed datagram counts once, and only loopback carries others.
+    pub fn may_be_recorded(&self, group: Group) -> bool {
+        let mut asked = self.asked.iter().filter(|(replica, _)| group.is_updatable(**replica));
+        asked.any(|(_, asked)| asked.refused < asked.times)
+    }
+
+    pub fn asks(&mut self, replica: ReplicaId, address: SocketAddr, now: Duration) {
+        self.addresses.insert(address);
+        let asked = self.asked.entry(replica).or_insert(Asked { last: now, times: 0, refused: 0 });
+        (asked.last, asked.times) = (now, asked.times + 1);
+        self.round.push(replica);
+    }
+}

@@ -1,0 +1,292 @@
+//! A session of a client without a socket and a clock. Blocking, asynchronous and simulated clients drive it.
+
+use super::{
+    attempts::Attempts,
+    parts::Parts,
+    sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Probes},
+};
+use crate::{
+    Effects, Event, FrontEnd, FrontEndState, Input, Message, ReplicaId, Request, RequestId,
+    Routing, Serial, Service, Timer, Timestamp, Update,
+    runtime::{
+        COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Packet, Route, SessionError, SessionToken,
+        Status, client::nearest::Nearest,
+    },
+};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+/// Maximum back-off: intervals between repetitions double up to this multiple of the first one.
+pub const BACK_OFF_MAX: u32 = 16;
+
+/// A session of a client, without sockets and clocks: for your own event loop, or for a simulation.
+///
+/// A session selects replicas, repeats requests, and sends late requests to a second replica, as
+/// [`Client`](crate::runtime::Client) does. The caller passes the time since a fixed moment to each method,
+/// sends the datagrams of [`Session::take_datagrams`] after each call, and calls [`Session::handle_time`] at
+/// [`Session::wake_at`].
+///
+/// ```
+/// use chinwag::{Event, FrontEndId, Group, services::Counter};
+/// use chinwag::runtime::{ClientSetup, ClusterId, Codec, RequestPolicy, Session};
+/// use std::time::Duration;
+///
+/// let group = Group::of(3);
+/// let setup = ClientSetup {
+///     front_end: FrontEndId(1),
+///     incarnation: 0,
+///     codec: Codec::new(ClusterId(7), group),
+///     earlier: Vec::new(),
+///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
+///     retry_after: Duration::from_millis(200),
+///     give_up_after: Duration::from_secs(10),
+///     sending: RequestPolicy::default(),
+/// };
+/// let mut session = Session::<Counter>::new(setup, group.zero());
+/// let id = session.update(Duration::ZERO, 5).unwrap();
+/// assert_eq!(session.take_datagrams().len(), 1);
+///
+/// // No reply arrives in time, so another replica gets the same update.
+/// let now = session.wake_at().unwrap();
+/// session.handle_time(now);
+/// assert_eq!(session.take_datagrams().len(), 1);
+///
+/// let is_result = |event: &Event<_>| matches!(event, Event::Stamped { id: of, .. } if *of == id);
+/// assert!(!session.take_events().iter().any(is_result));
+/// ```
+pub struct Session<S: Service> {
+    pub(super) setup: ClientSetup,
+    pub(super) route: Route,
+    pub(super) front_end: FrontEnd,
+    pub(super) state: FrontEndState<S>,
+    pub(super) timers: BTreeMap<u64, Duration>,
+    pub(super) attempts: BTreeMap<u64, Attempts>,
+    pub(super) nearest: Nearest,
+    /// Does the first update of a session that has seen nothing replace the values that are there?
+    pub(super) builds_on_latest: bool,
+    /// Does a replica not answer? Then its name may have another address now.
+    pub(super) must_look_up: bool,
+    /// Names whose last lookup found no address.
+    pub(super) nameless: BTreeMap<ReplicaId, String>,
+    /// The replica that gets the next request, because it has executed all that the request builds on.
+    pub(super) first_choice: Option<ReplicaId>,
+    pub(super) probes: Probes,
+    /// Budget for additional copies of late requests. Each request adds one.
+    pub(super) hedges: u32,
+    pub(super) parts: Parts,
+    pub(super) too_large: Option<u64>,
+    /// The status of each replica since [`Session::forget_statuses`].
+    pub(super) statuses: Vec<Option<Status>>,
+    /// All replicas were asked how they are, and not only some to measure their distance.
+    pub(super) asks_all: bool,
+    pub(super) outgoing: Vec<(SocketAddr, Vec<u8>)>,
+    /// The results that the caller has not taken yet.
+    pub(super) events: Vec<Event<S>>,
+    /// Nobody waits for datagrams, so it is unknown how long they were in the socket.
+    pub(super) is_idle: bool,
+}
+
+impl<S: Service> Session<S> {
+    /// A session that has seen `seen`: nothing, or all that an earlier session has seen.
+    pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
+        setup.codec = setup.codec.of_service::<S>();
+        let group = setup.codec.group;
+        let mut front_end = FrontEnd::new(setup.front_end, setup.incarnation, group, Routing::Any);
+        front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
+        Self {
+            state: front_end.start(seen),
+            front_end,
+            route: Route::Fastest,
+            timers: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            nearest: Nearest::new(group.replicas, setup.front_end),
+            builds_on_latest: false,
+            must_look_up: false,
+            nameless: BTreeMap::new(),
+            first_choice: None,
+            probes: Probes::new(setup.replicas.len()),
+            hedges: HEDGES_AT_ONCE * HEDGE_ONE_IN,
+            parts: Parts::default(),
+            too_large: None,
+            statuses: vec![None; setup.replicas.len()],
+            asks_all: false,
+            outgoing: Vec::new(),
+            events: Vec::new(),
+            is_idle: false,
+            setup,
+        }
+    }
+
+    /// Begins an update. [`Event::Stamped`] has the same identifier, and says that a replica has stored it.
+    ///
+    /// An update waits for the result of all earlier requests before it is sent. Errors: the update is too
+    /// large, and has no effect.
+    pub fn update(&mut self, now: Duration, op: S::Op) -> Result<RequestId, ClientError> {
+        self.check_size(&op)?;
+        Ok(self.request(now, Request::Update(op)))
+    }
+
+    /// Begins an update as [`Session::update`] does, without waiting for the results of earlier updates.
+    /// Replicas may apply these updates in any order.
+    pub fn update_independently(
+        &mut self,
+        now: Duration,
+        op: S::Op,
+    ) -> Result<RequestId, ClientError> {
+        self.check_size(&op)?;
+        Ok(self.request(now, Request::Independent(op)))
+    }
+
+    /// Begins a query. [`Event::Answered`] has the same identifier, and the answer. It reflects all that the
+    /// session has seen. Errors: the query is too large.
+    pub fn query(&mut self, now: Duration, query: S::Query) -> Result<RequestId, ClientError> {
+        let (id, prev) = (self.id(COUNT_MAX), self.state.ts.clone());
+        let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
+        self.setup.codec.encode(self.me(), &packet).map_err(ClientError::TooLarge)?;
+        Ok(self.request(now, Request::Query(query)))
+    }
+
+    pub(super) fn request(&mut self, now: Duration, request: Request<S>) -> RequestId {
+        self.probes.requests += 1;
+        self.post(now, request)
+    }
+
+    /// Selects the replicas for all further requests, and for repetitions.
+    pub fn set_route(&mut self, route: Route) {
+        self.route = route;
+    }
+
+    /// Returns the results since the last call, in the order in which they arrived.
+    pub fn take_events(&mut self) -> Vec<Event<S>> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// The protocol's state of the session: all that it has seen, and the requests without a result.
+    pub fn state(&self) -> &FrontEndState<S> {
+        &self.state
+    }
+
+    /// Returns the same session with other rules, to seed a bug.
+    #[cfg(feature = "mutants")]
+    pub fn with_rules(mut self, rules: &'static crate::Rules) -> Self {
+        self.front_end = self.front_end.with_rules(rules);
+        self
+    }
+
+    /// Returns a token of all that the session has seen. Another session continues from it.
+    pub fn token(&self) -> SessionToken {
+        SessionToken::new(self.setup.codec.cluster, &self.state.ts)
+    }
+
+    /// Continues after another session: from now on, this session sees all that the other one has seen.
+    pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+        let seen = token.open(self.setup.codec, &self.setup.earlier)?;
+        self.front_end.on_tell(&mut self.state, seen, Vec::new(), &mut Effects::default());
+        Ok(())
+    }
+
+    /// By the longest numbers that it could get, so that the limit is the same at all times.
+    pub(super) fn check_size(&self, op: &S::Op) -> Result<(), ClientError> {
+        let group = self.setup.codec.group;
+        let prev = std::iter::repeat_n(COUNT_MAX, group.updatable.into()).collect();
+        let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
+        let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
+        self.setup.codec.admit(&update).map_err(ClientError::TooLarge)
+    }
+
+    /// Begins a request without measuring response times.
+    pub(super) fn post(&mut self, now: Duration, request: Request<S>) -> RequestId {
+        let id = self.id(self.state.next + self.state.outbox.len() as u64);
+        self.step(now, Input::Request(request));
+        id
+    }
+
+    /// Repeats late requests, and measures response times when it is time for it.
+    pub fn handle_time(&mut self, now: Duration) {
+        for number in due(self.timers.iter().map(|(number, at)| (*number, *at)), now) {
+            self.timers.remove(&number);
+            self.penalise(number);
+            self.step(now, Input::Timer(Timer::Retry { number }));
+        }
+        for attempts in self.attempts.values_mut().filter(|attempts| attempts.is_room_late(now)) {
+            (attempts.room_by, attempts.no_room) = (None, true);
+        }
+        let hedges = self.attempts.iter().filter_map(|(n, a)| Some((*n, a.hedge_at?)));
+        for number in due(hedges, now) {
+            self.hedge(now, number);
+        }
+        let looks = self.attempts.iter().map(|(number, a)| (*number, a.look_at));
+        for number in due(looks, now) {
+            self.look(now, number);
+        }
+        if self.probe_at().is_some_and(|at| at <= now) {
+            self.probe(now);
+        }
+    }
+
+    /// When to call [`Session::handle_time`] at the latest. `None` while the session waits for nothing.
+    pub fn wake_at(&self) -> Option<Duration> {
+        let attempts = self.attempts.values();
+        let of_attempts =
+            attempts.flat_map(|a| a.hedge_at.into_iter().chain(a.room_by).chain([a.look_at]));
+        self.timers.values().copied().chain(of_attempts).chain(self.probe_at()).min()
+    }
+
+    pub(super) fn step(&mut self, now: Duration, input: Input<S>) {
+        let mut fx = Effects::default();
+        self.front_end.handle(&mut self.state, input, &mut fx);
+        let mut burst = Vec::new();
+        for (to, message) in fx.sends {
+            self.send(now, to, &message, &mut burst);
+        }
+        for timer in fx.start_timers {
+            if let Timer::Retry { number } = timer {
+                self.start_timer(now, number, &burst);
+            }
+        }
+        for timer in fx.cancel_timers {
+            if let Timer::Retry { number } = timer {
+                self.timers.remove(&number);
+                self.attempts.remove(&number);
+                self.parts.clear();
+            }
+        }
+        self.events.append(&mut fx.events);
+    }
+
+    fn start_timer(&mut self, now: Duration, number: u64, sent_to: &[ReplicaId]) {
+        let Some(attempts) = self.attempts.get_mut(&number) else { return };
+        attempts.rounds += 1;
+        let factor = 1u32.checked_shl(attempts.rounds - 1).unwrap_or(BACK_OFF_MAX);
+        self.timers.insert(number, now + self.setup.retry_after * factor.min(BACK_OFF_MAX));
+        if attempts.rounds == 1 {
+            self.plan_hedge(now, number, sent_to);
+        }
+    }
+
+    /// Returns the datagrams to send. A datagram that cannot be sent counts as lost, because timers repeat
+    /// it.
+    pub fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
+        std::mem::take(&mut self.outgoing)
+    }
+
+    pub(super) fn is_query(&self, number: u64) -> bool {
+        let in_flight = self.state.in_flight.get(&number);
+        in_flight.is_some_and(|in_flight| matches!(in_flight.request, Request::Query(_)))
+    }
+
+    pub(super) fn me(&self) -> crate::Sender {
+        crate::Sender::FrontEnd(self.front_end.id)
+    }
+
+    fn serial(&self, number: u64) -> Serial {
+        Serial { incarnation: self.front_end.incarnation, number }
+    }
+
+    pub(super) fn id(&self, number: u64) -> RequestId {
+        RequestId { front_end: self.front_end.id, serial: self.serial(number) }
+    }
+}
+
+fn due(all: impl Iterator<Item = (u64, Duration)>, now: Duration) -> Vec<u64> {
+    all.filter(|(_, at)| *at <= now).map(|(number, _)| number).collect()
+}

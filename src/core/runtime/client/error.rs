@@ -1,0 +1,136 @@
+//! Errors of a client, and their guarantees about the effect of the request.
+
+use crate::runtime::{EncodeError, MissingPast};
+use crate::{Refusal, RequestId};
+use std::{borrow::Cow, fmt};
+
+/// Why a request did not succeed.
+#[derive(Debug)]
+pub enum ClientError {
+    /// Nothing was sent: the request is too large.
+    TooLarge(EncodeError),
+    /// It was refused, and has no effect: a query, or an update of which each copy that was sent was refused.
+    Refused(Refusal),
+    /// The service refused the update because of its data, for this reason: see
+    /// [`Service::refusal`](crate::Service::refusal). It has no effect, and never will have.
+    Declined(String),
+    /// Nothing was sent: none of these names of replicas has an address.
+    NoAddress(Vec<String>),
+    /// Nothing was sent: an earlier update of this session, which must come first, is not answered yet.
+    EarlierUpdatePending,
+    /// A query was not answered in time. It has no effect, and may be asked again.
+    TimedOut,
+    /// The request cannot be served at present: it depends on updates that the session has seen, and no
+    /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
+    /// replica refused.
+    ///
+    /// Asking again helps if a replica comes back that holds it. A new session does not depend on it.
+    DependencyUnavailable(MissingPast),
+    /// The answer is longer than answers may be.
+    AnswerTooLarge {
+        /// So long.
+        bytes: u64,
+    },
+    /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
+    /// goes on trying for as long as it is used; the update takes effect at most once.
+    ///
+    /// Also if it was refused, as long as another copy of it was sent of which nothing was heard.
+    OutcomeUnknown {
+        /// The update.
+        id: RequestId,
+        /// Why a replica refused it, if one did.
+        refused: Option<Refusal>,
+        /// The dependencies that no answering replica has, if this is the reason.
+        missing: Option<MissingPast>,
+    },
+}
+
+impl ClientError {
+    /// Is it certain that the request has no effect, and never will have?
+    pub fn had_no_effect(&self) -> bool {
+        !matches!(self, Self::OutcomeUnknown { .. })
+    }
+}
+
+impl fmt::Display for ClientError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLarge(error) => write!(f, "the request is too large: {error}"),
+            Self::Refused(reason) => write!(f, "refused, without effect: {}", explain(*reason)),
+            Self::Declined(reason) => write!(f, "declined, without effect: {reason}"),
+            Self::NoAddress(names) => {
+                let has = if names.len() == 1 { "has" } else { "have" };
+                write!(
+                    f,
+                    "not sent: {} {has} no address. Correct `replicas` in the configuration, or check the \
+                     name server",
+                    names.join(", ")
+                )
+            }
+            Self::EarlierUpdatePending => f.write_str("not sent: an earlier update is not answered yet"),
+            Self::TimedOut => f.write_str(
+                "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
+                 replicas answer",
+            ),
+            Self::DependencyUnavailable(missing) => {
+                write!(f, "dependency unavailable: of what this session has seen, {missing}")
+            }
+            Self::AnswerTooLarge { bytes } => {
+                write!(
+                    f,
+                    "the answer takes {bytes} bytes, but an answer can have about 64,000. Ask for less. If \
+                     many values of one key are the reason, an update without a session replaces them"
+                )
+            }
+            Self::OutcomeUnknown { id, refused, missing } => {
+                write!(f, "update {id:?} may or may not take effect: ")?;
+                match refused {
+                    None => f.write_str("no reply in time")?,
+                    Some(reason) => write!(f, "a copy was refused: {}", explain(*reason))?,
+                }
+                match missing {
+                    None => Ok(()),
+                    Some(missing) => write!(f, "; of what it builds on, {missing}"),
+                }
+            }
+        }
+    }
+}
+
+fn explain(reason: Refusal) -> Cow<'static, str> {
+    let text = match reason {
+        Refusal::OtherVersion { client, replica } => {
+            let remedy = match client.version == replica.version {
+                false => "Use a client of the same version, or upgrade the replicas",
+                true => "One of the programs changed a type. Increase `Service::VERSION` there",
+            };
+            return format!(
+                "this client has {client} of the service, and the replica has {replica}, which cannot read \
+                 this request. {remedy}"
+            )
+            .into();
+        }
+        Refusal::KeyReused => {
+            "another update has the same idempotency key. Use a new key for each update, and the same one \
+             only to repeat an update"
+        }
+        Refusal::ReadOnly => "a read-only replica takes no updates",
+        Refusal::MissingDependency => {
+            "the session builds on an update that its replica does not know; one of the two \
+             has lost state"
+        }
+        Refusal::Overloaded => "too much is waiting there",
+        Refusal::DiskFull => "its disk is full",
+        Refusal::LogFull => {
+            "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
+             start it, or replace it with `chinwag replace`"
+        }
+        Refusal::Restored => {
+            "this session has seen updates that are lost, because the cluster was restored from an older \
+             backup. Start a new session: on the command line, with another file for `--session`"
+        }
+    };
+    text.into()
+}
+
+impl std::error::Error for ClientError {}

@@ -1,0 +1,141 @@
+//! Lets the first update of a new session build on the updates that the cluster already has.
+//!
+//! A replica keeps an update beside all others that its session has not seen. Without this module, a new
+//! session has seen nothing, so its first `put` or `delete` would replace nothing. The session therefore asks
+//! all replicas for their timestamps first. This costs one round trip, and only for the first update.
+
+use super::Session;
+use crate::{
+    ReplicaId, Service, Timestamp,
+    runtime::{ClientError, Route, Status},
+};
+use std::time::Duration;
+
+/// How often a session asks again while no replica has executed all updates that the cluster has logged.
+const ASK_AGAIN_EVERY: Duration = Duration::from_millis(10);
+
+/// The preparation of one request, between the caller's call and the first datagram of the request.
+#[derive(Debug)]
+pub(in crate::runtime) struct CatchUp {
+    since: Duration,
+    /// When the client gives up, counted from the caller's call.
+    pub end: Duration,
+    ask_at: Duration,
+    /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
+    target: Option<Timestamp>,
+    is_update: bool,
+    done: bool,
+}
+
+impl CatchUp {
+    /// When to call [`Session::is_caught_up`] again, if nothing arrives.
+    pub fn wake_at(&self) -> Duration {
+        self.ask_at.min(self.end)
+    }
+}
+
+impl<S: Service> Session<S> {
+    /// Begins to prepare an update. Errors: the operation is too large, and nothing was sent.
+    pub(super) fn prepare(&mut self, now: Duration, op: &S::Op) -> Result<CatchUp, ClientError> {
+        self.check_size(op)?;
+        let is_idle = self.state.in_flight.is_empty() && self.state.outbox.is_empty();
+        let is_new = is_idle && self.state.ts.weight() == 0;
+        let done = !(self.builds_on_latest && is_new);
+        Ok(CatchUp { is_update: true, done, ..self.prepare_query(now) })
+    }
+
+    /// Begins to find out which updates the replicas hold.
+    pub(super) fn prepare_query(&mut self, now: Duration) -> CatchUp {
+        self.forget_statuses();
+        (self.is_idle, self.events) = (true, Vec::new());
+        // Including the peers that a replica has lost: the session does not wait for them.
+        self.asks_all = true;
+        let end = now + self.setup.give_up_after;
+        CatchUp { since: now, end, ask_at: now, target: None, is_update: false, done: false }
+    }
+
+    /// Returns true when the request may be sent. Errors: no replica answered in time, and nothing was sent.
+    pub(super) fn is_caught_up(
+        &mut self,
+        now: Duration,
+        start: &mut CatchUp,
+    ) -> Result<bool, ClientError> {
+        if start.done {
+            return Ok(true);
+        }
+        let is_late = now >= start.since + self.setup.retry_after;
+        let all: Vec<_> = self.everyone();
+        let missing = all.iter().any(|replica| self.is_awaited(*replica));
+        if start.target.is_none() && (!missing || is_late) {
+            let answers = self.statuses.iter().flatten();
+            start.target = answers.map(|status| status.replica_ts.clone()).reduce(|mut all, ts| {
+                all.merge(&ts);
+                all
+            });
+        }
+        if let Some(target) = &start.target
+            && let Some((replica, value_ts)) = self.most_recent(target, start.is_update, is_late)
+        {
+            self.state.ts.merge(&value_ts);
+            (self.first_choice, start.done) = (Some(replica), true);
+            return Ok(true);
+        }
+        if let Some(error) = self.no_address() {
+            return Err(error);
+        }
+        if now >= start.end {
+            return Err(ClientError::TimedOut);
+        }
+        self.must_look_up |= is_late;
+        if now >= start.ask_at {
+            let again =
+                if start.target.is_some() { ASK_AGAIN_EVERY } else { self.setup.retry_after / 2 };
+            start.ask_at = now + again;
+            for replica in all {
+                if start.target.is_some() || self.is_awaited(replica) {
+                    self.ask_status(replica);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn is_awaited(&self, replica: ReplicaId) -> bool {
+        let is_lost = |status: &Status| status.lost.iter().any(|lost| lost.peer == replica);
+        self.setup.replicas[replica.index()].is_some()
+            && self.statuses[replica.index()].is_none()
+            && !self.statuses.iter().flatten().any(is_lost)
+    }
+
+    /// Returns the replica to which the request goes, and the updates that it has executed.
+    ///
+    /// It must have executed all of `target`, so that it can serve the request at once. If it is late, the
+    /// replica that has executed most is enough: an update in `target` may wait for one that is lost, and
+    /// everything that builds on it would wait as well.
+    fn most_recent(
+        &self,
+        target: &Timestamp,
+        is_update: bool,
+        is_late: bool,
+    ) -> Option<(ReplicaId, Timestamp)> {
+        let group = self.setup.codec.group;
+        let may_serve = |replica: &ReplicaId| match self.route {
+            Route::Only(only) => *replica == only,
+            Route::Fastest => !is_update || group.is_updatable(*replica),
+        };
+        let answer = |replica: ReplicaId| {
+            let status = self.statuses[replica.index()].as_ref()?;
+            let value_ts = &status.value_ts;
+            let rank = (!status.full, if is_late { value_ts.weight() } else { 0 });
+            // A replica that is joining drops updates.
+            let is_able = !(is_update && status.joining);
+            let is_enough = is_able && (is_late || value_ts.covers(target));
+            is_enough.then_some((replica, rank))
+        };
+        let found: Vec<_> = group.members().filter(may_serve).filter_map(answer).collect();
+        let best = found.iter().map(|(_, rank)| *rank).max()?;
+        let all = found.iter().filter(|(_, rank)| *rank == best).map(|(replica, _)| *replica);
+        let replica = self.nearest.among(all)?;
+        Some((replica, self.statuses[replica.index()].as_ref()?.value_ts.clone()))
+    }
+}

@@ -1,0 +1,77 @@
+//! Finds out whether any replica has the dependencies of a request.
+//!
+//! A replica can acknowledge an update and fail permanently before it sends the update to a peer. Requests
+//! that depend on this update are then blocked at all other replicas. So a session asks all replicas for
+//! their status when a request takes long, and reports the missing updates when it gives up.
+
+use super::Session;
+use crate::{ReplicaId, Service};
+use std::{fmt, time::Duration};
+
+/// Updates that a session has seen and that no answering replica has.
+///
+/// They may come back, if a replica that did not answer holds them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingPast {
+    /// Which: one range for each entry of the timestamp that nobody reaches.
+    pub missing: Vec<MissingUpdates>,
+    /// The replicas that answered.
+    pub answered: Vec<ReplicaId>,
+}
+
+/// A range of the updates that one replica took from clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissingUpdates {
+    /// The replica that accepted the updates.
+    pub origin: ReplicaId,
+    /// The first one, counted from 1.
+    pub from: u64,
+    /// The last one that the session builds on.
+    pub to: u64,
+}
+
+/// `rm0's updates 4..5 are held by nobody who answered (rm1, rm2)`.
+impl fmt::Display for MissingPast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
+            let and = if i == 0 { "" } else { " and " };
+            match from == to {
+                true => write!(f, "{and}{origin:?}'s update {from}")?,
+                false => write!(f, "{and}{origin:?}'s updates {from}..{to}")?,
+            }
+        }
+        let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
+        let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
+        let are = if one { "is" } else { "are" };
+        write!(f, " {are} held by nobody who answered ({})", who.join(", "))
+    }
+}
+
+impl<S: Service> Session<S> {
+    /// Asks all replicas for their status if the request has dependencies, and again at intervals that
+    /// double.
+    pub(super) fn look(&mut self, now: Duration, number: u64) {
+        let Some(attempts) = self.attempts.get_mut(&number) else { return };
+        let waited = now.saturating_sub(attempts.since);
+        attempts.look_at = now + waited.max(self.setup.retry_after);
+        let builds_on = self.state.in_flight.get(&number).is_some_and(|f| f.prev.weight() > 0);
+        if builds_on {
+            self.setup.codec.group.members().for_each(|replica| self.ask_status(replica));
+        }
+    }
+
+    /// Returns the dependencies of the request that no answering replica has.
+    pub(super) fn missing(&self, number: u64) -> Option<MissingPast> {
+        let prev = &self.state.in_flight.get(&number)?.prev;
+        let said = self.setup.codec.group.members().zip(&self.statuses);
+        let said = said.filter_map(|(replica, status)| Some((replica, status.as_ref()?)));
+        let (answered, held): (Vec<_>, Vec<_>) =
+            said.map(|(replica, status)| (replica, &status.replica_ts)).unzip();
+        let of = |(origin, to): (ReplicaId, u64)| {
+            let most = held.iter().map(|ts| ts.get(origin)).max()?;
+            (most < to).then_some(MissingUpdates { origin, from: most + 1, to })
+        };
+        let missing: Vec<_> = prev.entries().filter_map(of).collect();
+        (!missing.is_empty()).then_some(MissingPast { missing, answered })
+    }
+}

@@ -1,0 +1,314 @@
+//! A client that waits for its answers, over the same front end as the checker's.
+//!
+//! The decisions are in `client/core.rs`, without sockets and clocks. Here, a thread waits for replies and
+//! timers.
+
+mod addresses;
+mod arrivals;
+#[cfg(feature = "tokio")]
+mod async_client;
+mod attempts;
+mod backup;
+mod config;
+mod core;
+mod error;
+mod latest;
+mod missing;
+mod nearest;
+mod parts;
+mod refusals;
+#[cfg(feature = "tokio")]
+mod restart;
+mod sending;
+mod session;
+mod setup;
+mod waiting;
+
+pub use self::core::{BACK_OFF_MAX, Session};
+use self::{latest::CatchUp, waiting::Ticket};
+pub use missing::{MissingPast, MissingUpdates};
+pub use sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, PROBE_EVERY, PROBES_AT_ONCE};
+
+use super::{
+    Clock, DATAGRAM_BYTES_MAX, Status, Transport,
+    net::resolve::{Found, Lookups},
+};
+use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
+use std::time::Duration;
+
+/// Datagrams that are looked at before a request begins, at most.
+pub(super) const MAIL_MAX: usize = 64;
+
+/// A client of a cluster: one session.
+pub struct Client<S: Service, T, C> {
+    core: Session<S>,
+    transport: T,
+    clock: C,
+    lookups: Lookups,
+}
+
+/// A replica has stored an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acknowledged {
+    /// The identifier of the update, which the service gets as
+    /// [`AppliedUpdate::id`](crate::AppliedUpdate::id).
+    pub id: RequestId,
+    /// The timestamp of the update.
+    pub ts: Timestamp,
+}
+
+/// The service may decline a fence, because it changes nothing anyway.
+fn after_fence(end: Option<Result<Acknowledged, ClientError>>) -> Result<(), ClientError> {
+    match end {
+        None | Some(Ok(_) | Err(ClientError::Declined(_))) => Ok(()),
+        Some(Err(error)) => Err(error),
+    }
+}
+
+impl Acknowledged {
+    /// Returns the result of an update that ended with this event.
+    pub(super) fn of<S: Service>(end: Event<S>) -> Result<Self, ClientError> {
+        let Event::Stamped { id, ts, decided } = end else {
+            unreachable!("an update ends with its acknowledgement")
+        };
+        match decided {
+            Some(op) if S::fence().as_ref() == Some(&op) => {
+                Err(ClientError::Declined("a replica that takes updates does not answer".into()))
+            }
+            Some(op) => S::refusal(&op)
+                .map_or(Ok(Self { id, ts }), |reason| Err(ClientError::Declined(reason))),
+            None => Ok(Self { id, ts }),
+        }
+    }
+}
+
+/// How many updates of [`Client::post`] may be without an acknowledgement.
+pub const POSTED_MAX: usize = 1_024;
+
+/// The methods that do not wait, and are the same for threads and for tokio.
+macro_rules! session_methods {
+    () => {
+        /// Selects the replicas for all further requests.
+        pub fn set_route(&mut self, route: Route) {
+            self.core.set_route(route);
+        }
+
+        /// Sets whether the first update of a session that has seen nothing builds on the updates that
+        /// are there.
+        ///
+        /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
+        /// With `false`, a `put` leaves existing values beside the new one.
+        /// Sessions made by `udp::connect` and `AsyncClient::connect` begin with `true`, those made by
+        /// `Client::new` with `false`.
+        pub fn build_on_latest(&mut self, builds_on_latest: bool) {
+            self.core.builds_on_latest = builds_on_latest;
+        }
+
+        /// Sets how long to wait in all, from now on, before giving up.
+        pub fn set_timeout(&mut self, give_up_after: Duration) {
+            self.core.setup.give_up_after = give_up_after;
+        }
+
+        /// Returns the timestamp of everything that the client has seen.
+        pub fn seen(&self) -> &Timestamp {
+            &self.core.state.ts
+        }
+
+        /// All that the client has seen, for another process to go on from.
+        pub fn token(&self) -> SessionToken {
+            self.core.token()
+        }
+
+        /// Continues after another session: from now on, this session sees everything that the other one has
+        /// seen.
+        pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+            self.core.merge_token(token)
+        }
+    };
+}
+#[cfg(feature = "tokio")]
+pub(super) use session_methods;
+
+impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
+    /// A session that starts with nothing seen.
+    pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
+        let seen = setup.codec.group.zero();
+        Self::resume(setup, seen, transport, clock)
+    }
+
+    /// A session of a client that has seen this much.
+    pub fn resume(setup: ClientSetup, seen: Timestamp, transport: T, clock: C) -> Self {
+        Self { core: Session::new(setup, seen), transport, clock, lookups: Lookups::none() }
+    }
+
+    /// Looks names up again while a replica does not answer. `found` are the results so far.
+    pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
+        self.lookups = lookups;
+        found.into_iter().for_each(|found| self.core.found(self.clock.now(), found));
+    }
+
+    session_methods!();
+
+    /// Changes the value, and waits until a replica has stored the update.
+    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+        self.take_mail();
+        let start = self.core.prepare(self.clock.now(), &op)?;
+        let start = self.finish(start)?;
+        let ticket = self.core.begin_update(self.clock.now(), op, &start);
+        Acknowledged::of(self.wait(ticket)?)
+    }
+
+    /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
+    ///
+    /// Later requests of this session depend on the update, so the session still reads its own writes. The
+    /// client sends and repeats requests only while one of its methods runs. If [`POSTED_MAX`] updates have
+    /// no acknowledgement yet, this method waits for one.
+    pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
+        self.take_mail();
+        let start = self.core.prepare(self.clock.now(), &op)?;
+        self.finish(start)?;
+        while self.core.open() >= POSTED_MAX {
+            self.wait_for_first()?;
+        }
+        let id = self.core.post(self.clock.now(), Request::Update(op));
+        self.advance(Duration::ZERO);
+        Ok(id)
+    }
+
+    /// Waits until a replica has stored every update of [`Client::post`].
+    ///
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either.
+    pub fn flush(&mut self) -> Result<(), ClientError> {
+        while self.core.open() > 0 {
+            self.wait_for_first()?;
+        }
+        Ok(())
+    }
+
+    fn wait_for_first(&mut self) -> Result<(), ClientError> {
+        let ticket = self.core.first_open(self.clock.now());
+        self.wait(ticket).map(drop)
+    }
+
+    /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
+    /// it.
+    ///
+    /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
+    /// answered.
+    pub fn catch_up(&mut self) -> Result<(), ClientError> {
+        let start = self.core.prepare_query(self.clock.now());
+        self.finish(start).map(drop)
+    }
+
+    /// Makes the session see every ordered update that was acknowledged before, and all other updates that
+    /// the reachable replicas hold now.
+    ///
+    /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
+    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update.
+    pub fn synchronize(&mut self) -> Result<(), ClientError> {
+        self.catch_up()?;
+        let ordered = S::fence().map(|fence| self.update(fence));
+        after_fence(ordered)
+    }
+
+    fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {
+        while !self.core.is_caught_up(self.clock.now(), &mut start)? {
+            self.advance(start.wake_at());
+        }
+        Ok(start)
+    }
+
+    /// Asks for an answer that reflects all that the client has seen.
+    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.take_mail();
+        let ticket = self.core.begin_query(self.clock.now(), query)?;
+        match self.wait(ticket)? {
+            Event::Answered { answer, .. } => Ok(answer),
+            _ => unreachable!("a query ends with its answer"),
+        }
+    }
+
+    /// Handles datagrams that arrived after the last request ended.
+    fn take_mail(&mut self) {
+        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+        for _ in 0..MAIL_MAX {
+            if !self.core.may_have_mail() {
+                return;
+            }
+            let received = self.transport.receive(&mut buffer, Duration::ZERO);
+            let Ok(Some((length, _))) = received else { return };
+            self.core.handle_datagram(self.clock.now(), &buffer[..length]);
+        }
+    }
+
+    /// Drives the session until the request is answered, or it is certain that it will not be in time.
+    fn wait(&mut self, ticket: Ticket) -> Result<Event<S>, ClientError> {
+        loop {
+            match self.core.poll(self.clock.now(), ticket) {
+                Some(Err(ClientError::OutcomeUnknown { .. }))
+                    if self.transport.take_back(&self.core.addresses(ticket)) =>
+                {
+                    return Err(self.core.retract(ticket));
+                }
+                Some(result) => return result,
+                None => {}
+            }
+            self.advance(Session::<S>::end_of(ticket));
+        }
+    }
+
+    /// Handles due timers, then waits for one datagram, at most until `end`.
+    fn advance(&mut self, end: Duration) {
+        let now = self.clock.now();
+        self.core.look_up(now, &mut self.lookups);
+        self.core.handle_time(now);
+        for (to, bytes) in self.core.take_datagrams() {
+            let _ = self.transport.send(to, &bytes);
+        }
+        let wake_at = self.core.wake_by(end);
+        let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
+        let wait = wake_at.saturating_sub(now);
+        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+        if wait.is_zero() {
+            return;
+        }
+        if let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) {
+            self.core.handle_datagram(self.clock.now(), &buffer[..length]);
+        }
+    }
+
+    /// Asks one replica how it is.
+    pub fn status(&mut self, replica: ReplicaId, wait: Duration) -> Option<Status> {
+        self.core.setup.replicas[replica.index()]?;
+        self.ask_statuses(&[replica], wait);
+        self.core.statuses()[replica.index()].clone()
+    }
+
+    /// Returns the status of each replica, or `None` for those that do not answer in time.
+    pub fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
+        self.ask_statuses(&self.core.everyone(), wait);
+        self.core.statuses().to_vec()
+    }
+
+    fn ask_statuses(&mut self, of: &[ReplicaId], wait: Duration) {
+        let end = self.clock.now() + wait;
+        let mut again = self.clock.now();
+        self.core.forget_statuses();
+        while self.clock.now() < end && self.core.any_silent(of) {
+            if self.clock.now() >= again {
+                self.core.ask_silent(of);
+                again = self.clock.now() + self.core.setup.retry_after;
+            }
+            self.advance(again.min(end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
+#[cfg(feature = "tokio")]
+pub use async_client::*;
+pub use config::*;
+pub use error::*;
+pub use session::*;
+pub use setup::*;

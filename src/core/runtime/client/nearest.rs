@@ -1,0 +1,155 @@
+//! Which replica to ask: the one that answers fastest, while it answers.
+
+use crate::{FrontEndId, ReplicaId};
+use std::time::Duration;
+
+/// The assumed response time of a silent replica, at least and at most.
+const SILENCE: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_secs(1_000);
+
+/// The assumed response time of an unknown replica. It is tried before silent ones.
+const UNKNOWN: Duration = Duration::from_millis(500);
+
+/// A client changes to a replica that takes less than the current response time divided by this. A change
+/// has a cost, because the session's own updates may not have arrived there yet.
+const STAYS: u32 = 2;
+
+/// A second copy is not sent earlier than this: so much is noise on a busy machine.
+const HEDGE_AFTER_MIN: Duration = Duration::from_millis(5);
+
+/// How long a replica takes to answer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Estimate {
+    /// Smoothed, and how far the times are from that, smoothed as well.
+    time: Option<(Duration, Duration)>,
+    /// Added while it does not answer.
+    penalty: Duration,
+}
+
+/// Estimates by replica.
+#[derive(Debug)]
+pub(in crate::runtime) struct Nearest {
+    known: Vec<Estimate>,
+    /// The first choice without measurements. It depends on the client's name, to distribute the load.
+    first: usize,
+    in_use: Option<ReplicaId>,
+}
+
+impl Nearest {
+    /// Nothing is known.
+    pub fn new(replicas: u16, front_end: FrontEndId) -> Self {
+        let first = (front_end.0 % u64::from(replicas)) as usize;
+        Self { known: vec![Estimate::default(); replicas.into()], first, in_use: None }
+    }
+
+    /// The nearest one of these.
+    pub fn among(&self, these: impl Iterator<Item = ReplicaId>) -> Option<ReplicaId> {
+        let count = self.known.len();
+        let turn = |replica: ReplicaId| (replica.index() + count - self.first) % count;
+        these.min_by_key(|replica| (self.cost(*replica), turn(*replica)))
+    }
+
+    fn cost(&self, replica: ReplicaId) -> Duration {
+        let Estimate { time, penalty } = self.known[replica.index()];
+        let time = time.map_or(UNKNOWN, |(time, _)| time);
+        penalty + if self.in_use == Some(replica) { time / STAYS } else { time }
+    }
+
+    /// It answered a request after this time, if that can be said.
+    pub fn answered(&mut self, replica: ReplicaId, after: Option<Duration>) {
+        self.in_use = Some(replica);
+        match after {
+            Some(after) => self.measured(replica, after),
+            None => self.known[replica.index()].penalty = Duration::ZERO,
+        }
+    }
+
+    /// It answers, after this time.
+    pub fn measured(&mut self, replica: ReplicaId, after: Duration) {
+        let known = &mut self.known[replica.index()];
+        if !std::mem::take(&mut known.penalty).is_zero() {
+            // Measurements from before the silence are useless.
+            known.time = None;
+        }
+        self.sample(replica, after);
+    }
+
+    /// It has not answered after this time, when another one had.
+    pub fn slower(&mut self, replica: ReplicaId, than: Duration) {
+        let Estimate { time, penalty } = self.known[replica.index()];
+        if penalty.is_zero() && time.is_none_or(|(time, _)| time < than) {
+            self.sample(replica, than);
+        }
+    }
+
+    /// Smoothed as TCP does (Jacobson and Karels; RFC 6298).
+    fn sample(&mut self, replica: ReplicaId, after: Duration) {
+        let known = &mut self.known[replica.index()].time;
+        *known = Some(match *known {
+            None => (after, after / 2),
+            Some((time, deviation)) => {
+                ((time * 7 + after) / 8, (deviation * 3 + time.abs_diff(after)) / 4)
+            }
+        });
+    }
+
+    /// The replica has another address: earlier times say nothing about it.
+    pub fn forget(&mut self, replica: ReplicaId) {
+        self.known[replica.index()] = Estimate::default();
+    }
+
+    /// Is it known how long it takes?
+    pub fn is_known(&self, replica: ReplicaId) -> bool {
+        self.known[replica.index()].time.is_some()
+    }
+
+    /// It did not answer in time, or refused.
+    pub fn silent(&mut self, replica: ReplicaId) {
+        let penalty = &mut self.known[replica.index()].penalty;
+        *penalty = (*penalty * 2).clamp(SILENCE, SILENCE_MAX);
+    }
+
+    /// After how long its answer is late: by the estimate that TCP uses, few are.
+    pub fn late_after(&self, replica: ReplicaId) -> Option<Duration> {
+        let (time, deviation) = self.known[replica.index()].time?;
+        Some((time + deviation * 4).max(HEDGE_AFTER_MIN))
+    }
+
+    /// The one that answered last.
+    pub fn in_use(&self) -> Option<ReplicaId> {
+        self.in_use
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const BOTH: [ReplicaId; 2] = [ReplicaId(0), ReplicaId(1)];
+
+    /// rm0 is in use, and nearer.
+    fn known() -> Nearest {
+        let mut nearest = Nearest::new(2, FrontEndId(0));
+        nearest.measured(BOTH[1], 50 * MS);
+        nearest.answered(BOTH[0], Some(4 * MS));
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[0]));
+        nearest
+    }
+
+    #[test]
+    fn one_that_others_overtake_again_and_again_is_left() {
+        let mut nearest = known();
+        (0..100).for_each(|_| nearest.slower(BOTH[0], 150 * MS));
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
+    }
+
+    #[test]
+    fn what_one_was_like_before_its_silence_says_nothing() {
+        let mut nearest = known();
+        nearest.silent(BOTH[0]);
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
+        nearest.measured(BOTH[0], 150 * MS);
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
+    }
+}

@@ -1,0 +1,73 @@
+//! The settings of a client.
+
+use crate::runtime::Codec;
+use crate::{FrontEndId, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::{net::SocketAddr, time::Duration};
+
+/// Replicas that one request goes to at once, at most.
+pub const COPIES_MAX: u16 = 8;
+
+/// The identity and the settings of a client.
+#[derive(Clone, Debug)]
+pub struct ClientSetup {
+    /// Its front end's name: random, or a session's.
+    pub front_end: FrontEndId,
+    /// Higher than any that was ever used under this name.
+    pub incarnation: u32,
+    /// How the cluster's datagrams look.
+    pub codec: Codec,
+    /// How they looked before each replacement, the oldest first: sessions of then go on.
+    pub earlier: Vec<Codec>,
+    /// Where the replicas are; none where that is not known.
+    pub replicas: Vec<Option<SocketAddr>>,
+    /// How long to wait for a reply before asking another one.
+    pub retry_after: Duration,
+    /// How long to wait in all before giving up.
+    pub give_up_after: Duration,
+    /// How many replicas to ask.
+    pub sending: RequestPolicy,
+}
+
+/// The replicas that a client uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// The fastest replica, and others when it does not answer.
+    Fastest,
+    /// Only this replica. Other replicas can still be asked for their status.
+    Only(ReplicaId),
+}
+
+/// How many replicas are asked, under [`Route::Fastest`]. All copies of a request have the same
+/// identifier, so an update runs once, however many record it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestPolicy {
+    /// How many get each query at once: 1 to [`COPIES_MAX`]. The first answer counts.
+    pub query_copies: u16,
+    /// How many get each update at once: 1 to [`COPIES_MAX`]. Each makes a record of it, which is gossiped
+    /// and held until all have it: two copies cost twice the log.
+    pub update_copies: u16,
+    /// Which late requests are also sent to a second replica.
+    pub hedge: Hedge,
+}
+
+impl Default for RequestPolicy {
+    fn default() -> Self {
+        Self { query_copies: 1, update_copies: 1, hedge: Hedge::Queries }
+    }
+}
+
+/// Which requests are sent to a second replica when the first one is late. A request is late after the
+/// smoothed response time plus four deviations, and at least 5 ms. At most a tenth of all requests is sent
+/// again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Hedge {
+    /// None. A request is repeated only after `retry_after`.
+    Off,
+    /// Queries: a second answer costs nothing but its making.
+    #[default]
+    Queries,
+    /// Updates as well: both may record it, see [`RequestPolicy::update_copies`].
+    All,
+}

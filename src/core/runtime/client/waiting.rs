@@ -1,0 +1,207 @@
+//! Requests that a blocking or an asynchronous client waits for, one at a time, and the status of replicas.
+
+use super::{Session, latest::CatchUp};
+use crate::{
+    Event, Refusal, ReplicaId, Request, RequestId, Service,
+    runtime::{ClientError, Route, Status},
+};
+use std::{net::SocketAddr, time::Duration};
+
+/// A request that is waited for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::runtime) struct Ticket {
+    /// The number that it has, or will get.
+    number: u64,
+    /// When the wait is over.
+    end: Duration,
+}
+
+impl<S: Service> Session<S> {
+    /// Begins the update for which [`Session::prepare`] has prepared the session.
+    pub(super) fn begin_update(&mut self, now: Duration, op: S::Op, prepared: &CatchUp) -> Ticket {
+        self.begin();
+        let id = self.request(now, Request::Update(op));
+        Ticket { number: id.serial.number, end: prepared.end }
+    }
+
+    /// Begins a query that the client waits for. Errors: nothing was sent.
+    pub(super) fn begin_query(
+        &mut self,
+        now: Duration,
+        query: S::Query,
+    ) -> Result<Ticket, ClientError> {
+        self.begin();
+        let id = self.query(now, query)?;
+        Ok(Ticket { number: id.serial.number, end: now + self.setup.give_up_after })
+    }
+
+    /// The client waits for a result from now on.
+    fn begin(&mut self) {
+        (self.is_idle, self.too_large, self.events) = (false, None, Vec::new());
+        self.forget_statuses();
+        self.asks_all = false;
+    }
+
+    /// The number of requests that have no reply yet.
+    pub(super) fn open(&self) -> usize {
+        self.state.in_flight.len() + self.state.outbox.len()
+    }
+
+    /// Waits from now on for the oldest of these.
+    pub(super) fn first_open(&mut self, now: Duration) -> Ticket {
+        let number = self.state.in_flight.keys().next().copied().unwrap_or(self.state.next);
+        (self.is_idle, self.too_large, self.events) = (false, None, Vec::new());
+        Ticket { number, end: now + self.setup.give_up_after }
+    }
+
+    /// Returns the result of the request, if it has ended.
+    pub(super) fn poll(
+        &mut self,
+        now: Duration,
+        ticket: Ticket,
+    ) -> Option<Result<Event<S>, ClientError>> {
+        let id = Some(self.id(ticket.number));
+        if let Some(event) = self.take_events().into_iter().find(|event| request_of(event) == id) {
+            self.is_idle = true;
+            return Some(Ok(event));
+        }
+        if let Some(error) = self.no_address() {
+            self.give_up(ticket);
+            return Some(Err(error));
+        }
+        let over = now >= ticket.end || self.is_hopeless(now, ticket.number);
+        over.then(|| Err(self.give_up(ticket)))
+    }
+
+    /// Nobody else may be asked, and this one refuses; or the answer cannot be had; or the logs of all are
+    /// full.
+    fn is_hopeless(&self, now: Duration, number: u64) -> bool {
+        let attempts = self.attempts.get(&number);
+        let refused = attempts.is_some_and(|a| a.refused > 0);
+        let is_final = [Some(Refusal::Restored), Some(Refusal::KeyReused)];
+        let lost = attempts.is_some_and(|a| is_final.contains(&a.reason));
+        let group = self.setup.codec.group;
+        let no_room = attempts
+            .is_some_and(|a| (a.no_room || a.is_room_late(now)) && !a.may_be_recorded(group));
+        let only = matches!(self.route, Route::Only(_));
+        self.too_large.is_some() || lost || no_room || refused && only
+    }
+
+    /// Gives up waiting. A query and an unsent update are dropped. An update that was sent stays in
+    /// progress, and the session continues to repeat it.
+    pub(super) fn give_up(&mut self, ticket: Ticket) -> ClientError {
+        self.is_idle = true;
+        if self.state.next <= ticket.number {
+            self.state.outbox.pop_back();
+            return ClientError::EarlierUpdatePending;
+        }
+        match self.is_query(ticket.number) {
+            true => self.failed_query(ticket.number),
+            false => self.failed_update(ticket.number),
+        }
+    }
+
+    fn failed_update(&mut self, number: u64) -> ClientError {
+        let group = self.setup.codec.group;
+        let attempts = self.attempts.get_mut(&number);
+        let refused = attempts.as_ref().and_then(|a| a.reason);
+        if refused == Some(Refusal::Restored) {
+            // Every replica refuses this update permanently, so no copy of it can be stored.
+            self.forget(number);
+            return ClientError::Refused(Refusal::Restored);
+        }
+        if let Some(attempts) = attempts.filter(|a| a.may_be_recorded(group)) {
+            attempts.abandoned = true;
+            let missing = self.missing(number);
+            return ClientError::OutcomeUnknown { id: self.id(number), refused, missing };
+        }
+        let missing = self.missing(number);
+        self.forget(number);
+        match (missing, refused) {
+            (Some(missing), _) => ClientError::DependencyUnavailable(missing),
+            (None, Some(reason)) => ClientError::Refused(reason),
+            (None, None) => ClientError::TimedOut,
+        }
+    }
+
+    /// The addresses to which a request went that is still in progress.
+    pub(super) fn addresses(&self, ticket: Ticket) -> Vec<SocketAddr> {
+        let attempts = self.attempts.get(&ticket.number);
+        attempts.into_iter().flat_map(|attempts| attempts.addresses.iter().copied()).collect()
+    }
+
+    /// The request never left this process, and never will: it is forgotten.
+    pub(super) fn retract(&mut self, ticket: Ticket) -> ClientError {
+        self.forget(ticket.number);
+        ClientError::TimedOut
+    }
+
+    fn failed_query(&mut self, number: u64) -> ClientError {
+        let refused = self.attempts.get(&number).and_then(|a| a.reason);
+        let missing = self.missing(number);
+        // Without effect, so nothing is lost by dropping it; a late answer finds nobody.
+        self.forget(number);
+        match (self.too_large, missing, refused) {
+            (Some(bytes), _, _) => ClientError::AnswerTooLarge { bytes },
+            (None, _, Some(Refusal::Restored)) => ClientError::Refused(Refusal::Restored),
+            (None, Some(missing), _) => ClientError::DependencyUnavailable(missing),
+            (None, None, Some(reason)) => ClientError::Refused(reason),
+            (None, None, None) => ClientError::TimedOut,
+        }
+    }
+
+    fn forget(&mut self, number: u64) {
+        self.state.in_flight.remove(&number);
+        self.timers.remove(&number);
+        self.attempts.remove(&number);
+        self.parts.clear();
+    }
+
+    /// When to call [`Session::handle_time`] and [`Session::poll`] at the latest, if nothing arrives.
+    pub(super) fn wake_by(&self, end: Duration) -> Duration {
+        self.wake_at().map_or(end, |at| at.min(end))
+    }
+
+    /// When the wait for a request is over.
+    pub(super) fn end_of(ticket: Ticket) -> Duration {
+        ticket.end
+    }
+
+    /// Returns the status of each replica since [`Session::forget_statuses`].
+    pub(super) fn statuses(&self) -> &[Option<Status>] {
+        &self.statuses
+    }
+
+    /// All replicas.
+    pub(super) fn everyone(&self) -> Vec<ReplicaId> {
+        self.setup.codec.group.members().collect()
+    }
+
+    /// Has one of these not said yet how it is?
+    pub(super) fn any_silent(&self, of: &[ReplicaId]) -> bool {
+        of.iter().any(|replica| self.statuses[replica.index()].is_none())
+    }
+
+    /// Asks those of them that have said nothing.
+    pub(super) fn ask_silent(&mut self, of: &[ReplicaId]) {
+        self.must_look_up |= self.asks_all;
+        self.asks_all = true;
+        for replica in of {
+            if self.statuses[replica.index()].is_none() {
+                self.ask_status(*replica);
+            }
+        }
+    }
+
+    pub(super) fn forget_statuses(&mut self) {
+        self.statuses.fill(None);
+    }
+}
+
+/// The request that ended with this event.
+fn request_of<S: Service>(event: &Event<S>) -> Option<RequestId> {
+    match event {
+        Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
+        Event::Told { .. } | Event::StateLost { .. } => None,
+    }
+}

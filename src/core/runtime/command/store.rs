@@ -1,0 +1,143 @@
+//! The store's operations as words.
+
+use super::{Syntax, parse_json, usage};
+use crate::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+
+impl Syntax for Store {
+    const USAGE: &str = "\
+update put KEY TEXT | delete KEY; only if the key has no value: create KEY TEXT | lock KEY HOLDER; \
+only if it has this text: replace KEY TEXT NEW | unlock KEY HOLDER; counters: add KEY NUMBER; \
+sets: insert KEY ELEMENT | remove KEY ELEMENT; maps: set KEY FIELD TEXT | unset KEY FIELD; \
+lists: push KEY TEXT | pull KEY PLACE; \
+query get KEY | keys [PREFIX] | entries [PREFIX], with --after KEY and --limit NUMBER; or JSON";
+
+    fn parse_update(words: &[&str]) -> Result<StoreOp, String> {
+        let key = words.get(1).copied().unwrap_or_default().to_owned();
+        let text = |text: &str| text.to_owned();
+        Ok(match words {
+            ["put", _, value] => StoreOp::Put { key, value: text(value) },
+            ["delete", _] => StoreOp::Delete(key),
+            ["create" | "lock", _, value] => {
+                StoreOp::CompareAndSet { key, expected: None, value: Some(text(value)) }
+            }
+            ["replace", _, expected, value] => {
+                let (expected, value) = (Some(text(expected)), Some(text(value)));
+                StoreOp::CompareAndSet { key, expected, value }
+            }
+            ["unlock", _, holder] => {
+                StoreOp::CompareAndSet { key, expected: Some(text(holder)), value: None }
+            }
+            ["add", _, amount] => match amount.parse() {
+                Ok(amount) => StoreOp::Add { key, amount },
+                Err(_) => return Err(super::no_number(amount)),
+            },
+            ["insert", _, element] => StoreOp::Insert { key, element: text(element) },
+            ["remove", _, element] => StoreOp::Remove { key, element: text(element) },
+            ["set", _, field, value] => {
+                StoreOp::SetField { key, field: text(field), value: text(value) }
+            }
+            ["unset", _, field] => StoreOp::DeleteField { key, field: text(field) },
+            ["push", _, value] => StoreOp::Push { key, value: text(value) },
+            ["pull", _, place] => match place.parse() {
+                Ok(place) => StoreOp::Pull { key, place: Box::new(place) },
+                Err(error) => return Err(format!("{place:?}: {error}")),
+            },
+            [json, ..] if json.starts_with('{') => return parse_json(words),
+            _ => return Err(usage::<Self>()),
+        })
+    }
+
+    fn parse_query(words: &[&str]) -> Result<StoreQuery, String> {
+        match words {
+            ["get", key] => Ok(StoreQuery::Get(key.to_string())),
+            ["keys", rest @ ..] => page(rest).map(StoreQuery::Keys),
+            ["entries", rest @ ..] => page(rest).map(StoreQuery::Entries),
+            [json, ..] if json.starts_with('{') => parse_json(words),
+            _ => Err(usage::<Self>()),
+        }
+    }
+
+    fn key_of_update(op: &StoreOp) -> &str {
+        op.key()
+    }
+
+    fn prefix_of_query(query: &StoreQuery) -> &str {
+        match query {
+            StoreQuery::Get(key) => key,
+            StoreQuery::Keys(page) | StoreQuery::Entries(page) => &page.prefix,
+        }
+    }
+
+    fn store_update(op: StoreOp) -> Option<StoreOp> {
+        Some(op)
+    }
+
+    fn store_query(query: StoreQuery) -> Option<StoreQuery> {
+        Some(query)
+    }
+
+    fn next_page(query: &StoreQuery, answer: &StoreAnswer) -> Option<StoreQuery> {
+        query.next_page(answer)
+    }
+
+    fn render(answer: &StoreAnswer) -> String {
+        let lines: Vec<_> = match answer {
+            StoreAnswer::Values(values) => values.iter().flat_map(lines).collect(),
+            StoreAnswer::Keys(keys) => keys.clone(),
+            StoreAnswer::Entries(entries) => {
+                let line = |(key, values): &(String, Vec<StoreValue>)| {
+                    let values: Vec<_> =
+                        values.iter().map(|value| lines(value).join(", ")).collect();
+                    format!("{key}: {}", values.join(" | "))
+                };
+                entries.iter().map(line).collect()
+            }
+        };
+        lines.join("\n")
+    }
+
+    fn is_nothing(answer: &StoreAnswer) -> bool {
+        match answer {
+            StoreAnswer::Values(values) => values.is_empty(),
+            StoreAnswer::Keys(keys) => keys.is_empty(),
+            StoreAnswer::Entries(entries) => entries.is_empty(),
+        }
+    }
+}
+
+fn page(mut words: &[&str]) -> Result<Page, String> {
+    let mut page = Page::default();
+    loop {
+        words = match words {
+            [] => return Ok(page),
+            ["--after", key, rest @ ..] => {
+                page.after = Some(key.to_string());
+                rest
+            }
+            ["--limit", limit, rest @ ..] => {
+                let wrong = |_| format!("--limit: {limit:?} is not a number of keys");
+                page.limit = Some(limit.parse().map_err(wrong)?);
+                rest
+            }
+            ["--prefix", prefix, rest @ ..] | [prefix, rest @ ..] if page.prefix.is_empty() => {
+                page.prefix = prefix.to_string();
+                rest
+            }
+            _ => return Err(usage::<Store>()),
+        }
+    }
+}
+
+fn lines(value: &StoreValue) -> Vec<String> {
+    match value {
+        StoreValue::Text(text) => vec![text.clone()],
+        StoreValue::Counter(sum) => vec![sum.to_string()],
+        StoreValue::Set(elements) => elements.clone(),
+        StoreValue::Map(fields) => {
+            fields.iter().map(|(field, text)| format!("{field}={text}")).collect()
+        }
+        StoreValue::List(items) => {
+            items.iter().map(|(place, text)| format!("{text}  ({place})")).collect()
+        }
+    }
+}

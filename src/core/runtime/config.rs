@@ -1,0 +1,390 @@
+//! The configuration file for replicas and clients. `docs/configuration.md` describes every key.
+//!
+//! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
+//! only that address's kind. Of a name with several addresses, the first is used.
+
+use super::{ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes};
+use crate::{Group, REPLACEABLE_MAX, ReplicaId, Service};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    fmt, fs,
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Replicas that may take updates: so that a timestamp leaves most of a datagram to the records.
+pub const UPDATABLE_MAX: usize = 16;
+// Any of them can be replaced.
+const _: () = assert!(UPDATABLE_MAX <= REPLACEABLE_MAX as usize);
+
+/// Replicas of a cluster.
+pub const REPLICAS_MAX: usize = 256;
+
+/// Characters of a cluster's name.
+pub const NAME_MAX: usize = 64;
+
+/// Intervals, in milliseconds: an hour.
+pub const INTERVAL_MS_MAX: u64 = 3_600_000;
+
+/// A configuration file, read and checked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The addresses of all replicas, in the order of their numbers: `host:port`.
+    pub replicas: Vec<String>,
+    /// How many replicas accept updates: the first ones. The default is all.
+    #[serde(rename = "writable_replicas", alias = "updatable")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updatable: Option<u16>,
+    /// The numbers of replaced replicas, in the order of their replacement. Their successors are the last
+    /// ones in `replicas`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<u16>,
+    /// The key ring that datagrams are sealed with, relative to the file. None: they are sent in the open,
+    /// and nobody listens or asks anywhere but on loopback.
+    #[serde(rename = "key_file", alias = "keys", skip_serializing_if = "Option::is_none")]
+    pub keys: Option<PathBuf>,
+    /// The section `[replica]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaConfig>,
+    /// The section `[client]`.
+    #[serde(default)]
+    pub client: ClientConfig,
+}
+
+/// The section `[replica]` of a configuration file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaConfig {
+    /// Its place.
+    pub id: u16,
+    /// Its data directory, relative to the file.
+    pub data_dir: PathBuf,
+    /// Where it listens, if not at its address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<String>,
+    /// How often it considers gossiping to each peer: milliseconds, 1 to [`INTERVAL_MS_MAX`].
+    #[serde(default = "gossip_interval_ms")]
+    pub gossip_interval_ms: u64,
+    /// Also send gossip after this number of updates. 0 turns this off.
+    #[serde(default)]
+    pub gossip_batch: u32,
+    /// Where it tells of itself over HTTP: a port of loopback, or a literal address with a port, which may be
+    /// any. Nowhere, if not given.
+    #[serde(rename = "http_listen", alias = "http", skip_serializing_if = "Option::is_none")]
+    pub http: Option<String>,
+    /// Where it serves the HTTP API: a port of loopback, or a literal address with a port. Nowhere, if not
+    /// given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
+    /// The file with the tokens of clients of the HTTP API, relative to the file. Without it, the API is for
+    /// this machine only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_tokens: Option<PathBuf>,
+    /// The certificate of the HTTP API for TLS, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_certificate: Option<PathBuf>,
+    /// The private key of this certificate, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_private_key: Option<PathBuf>,
+    /// The directory to record every step to, relative to the file. Nothing is recorded without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record: Option<PathBuf>,
+    /// How many records the log may have while updates are taken. If not given, as many as the memory allows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_records_max: Option<NonZeroU64>,
+    /// How to handle updates with missing dependencies.
+    #[serde(rename = "missing_dependencies", alias = "unknown_past", default)]
+    pub unknown_past: UnknownPast,
+    /// The meaning of an acknowledgement.
+    #[serde(default)]
+    pub durability: DurabilityConfig,
+}
+
+/// How to handle an update whose dependencies have not arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UnknownPast {
+    /// Accept it, and apply it when the dependencies arrive. A client that claims false dependencies can
+    /// block it forever, so [`WAITING_UPDATES_MAX`](super::WAITING_UPDATES_MAX) limits such updates.
+    #[default]
+    #[serde(rename = "wait", alias = "accept")]
+    Accept,
+    /// Refuse it until the dependencies have arrived. A client can then change to another replica only
+    /// after its own updates have arrived there.
+    #[serde(rename = "reject", alias = "refuse")]
+    Refuse,
+}
+
+fn gossip_interval_ms() -> u64 {
+    100
+}
+
+/// An error in a configuration, with its remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigError {
+    /// The file.
+    pub path: PathBuf,
+    /// The key, or where else in the file.
+    pub key: String,
+    /// The error and its remedy.
+    pub problem: String,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, key, problem } = self;
+        match key.as_str() {
+            "" => write!(f, "{}: {problem}", path.display()),
+            key => write!(f, "{}: {key}: {problem}", path.display()),
+        }
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+impl Config {
+    /// Reads and checks a file.
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
+        let text = fs::read_to_string(path)
+            .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
+        let mut config = Self::parse(path, &text)?;
+        let base = path.parent().unwrap_or(Path::new("."));
+        if let Some(replica) = &mut config.replica {
+            replica.data_dir = base.join(&replica.data_dir);
+            let tls = [&mut replica.api_certificate, &mut replica.api_private_key];
+            for path in tls.into_iter().chain([&mut replica.api_tokens, &mut replica.record]) {
+                *path = path.take().map(|path| base.join(path));
+            }
+        }
+        config.keys = config.keys.map(|keys| base.join(keys));
+        Ok(config)
+    }
+
+    /// Checks the text of a file; the path is for errors.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let error =
+            |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
+        let config: Self =
+            toml::from_str(text).map_err(|e| error("", e.to_string().trim().to_string()))?;
+        config.check(path)?;
+        Ok(config)
+    }
+
+    /// Checks the values, for example after a change; the path is for errors.
+    pub fn check(&self, path: &Path) -> Result<(), ConfigError> {
+        let error = |(key, problem)| ConfigError { path: path.into(), key, problem };
+        self.problem().map_or(Ok(()), |found| Err(error(found)))
+    }
+
+    fn problem(&self) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((key.to_string(), problem));
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let (name, count) = (&self.cluster, self.replicas.len());
+        if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
+            let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
+            return found("cluster", format!("{what}, not {name:?}"));
+        }
+        if count == 0 || count > REPLICAS_MAX {
+            return found("replicas", format!("name 1 to {REPLICAS_MAX} addresses, not {count}"));
+        }
+        let mut seen = BTreeSet::new();
+        for (i, address) in self.replicas.iter().enumerate() {
+            let key = format!("replicas[{i}]");
+            if let Some(problem) = address_problem(address) {
+                return found(&key, problem);
+            }
+            // A newcomer may be where the one was that it replaces.
+            let serves = u16::try_from(i).is_ok_and(|i| !self.replaced.contains(&i));
+            if serves && !seen.insert(address) {
+                return found(&key, format!("{address} is there twice; give each its own"));
+            }
+        }
+        let most = count.min(UPDATABLE_MAX);
+        let updatable = self.group().updatable;
+        if updatable == 0 || usize::from(updatable) > most {
+            return found("writable_replicas", format!("use 1 to {most}, not {updatable}"));
+        }
+        if let Some(problem) = self.replacement_problem() {
+            return Some(problem);
+        }
+        if let Some(problem) = self.client.problem() {
+            return Some(problem);
+        }
+        self.replica.as_ref().and_then(|replica| replica.problem(count))
+    }
+
+    /// Returns the members of the cluster.
+    pub fn group(&self) -> Group {
+        let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
+        let updatable = self.updatable.unwrap_or(replicas);
+        Group { updatable, replicas, ..Group::replaced(&self.replaced) }
+    }
+
+    /// How its datagrams look.
+    pub fn codec(&self) -> Codec {
+        let group = self.group();
+        Codec::new(ClusterId::of(&self.cluster, &self.service, group), group)
+    }
+
+    /// Whose the data directory of a replica is, with the types of this service.
+    pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
+        let (cluster, service) = (self.cluster.clone(), self.service.clone());
+        Identity {
+            cluster,
+            service,
+            cluster_id: self.codec().cluster,
+            group: self.group(),
+            replica,
+            types: ServiceTypes::of::<S>(),
+        }
+    }
+
+    /// How long a client waits for a reply before it asks another replica.
+    pub fn retry_after(&self) -> Duration {
+        Duration::from_millis(self.client.retry_after_ms)
+    }
+}
+
+impl ReplicaConfig {
+    /// The replica at this place, with this data directory and the defaults.
+    pub fn new(id: u16, data_dir: PathBuf) -> Self {
+        Self {
+            id,
+            data_dir,
+            listen: None,
+            gossip_interval_ms: gossip_interval_ms(),
+            gossip_batch: 0,
+            http: None,
+            api: None,
+            api_tokens: None,
+            api_certificate: None,
+            api_private_key: None,
+            record: None,
+            log_records_max: None,
+            unknown_past: UnknownPast::default(),
+            durability: DurabilityConfig::default(),
+        }
+    }
+
+    /// Where it tells of itself over HTTP, if it does.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        page_address(self.http.as_deref()?)
+    }
+
+    /// Where it serves the HTTP API, if it does.
+    pub fn api_address(&self) -> Option<SocketAddr> {
+        page_address(self.api.as_deref()?)
+    }
+
+    fn problem(&self, replicas: usize) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
+        if usize::from(self.id) >= replicas {
+            let most = replicas - 1;
+            return found("id", format!("use 0 to {most}, its place in `replicas`"));
+        }
+        if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
+            return found("listen", problem);
+        }
+        for (key, text) in [("http_listen", &self.http), ("api", &self.api)] {
+            if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
+                let why = "use a port, or a literal `address:port`; not port 0";
+                return found(key, why.into());
+            }
+        }
+        if let Some(problem) = interval_problem(self.gossip_interval_ms) {
+            return found("gossip_interval_ms", problem);
+        }
+        let DurabilityConfig { interval_ms, acknowledged_by, .. } = self.durability;
+        if let Some(problem) = interval_problem(interval_ms) {
+            return found("durability.interval_ms", problem);
+        }
+        let problem = || format!("use 1 to {replicas}, not {acknowledged_by}");
+        let sound = (1..=replicas).contains(&acknowledged_by.into());
+        (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
+    }
+}
+
+/// The address of a server of pages: a port alone is one of loopback.
+fn page_address(text: &str) -> Option<SocketAddr> {
+    let port = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
+    port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)
+}
+
+fn address_problem(address: &str) -> Option<String> {
+    let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
+    match port {
+        Some((host, Ok(1..))) if !host.is_empty() => None,
+        Some((_, Ok(0))) => Some(format!("port 0 of {address:?} means any; choose one")),
+        _ => Some(format!("{address:?} is not `host:port`, with the host of IPv6 in `[]`")),
+    }
+}
+
+pub(super) fn interval_problem(ms: u64) -> Option<String> {
+    let sound = (1..=INTERVAL_MS_MAX).contains(&ms);
+    (!sound).then(|| format!("use 1 to {INTERVAL_MS_MAX}, not {ms}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: &str = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2']\n\
+                        [replica]\nid = 1\ndata_dir = 'd'\n";
+
+    fn problem(from: &str, to: &str) -> String {
+        let text = GOOD.replace(from, to);
+        assert_ne!(text, GOOD);
+        Config::parse(Path::new("f.toml"), &text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn what_is_wrong_is_named_by_file_and_key() {
+        let cases = [
+            ("'c'", "''", "f.toml: cluster: use 1 to 64"),
+            ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
+            ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
+            ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is there twice"),
+            (
+                "[replica]",
+                "updatable = 3\n[replica]",
+                "f.toml: writable_replicas: use 1 to 2, not 3",
+            ),
+            (
+                "[replica]",
+                "updatable = 0\n[replica]",
+                "f.toml: writable_replicas: use 1 to 2, not 0",
+            ),
+            ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
+            ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
+            ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
+            ("id = 1", "id = 1\ndurability.acknowledged_by = 3", "ack_replicas: use 1 to 2"),
+            ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
+            ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
+            ("id = 1", "id = 1\nhttp = 'x'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\nhttp = '0'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\napi = 'x'", "f.toml: replica.api: use a port"),
+            ("id = 1", "id = 1\nunknown = 1", "unknown"),
+            ("id = 1", "id = ", "f.toml"),
+        ];
+        for (from, to, expected) in cases {
+            let found = problem(from, to);
+            assert!(found.contains(expected), "{to}: {found}");
+        }
+    }
+
+    #[test]
+    fn what_is_left_out_has_a_default() {
+        let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
+        assert_eq!(config.group(), Group::of(2));
+        assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);
+    }
+}

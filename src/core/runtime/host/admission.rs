@@ -1,0 +1,199 @@
+//! Which updates and gossip a host has room for: on its disk, and in its log.
+//!
+//! A record stays in the log until every member is known to hold it, so the log grows while one is absent.
+//! Beyond a limit, updates are refused. Gossip is not, because only gossip can shorten the log.
+
+use super::{Host, HostError};
+use crate::{
+    Destination, Effects, Message, Refusal, RequestId, Sender, Service,
+    runtime::{CHANGE_BYTES_EXTRA, DropReason, Observer, StepInput, Storage, StorageError},
+};
+use std::time::Duration;
+
+/// After a full disk was met, how long to wait before it is tried again.
+pub const SPACE_RETRY_EVERY: Duration = Duration::from_millis(100);
+
+/// While the disk is full, a checkpoint is taken when the journal is as long as this part of the image: then
+/// it may free some space.
+const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
+
+/// The available space on the disk and in the log.
+#[derive(Debug)]
+pub(super) struct Room {
+    /// Bytes that the queued changes take at most.
+    pub reserved: usize,
+    /// The disk, for updates and for gossip: the last of it is for gossip.
+    pub for_updates: Space,
+    for_gossip: Space,
+    /// When the next checkpoint may be tried.
+    pub checkpoint_from: Duration,
+    /// The most records that the log has had since the last checkpoint.
+    records_in_image: usize,
+    /// How many records the log may have while updates are taken: as configured, and as the memory holds.
+    log_records_max: Option<u64>,
+    log_records_fit: u64,
+    /// Are updates refused because the log is full?
+    pub is_log_full: bool,
+}
+
+/// A full log takes updates again when so much of its limit is free: an eighth.
+const LOG_FREE_ONE_IN: u128 = 8;
+
+impl Room {
+    pub fn new(now: Duration) -> Self {
+        Self {
+            reserved: 0,
+            for_updates: Space::default(),
+            for_gossip: Space::default(),
+            checkpoint_from: now,
+            records_in_image: 0,
+            log_records_max: None,
+            log_records_fit: u64::MAX,
+            is_log_full: false,
+        }
+    }
+}
+
+/// How long a replica reports that its disk was full. The disk may have space for a moment after each
+/// checkpoint, so that updates are accepted and refused by turns.
+const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
+
+/// Whether there is space on the disk, as of the last attempt.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    pub is_full: bool,
+    /// Was it full within the last [`REPORT_FULL_FOR`]?
+    pub was_full: bool,
+    full_at: Duration,
+    /// When a full disk may be tried again.
+    retry_at: Duration,
+}
+
+impl Space {
+    fn reserve(
+        &mut self,
+        now: Duration,
+        attempt: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<bool, HostError> {
+        if !self.is_full || now >= self.retry_at {
+            self.is_full = match attempt() {
+                Ok(()) => false,
+                Err(StorageError::NoSpace { .. }) => true,
+                Err(error) => return Err(error.into()),
+            };
+            self.retry_at = now + SPACE_RETRY_EVERY;
+        }
+        if self.is_full {
+            (self.was_full, self.full_at) = (true, now);
+        }
+        Ok(!self.is_full)
+    }
+}
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Sets how many records the log may have while updates are taken. If it is not set, the memory decides;
+    /// see [`Host::set_log_records_fit`].
+    ///
+    /// While members are silent, only the share of the others counts: with three members and one of them
+    /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
+    /// it is heard again.
+    pub fn set_log_records_max(&mut self, records: u64) {
+        self.room.log_records_max = Some(records);
+    }
+
+    /// Sets how many records fit into the memory, of which a host knows nothing itself.
+    pub fn set_log_records_fit(&mut self, records: u64) {
+        self.room.log_records_fit = records;
+    }
+
+    /// Looks how long the log is. Until the next look, updates are taken or refused accordingly.
+    pub(super) fn look_at_log(&mut self, now: Duration) {
+        let group = self.config.node.group;
+        let updatable = group.members().filter(|member| group.is_updatable(*member));
+        let (all, heard) = updatable.fold((0, 0), |(all, heard), member| {
+            (all + 1, heard + u128::from(!self.pacing.is_silent(member, now)))
+        });
+        let records_max = self.room.log_records_max.unwrap_or(self.room.log_records_fit);
+        let share = u128::from(records_max) * heard / all.max(1);
+        let free = if self.room.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
+        let records = self.state.replica.log().len();
+        self.room.is_log_full = records as u128 >= (share - free).max(1);
+        self.room.records_in_image = self.room.records_in_image.max(records);
+    }
+
+    /// Can a checkpoint free a disk that is full? If records were discarded, or the journal has grown.
+    pub(super) fn may_free_space(&self) -> bool {
+        let is_shorter = self.state.replica.log().len() < self.room.records_in_image / 2;
+        let has_grown = self.journal_bytes > self.image_bytes / WORTH_A_CHECKPOINT_ONE_IN;
+        self.room.for_updates.is_full && (is_shorter || has_grown)
+    }
+
+    /// A checkpoint was taken.
+    pub(super) fn note_checkpoint(&mut self) {
+        self.room.records_in_image = self.state.replica.log().len();
+    }
+
+    /// Tries a full disk again, so that updates are taken as soon as there is space, whether or not one
+    /// comes.
+    pub(super) fn try_full_disk(&mut self, now: Duration) -> Result<(), HostError> {
+        let space = &mut self.room.for_updates;
+        space.was_full &= now < space.full_at + REPORT_FULL_FOR;
+        if self.room.for_updates.is_full {
+            self.reserve_for_update(now, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the journal has space for the effects of this message. This is checked before the
+    /// message is handled, because its effects cannot be undone.
+    pub(super) fn has_room(
+        &mut self,
+        now: Duration,
+        message: &Message<S>,
+        bytes: usize,
+    ) -> Result<bool, HostError> {
+        match message {
+            Message::Gossip(_) => {
+                let needed = self.room.reserved + bytes + CHANGE_BYTES_EXTRA;
+                let storage = &mut self.storage;
+                let has_room = self.room.for_gossip.reserve(now, || storage.reserve(needed))?;
+                self.room.reserved = if has_room { needed } else { self.room.reserved };
+                Ok(has_room)
+            }
+            Message::Update(update) => {
+                Ok(self.reserve_for_update(now, bytes)? || self.is_duplicate(update.id))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Does the replica know the update already? Then it adds nothing to the journal.
+    pub(super) fn is_duplicate(&self, id: RequestId) -> bool {
+        self.config.node.rules().is_duplicate(self.state.replica.known(id))
+    }
+
+    fn reserve_for_update(&mut self, now: Duration, bytes: usize) -> Result<bool, HostError> {
+        let needed = self.room.reserved + bytes + CHANGE_BYTES_EXTRA;
+        let storage = &mut self.storage;
+        let has_room = self.room.for_updates.reserve(now, || storage.reserve_for_update(needed))?;
+        self.room.reserved = if has_room { needed } else { self.room.reserved };
+        Ok(has_room)
+    }
+
+    /// No space is left: updates are refused, and gossip is as good as lost on the way.
+    pub(super) fn turn_away(
+        &mut self,
+        from: Sender,
+        message: &Message<S>,
+    ) -> Result<(), HostError> {
+        if let Message::Update(update) = message {
+            let (id, reason) = (update.id, Refusal::DiskFull);
+            let refused = Message::Refused { id, reason };
+            let mut fx = Effects::default();
+            fx.sends.push((Destination::FrontEnd(id.front_end), refused));
+            self.tell_of(StepInput::TurnedAway(from, message), &fx);
+            self.queued.sends.append(&mut fx.sends);
+        }
+        self.drop(DropReason::NoSpace)
+    }
+}

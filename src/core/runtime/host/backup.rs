@@ -1,0 +1,56 @@
+//! How a client gets a backup of this replica: as a newcomer gets a copy, but only one client at a
+//! time.
+
+use super::{Host, HostError};
+use crate::{
+    FrontEndId, Service,
+    runtime::{
+        COPY_DIGEST_BYTES, DropReason, Observer, Packet, Storage, wire::payload,
+        wire::pieces::Given,
+    },
+};
+use std::{net::SocketAddr, time::Duration};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Answers a client with pieces. The image is made at its first request, so it has all that the client
+    /// saw before.
+    ///
+    /// Memory: one image. Another client has to wait until this one has all, or is silent for
+    /// [`COPY_KEEP`](crate::runtime::COPY_KEEP).
+    pub(super) fn on_backup_request(
+        &mut self,
+        now: Duration,
+        (client, from): (FrontEndId, SocketAddr),
+        digest: [u8; COPY_DIGEST_BYTES],
+        offset: u64,
+    ) -> Result<(), HostError> {
+        if !self.may_take_updates(now) {
+            // The data may be old or incomplete.
+            return self.drop(DropReason::Starting);
+        }
+        self.forget_images(now);
+        if self.backup.is_none() {
+            self.backup = Given::of(&self.state.replica, now).map(|given| (client, given));
+        }
+        let Some((_, given)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
+            return self.drop(DropReason::Busy);
+        };
+        let parts = given.answer(now, digest, offset);
+        if parts.is_empty() {
+            self.backup = None;
+        }
+        for part in parts {
+            let packet = Packet::<S>::BackupPart(part);
+            let Ok(bytes) = self.config.codec.encode(self.me(), &packet) else { continue };
+            self.observer.left(payload::name(&packet), bytes.len());
+            self.notices.push((from, bytes));
+        }
+        Ok(())
+    }
+
+    /// Frees images that nobody asks for.
+    pub(super) fn forget_images(&mut self, now: Duration) {
+        self.given.take_if(|given| !given.is_kept(now));
+        self.backup.take_if(|(_, given)| !given.is_kept(now));
+    }
+}

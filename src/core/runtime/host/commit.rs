@@ -1,0 +1,258 @@
+//! Writes the journal, and then releases datagrams.
+
+use super::{
+    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Host, HostError, Output,
+    admission::Room,
+    poison,
+    subscribers::{self, Subscribers},
+};
+use crate::{
+    Change, Destination, Effects, Feed, Message, Replica, ReplicaId, ReplicaManager, Service,
+    Timestamp,
+    runtime::{
+        Condition, DropReason, Observer, Packet, Storage, StorageError, decode_changes,
+        encode_changes, host::held_replies::is_held_by, subscription::Desk, wire::payload,
+    },
+};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Makes all queued changes as durable as necessary, then releases the messages.
+    pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
+        self.observer.about_to_commit();
+        let Effects { journal, processed, mut sends, .. } = std::mem::take(&mut self.queued);
+        self.subscribers.note(processed);
+        self.ask_for_missing(now, &mut sends);
+        let tells_peers = sends.iter().any(|(to, _)| matches!(to, Destination::Replica(_)));
+        self.journal(
+            now,
+            &journal,
+            tells_peers || !self.packets.is_empty() || !self.notices.is_empty(),
+        )?;
+        let mut datagrams = Vec::new();
+        for (to, message) in sends {
+            match message {
+                Message::UpdateReply { id, ts, .. } if !self.is_acknowledged(&ts) => {
+                    self.held_replies.hold(id, ts, now);
+                }
+                // The answer to a pull, which is silent as the timers are (`Host::fire`): lost, as far as the
+                // protocol knows.
+                Message::Gossip(_) if !self.may_take_updates(now) => {}
+                Message::Gossip(mut gossip) => {
+                    if let Destination::Replica(peer) = to
+                        && !self.pacing.trim(peer, &mut gossip, now)
+                    {
+                        continue;
+                    }
+                    self.release(to, &Message::Gossip(gossip), &mut datagrams);
+                }
+                message => self.release(to, &message, &mut datagrams),
+            }
+        }
+        self.release_held(now, &mut datagrams);
+        let has_news = self.sync_at.is_none() && self.notify_subscribers()?;
+        self.is_joining = !self.may_take_updates(now);
+        self.release_packets(&mut datagrams);
+        datagrams.append(&mut self.notices);
+        let is_long = self.journal_bytes > self.image_bytes.max(CHECKPOINT_BYTES_MIN);
+        if (is_long || self.may_free_space()) && now >= self.room.checkpoint_from {
+            self.room.checkpoint_from = now + CHECKPOINT_RETRY_EVERY;
+            match self.checkpoint() {
+                // The journal goes on instead.
+                Err(HostError::Storage(StorageError::NoSpace { .. })) => {}
+                done => done.map(|()| self.room.checkpoint_from = now)?,
+            }
+        }
+        let timers = self.timers.values().min().copied();
+        let asks = [self.pull_at(), self.joining.ask_at(), self.copy_at()];
+        let asks = asks.into_iter().chain([self.contacts.ask_at(), self.ask_restored_at()]);
+        let wakes = [timers, self.sync_at.flatten()].into_iter().chain(asks);
+        let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();
+        self.look_at_log(now);
+        let Room { for_updates, is_log_full, .. } = &self.room;
+        let condition = Condition::of(self.is_joining, for_updates.is_full, *is_log_full);
+        if self.contacts.must_report(now) {
+            self.lost = self.contacts.lost(|peer| self.peers[peer.index()], now);
+            self.observer.lost(&self.lost);
+        }
+        self.observer.committed(&self.state, condition);
+        Ok(Output { datagrams, wake_at: wake_at.unwrap_or(now + self.config.gossip_every) })
+    }
+
+    fn journal(
+        &mut self,
+        now: Duration,
+        changes: &[Change<S>],
+        tells_peers: bool,
+    ) -> Result<(), HostError> {
+        self.room.reserved = 0;
+        if !changes.is_empty() {
+            let batch = encode_changes(changes).map_err(|_| HostError::Unwritable)?;
+            self.storage.append(&batch)?;
+            self.journal_bytes += batch.len();
+            self.updates += recorded_by(self.config.node.id, changes);
+            self.observer.journalled(changes, batch.len());
+            self.sync_at = self.sync_at.or(Some(self.config.durability.sync_at(now)));
+        }
+        // Without a time for the next sync, subscribers could wait forever.
+        let is_awaited = |at: Option<Duration>| at.is_none() && self.subscribers.wait_for_sync();
+        let due = self
+            .sync_at
+            .is_some_and(|at| tells_peers || at.is_some_and(|at| now >= at) || is_awaited(at));
+        if due {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    fn notify_subscribers(&mut self) -> Result<bool, HostError> {
+        let (rules, codec) = (self.config.node.rules(), self.config.codec);
+        let mut has_more = false;
+        let notify = |(subscribers, replica): &mut (&mut Subscribers<S>, &Replica<S>)| {
+            has_more = subscribers.publish(rules, codec, replica.value());
+        };
+        let both = &mut (&mut self.subscribers, &self.state.replica);
+        poison::guard(both, notify, |(_, replica)| replica)?;
+        Ok(has_more)
+    }
+
+    /// Accepts subscribers inside this process.
+    pub(in crate::runtime) fn serve_subscribers(&mut self, desk: Arc<Desk<S>>) {
+        self.subscribers.serve(desk);
+    }
+
+    /// Syncs the complete journal.
+    pub fn sync(&mut self) -> Result<(), HostError> {
+        if self.sync_at.is_some() {
+            self.storage.sync()?;
+            self.sync_at = None;
+        }
+        Ok(())
+    }
+
+    fn is_acknowledged(&self, ts: &Timestamp) -> bool {
+        let count = self.config.acknowledged_by;
+        count <= 1 || is_held_by(count, &self.state, self.config.node.id, ts)
+    }
+
+    fn release_held(&mut self, now: Duration, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
+        let (count, me) = (self.config.acknowledged_by, self.config.node.id);
+        let state = &self.state;
+        let ready = self.held_replies.release(now, |ts| is_held_by(count, state, me, ts));
+        for (id, ts) in ready {
+            let to = Destination::FrontEnd(id.front_end);
+            let decided = self.state.replica.decided(id).cloned();
+            self.release(to, &Message::UpdateReply { id, ts, decided }, datagrams);
+        }
+    }
+
+    fn release_packets(&mut self, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
+        let packets = std::mem::take(&mut self.packets);
+        let asked = std::mem::take(&mut self.status_to);
+        if packets.is_empty() && asked.is_empty() {
+            return;
+        }
+        let status = Packet::<S>::Status(self.status());
+        let known = packets.into_iter().map(|(peer, packet)| (self.peers[peer.index()], packet));
+        let asked = asked.into_iter().map(|to| (Some(to), status.clone()));
+        let all: Vec<_> = known.chain(asked).collect();
+        for (to, packet) in all {
+            let encoded = self.config.codec.encode(self.me(), &packet);
+            if let Some((to, bytes)) = to.zip(encoded.ok()) {
+                self.observer.left(payload::name(&packet), bytes.len());
+                datagrams.push((to, bytes));
+            }
+        }
+    }
+
+    fn release(
+        &mut self,
+        to: Destination,
+        message: &Message<S>,
+        datagrams: &mut Vec<(SocketAddr, Vec<u8>)>,
+    ) {
+        let codec = self.config.codec;
+        let found = match to {
+            Destination::Replica(peer) => self.peers[peer.index()].map(|to| (to, codec)),
+            Destination::FrontEnd(front_end) => {
+                let place = self.front_ends.place(front_end);
+                place.map(|(to, version)| (to, codec.towards(version)))
+            }
+            Destination::AnyReplica | Destination::AnyUpdatable => None,
+        };
+        let Some((address, codec)) = found else {
+            return drop(self.drop(DropReason::NoAddress));
+        };
+        match codec.datagrams(self.me(), message) {
+            Ok(encoded) => {
+                self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
+                self.observer.sent(to, message, encoded.len());
+                let kind = message.kind();
+                encoded.iter().for_each(|bytes| self.observer.left(kind, bytes.len()));
+                datagrams.extend(encoded.into_iter().map(|bytes| (address, bytes)));
+            }
+            Err(_) => drop(self.drop(DropReason::Unencodable)),
+        }
+    }
+
+    /// Writes a checkpoint. The cost is proportional to the size of the replica, which is smaller than the
+    /// journal that it replaces.
+    pub fn checkpoint(&mut self) -> Result<(), HostError> {
+        assert!(self.queued.journal.is_empty(), "an image would be ahead of its journal");
+        let image =
+            postcard::to_allocvec(&self.state.replica).map_err(|_| HostError::Unwritable)?;
+        self.storage.checkpoint(&image)?;
+        (self.image_bytes, self.journal_bytes, self.sync_at) = (image.len(), 0, None);
+        self.note_checkpoint();
+        self.observer.checkpointed(image.len());
+        Ok(())
+    }
+}
+
+/// Records of this replica's own among the changes.
+pub(in crate::runtime) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u64 {
+    let own = changes.iter().map(|change| match change {
+        Change::Log { records, .. } => records.iter().filter(|r| r.key().origin == me).count(),
+        _ => 0,
+    });
+    own.sum::<usize>() as u64
+}
+
+/// The replica that an image and the batches after it make.
+pub(in crate::runtime) fn recover<S: Service>(
+    node: &ReplicaManager,
+    image: Option<&[u8]>,
+    batches: &[impl AsRef<[u8]>],
+) -> Result<Replica<S>, HostError> {
+    recover_with_feed(node, image, batches).map(|(replica, _)| replica)
+}
+
+/// The replica that an image and the batches after it make, and the updates that it applied after the image.
+pub(super) fn recover_with_feed<S: Service>(
+    node: &ReplicaManager,
+    image: Option<&[u8]>,
+    batches: &[impl AsRef<[u8]>],
+) -> Result<(Replica<S>, Feed<S>), HostError> {
+    let replica = match image {
+        None => Replica::empty(node.group.updatable.into()),
+        Some(image) => match postcard::take_from_bytes(image) {
+            Ok((replica, [])) => replica,
+            _ => return Err(HostError::Unreadable { what: "image" }),
+        },
+    };
+    let feed = Feed::starting_at(node.rules(), replica.value_ts());
+    let mut recovered = (replica, feed);
+    for batch in batches {
+        let changes = decode_changes(node.group, batch.as_ref());
+        let changes = changes.map_err(|_| HostError::Unreadable { what: "journal" })?;
+        let replay = |(replica, feed): &mut (Replica<S>, Feed<S>)| {
+            let mut processed = Vec::new();
+            for change in &changes {
+                replica.commit_noting(node.rules(), change, &mut processed);
+            }
+            subscribers::add(feed, node.rules(), &processed);
+        };
+        poison::guard(&mut recovered, replay, |(replica, _)| replica)?;
+    }
+    Ok(recovered)
+}

@@ -1,0 +1,57 @@
+//! Whether a replica takes updates.
+
+use serde::Serialize;
+use std::fmt;
+
+/// Whether a replica takes updates, and why not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Condition {
+    /// It has started, and its peers may yet say that it has lost state.
+    #[default]
+    Joining,
+    /// Its disk is full.
+    Full,
+    /// Its log is full, because a member is absent.
+    LogFull,
+    /// It takes updates, unless it is read-only, and answers queries.
+    Ready,
+}
+
+impl Condition {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::Joining, Self::Full, Self::LogFull, Self::Ready];
+
+    /// Combines three conditions into one state.
+    pub(in crate::runtime) fn of(joining: bool, disk_full: bool, log_full: bool) -> Self {
+        match (joining, disk_full, log_full) {
+            (true, _, _) => Self::Joining,
+            (_, true, _) => Self::Full,
+            (_, _, true) => Self::LogFull,
+            _ => Self::Ready,
+        }
+    }
+
+    /// In one word, for counters and tables.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Full => "full",
+            Self::LogFull => "log full",
+            Self::Ready => "ready",
+        }
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Joining => "joining: it waits for its peers to say what they know of it",
+            Self::Full => "its disk is full: updates are refused",
+            Self::LogFull => {
+                "its log is full of updates that an absent replica lacks: updates are refused"
+            }
+            Self::Ready => "ready",
+        })
+    }
+}

@@ -1,0 +1,161 @@
+//! How a replacement replica gets a copy of another replica. `pieces.rs` transfers the image.
+
+use crate::runtime::{COPY_ASK_EVERY, CopyPart, Packet, wire::pieces::Pieces};
+use crate::{Replica, ReplicaId, Service, Votes};
+use std::{collections::BTreeMap, time::Duration};
+
+/// The state of the transfer.
+#[derive(Debug)]
+pub(in crate::runtime) struct Copying<S: Service> {
+    /// The promises of each member in the vote on ordered updates.
+    pub votes: BTreeMap<ReplicaId, Votes<S>>,
+    /// Which of the members it asks.
+    turn: usize,
+    /// When it may ask the next member, after the last one's image was not genuine.
+    from: Duration,
+    pieces: Pieces,
+}
+
+impl<S: Service> Copying<S> {
+    pub fn new(now: Duration) -> Self {
+        Self { votes: BTreeMap::new(), turn: 0, from: now, pieces: Pieces::default() }
+    }
+
+    pub fn ask_at(&self) -> Duration {
+        self.pieces.ask_at().max(self.from)
+    }
+
+    /// Returns the next request, until none is due.
+    pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<(ReplicaId, Packet<S>)> {
+        if now < self.from || members.is_empty() {
+            return None;
+        }
+        if self.pieces.is_hopeless() {
+            (self.turn, self.pieces) = (self.turn + 1, Pieces::default());
+        }
+        let (digest, offset) = self.pieces.ask(now)?;
+        Some((members[self.turn % members.len()], Packet::CopyRequest { digest, offset }))
+    }
+
+    /// Handles a piece. Returns the image when it is complete, its digest is correct, and it belongs to
+    /// this cluster.
+    pub fn take(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        members: &[ReplicaId],
+        part: &CopyPart,
+        entries: usize,
+    ) -> Option<Replica<S>> {
+        if members.is_empty() || from != members[self.turn % members.len()] {
+            return None;
+        }
+        let image = self.pieces.take(now, part)?;
+        self.from = now + COPY_ASK_EVERY;
+        decode(&image).filter(|replica: &Replica<S>| replica.is_sound(entries))
+    }
+}
+
+/// The replica in an image.
+pub(in crate::runtime) fn decode<S: Service>(image: &[u8]) -> Option<Replica<S>> {
+    match postcard::take_from_bytes(image) {
+        Ok((replica, [])) => Some(replica),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::{COPY_PART_BYTES, COPY_PARTS, wire::pieces::Given};
+    use crate::{
+        FrontEndId, Group, Input, Message, ReplicaManager, RequestId, Sender, Serial, Update,
+        services::Counter,
+    };
+
+    const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
+    const GROUP: Group = Group::of(3);
+
+    /// A replica with this number of updates, whose log needs many pieces.
+    fn replica(updates: u64) -> Replica<Counter> {
+        let node = ReplicaManager::new(MEMBERS[0], GROUP);
+        let mut state = node.start(Replica::empty(GROUP.updatable.into()), &mut Default::default());
+        for number in 1..=updates {
+            let front_end = FrontEndId(number);
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { front_end, serial };
+            let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op: 1 };
+            let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
+            node.handle(&mut state, input, &mut Default::default());
+        }
+        state.replica
+    }
+
+    #[test]
+    fn only_the_member_that_was_asked_is_listened_to() {
+        let whole = replica(100);
+        let mut given = Given::of(&whole, Duration::ZERO).unwrap();
+        let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
+        let copy = loop {
+            now += COPY_ASK_EVERY;
+            let asked = copying.ask(now, &MEMBERS);
+            let Some((to, Packet::CopyRequest { digest, offset })) = asked else { continue };
+            assert_eq!(to, MEMBERS[0], "it has answered");
+            let mut parts = given.answer(now, digest, offset).into_iter();
+            let done = parts.find_map(|part| {
+                assert!(copying.take(now, MEMBERS[1], &MEMBERS, &part, 3).is_none());
+                copying.take(now, to, &MEMBERS, &part, 3)
+            });
+            if let Some(done) = done {
+                break done;
+            }
+        };
+        assert!(copy == whole);
+    }
+
+    /// One that forges the digest too has the keys of peers; it still cannot make a newcomer panic.
+    #[test]
+    fn an_image_with_any_byte_altered_is_no_replica_or_a_sound_one() {
+        let image = postcard::to_allocvec(&replica(3)).unwrap();
+        let (mut read, mut sound, mut strangers) = (0, 0, 0);
+        for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut altered = image.clone();
+            altered[place] = byte;
+            let Some(replica) = decode::<Counter>(&altered) else { continue };
+            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.updatable);
+            assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
+            (read, sound) = (read + 1, sound + usize::from(replica.is_sound(3)));
+            strangers += usize::from(foreign);
+        }
+        assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");
+    }
+
+    #[test]
+    fn two_images_are_not_mixed_and_an_altered_one_is_not_taken() {
+        let now = Duration::ZERO;
+        let pieces = |updates| {
+            let mut given = Given::of(&replica(updates), now).unwrap();
+            given.answer(now, Default::default(), 0)
+        };
+        // Of one range each.
+        let (old, new) = (pieces(300), pieces(301));
+        assert!(old.len() > 3 && old.len() < COPY_PARTS && old[0].bytes.len() == COPY_PART_BYTES);
+        let mut copying = Copying::<Counter>::new(now);
+        let take = |copying: &mut Copying<Counter>, part: &CopyPart| {
+            copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
+        };
+        copying.ask(now, &MEMBERS);
+        assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
+        // The other one's second piece changes nothing; its first one begins again.
+        assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
+        copying.ask(now, &MEMBERS);
+        let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
+        assert_eq!(done, 1, "the new image, whole");
+
+        let mut altered = new;
+        // The value comes first, so this is a sound replica with another one: only the digest tells.
+        altered[0].bytes[0] ^= 2;
+        copying.ask(now + COPY_ASK_EVERY, &MEMBERS);
+        assert_eq!(altered.iter().filter_map(|part| take(&mut copying, part)).count(), 0);
+    }
+}

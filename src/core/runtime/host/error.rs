@@ -1,0 +1,150 @@
+//! Why a host stops.
+
+use crate::runtime::StorageError;
+use crate::{RecordKey, ReplicaId, RequestId};
+use std::{fmt, net::SocketAddr};
+
+/// Why a host stops. Nothing was sent that is not durable.
+#[derive(Debug)]
+pub enum HostError {
+    /// The storage failed.
+    Storage(StorageError),
+    /// The stored data belongs to another service.
+    Unreadable {
+        /// The unreadable part.
+        what: &'static str,
+    },
+    /// The stored data belongs to another version of the service.
+    OtherVersion {
+        /// The service's name.
+        service: &'static str,
+        /// The version of the data.
+        found: u32,
+        /// The version of the service.
+        expected: u32,
+    },
+    /// The service's types cannot be encoded.
+    Unwritable,
+    /// A peer says that this replica was replaced by another one.
+    Replaced,
+    /// This replica was restored from a backup, and a peer was not restored together with it.
+    RestoredApart {
+        /// The peer.
+        peer: ReplicaId,
+        /// It was restored from the same backup, but at another time: it is in service already.
+        same_backup: bool,
+    },
+    /// A peer knows that this replica has held updates which it does not hold now: it has lost state,
+    /// and must not go on under its old identity.
+    StateLost {
+        /// The replica that accepted the updates.
+        origin: ReplicaId,
+        /// How many of them were held, at least.
+        known: u64,
+        /// How many of them are now.
+        remembered: u64,
+    },
+    /// Another process serves as this replica, usually with a copy of its data directory.
+    SecondProcess {
+        /// The peer that hears both.
+        peer: ReplicaId,
+        /// Where the peer hears the other process.
+        other: Option<SocketAddr>,
+    },
+    /// A peer has met another data directory as this replica.
+    OtherDirectory {
+        /// The peer.
+        peer: ReplicaId,
+        /// Its address.
+        from: SocketAddr,
+        /// Other peers accept this data directory.
+        accepted: bool,
+    },
+    /// The service panicked. The input is not acknowledged, and no change of this batch is durable.
+    Panicked {
+        /// The update that was being applied, and its record; none if a query was being answered.
+        applying: Option<(RequestId, RecordKey)>,
+        /// The message of the panic, at most [`PANIC_TEXT_MAX`] bytes.
+        why: String,
+    },
+}
+
+/// Maximum length of a panic message in an error, in bytes. The message may quote the operation.
+pub const PANIC_TEXT_MAX: usize = 200;
+
+impl fmt::Display for HostError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Storage(error) => error.fmt(f),
+            Self::Unreadable { what } => {
+                write!(f, "the {what} is whole but not this service's: was the program changed?")
+            }
+            Self::OtherVersion { service, found, expected } => write!(
+                f,
+                "the data were written by {service} {found}, and this is {service} {expected}, which cannot \
+                 read them. Use a program of version {found}, or return a migration in `Service::migrations`"
+            ),
+            Self::Unwritable => f.write_str("the service's types cannot be encoded"),
+            Self::Replaced => f.write_str(
+                "this replica was replaced: a peer says that another one has its place. Its \
+                 directory is of no use any more, and it must not serve",
+            ),
+            Self::RestoredApart { peer, same_backup: true } => write!(
+                f,
+                "this replica was restored, but {peer:?} has served since an earlier restore. One \
+                 that is lost again cannot be restored beside the others: replace it with `chinwag replace`"
+            ),
+            Self::RestoredApart { peer, same_backup: false } => write!(
+                f,
+                "this replica was restored from a backup, and {peer:?} was not restored from the \
+                 same one. Restore all replicas from one backup, each into an empty data directory"
+            ),
+            Self::StateLost { origin, known, remembered } => write!(
+                f,
+                "state was lost: a peer knows that {known} updates of {origin:?} were here, and \
+                 {remembered} are. This data directory was wiped, or is an old copy, and must not serve \
+                 under this name. Put back the newest one; if there is none, `chinwag replace` gives its \
+                 place to a new replica"
+            ),
+            Self::SecondProcess { peer, other } => {
+                write!(f, "another process already serves as this replica")?;
+                other
+                    .iter()
+                    .try_for_each(|address| write!(f, ": {peer:?} hears it at {address}"))?;
+                f.write_str(
+                    ". Give each replica its own `replica.id`. If this data directory is a copy, delete it; \
+                     if the other one is, stop that process first",
+                )
+            }
+            Self::OtherDirectory { peer, from, accepted: true } => write!(
+                f,
+                "{peer:?} at {from} knows another data directory under this number, but other peers accept \
+                 this one. This address probably belongs to another cluster: correct `replicas`"
+            ),
+            Self::OtherDirectory { peer, from, accepted: false } => write!(
+                f,
+                "{peer:?} at {from} knows another data directory under this number, and this one is new. If \
+                 the old directory was lost, put back its newest copy, or give its place to a new replica \
+                 with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` instead"
+            ),
+            Self::Panicked { applying: None, why } => {
+                write!(f, "the service panicked outside `apply`: {why:?}. Mend the service")
+            }
+            Self::Panicked { applying: Some((id, record)), why } => write!(
+                f,
+                "the service panicked in `apply`, for update {id:?}, which {:?} recorded as its number \
+                 {}: {why:?}. It was not executed here, and nobody who executes it goes on: mend the \
+                 service, then start the same directories with it",
+                record.origin, record.seq
+            ),
+        }
+    }
+}
+
+impl std::error::Error for HostError {}
+
+impl From<StorageError> for HostError {
+    fn from(error: StorageError) -> Self {
+        Self::Storage(error)
+    }
+}

@@ -1,0 +1,397 @@
+//! One replica between bytes and storage. Sans I/O: it reads no clock and opens no socket.
+//!
+//! **All journal entries are durable before any message leaves.** [`Host::take`] queues the effects of
+//! inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
+//! levels of [`Durability`] relax this for replies to clients, but never for messages to replicas.
+
+use super::{
+    Codec, DecodeError, DropReason, Observer, Packet, Step, StepInput, Storage, UnknownPast,
+    payload, wire::VERSION_AT, wire::pieces::Given, wire::versions::service_version,
+};
+use crate::{
+    Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message, Phase,
+    Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
+};
+use contacts::Contacts;
+use copy::Copying;
+use front_ends::FrontEnds;
+use held_replies::HeldReplies;
+use joining::Joining;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+mod admission;
+mod backup;
+mod clerk;
+mod commit;
+mod condition;
+mod config;
+mod conflict;
+pub(in crate::runtime) mod contacts;
+pub(in crate::runtime) mod copy;
+mod error;
+pub(in crate::runtime) mod front_ends;
+pub(in crate::runtime) mod held_replies;
+mod identity;
+pub(in crate::runtime) mod joining;
+pub(in crate::runtime) mod lag;
+pub(in crate::runtime) mod memory;
+mod missing;
+mod pacing;
+mod peer_identity;
+mod poison;
+mod replacement;
+mod restoring;
+mod start;
+mod status;
+mod subscribers;
+mod suspicion;
+pub use admission::SPACE_RETRY_EVERY;
+pub(super) use commit::{recorded_by, recover};
+pub use condition::*;
+pub use config::*;
+pub use conflict::*;
+pub use contacts::{LOST_AFTER, LOST_PEERS_MAX, LostPeer, Obstacle};
+pub use error::*;
+pub use front_ends::FRONT_ENDS_MAX;
+pub use held_replies::HELD_REPLIES_MAX;
+pub use identity::CONFLICT_SHOWN_FOR;
+pub use joining::ASK_EVERY;
+pub use lag::kept_for;
+pub use memory::{LOG_RECORDS_MIN, MEMORY_LOOK_EVERY, MEMORY_PERCENT_MAX};
+use missing::News;
+pub use missing::{PULL_EVERY, PULLS_MAX};
+pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_EVERY};
+pub use peer_identity::{CHECK_FOR, MARK_BYTES, Mark};
+pub use subscribers::FEED_BYTES_MAX;
+pub use suspicion::WAITING_UPDATES_MAX;
+
+/// A journal shorter than this never causes a checkpoint.
+pub const CHECKPOINT_BYTES_MIN: usize = 1 << 20;
+
+/// How long a query is held back at least before it is dropped as if it had been lost. A client that still
+/// wants the answer has repeated it by then.
+pub const QUERY_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Effects that may queue before they must be committed: inputs of one append.
+pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// After a checkpoint found no space, how long to wait before another one is tried.
+pub const CHECKPOINT_RETRY_EVERY: Duration = Duration::from_secs(5);
+
+/// A replica with its storage and timers.
+#[derive(Debug)]
+pub struct Host<S: Service, D, O = ()> {
+    config: HostConfig,
+    state: ManagerState<S>,
+    storage: D,
+    observer: O,
+    peers: Vec<Option<SocketAddr>>,
+    front_ends: FrontEnds,
+    timers: BTreeMap<Timer, Duration>,
+    missing: missing::Missing,
+    pacing: pacing::Pacing,
+    /// The effects of all inputs since the last commit.
+    queued: Effects<S>,
+    /// The requests for a status since the last commit.
+    status_to: Vec<SocketAddr>,
+    /// Runtime packets to send with the next commit.
+    packets: Vec<(ReplicaId, Packet<S>)>,
+    contacts: Contacts,
+    /// The peers without contact, as of the last report.
+    lost: Vec<LostPeer>,
+    identities: identity::Identities,
+    joining: Joining,
+    is_joining: bool,
+    /// The unfinished copy of a replacement replica.
+    copying: Option<Copying<S>>,
+    /// The image that a newcomer gets.
+    given: Option<Given>,
+    /// The image that a client gets as a backup, and which client.
+    backup: Option<(FrontEndId, Given)>,
+    /// Whose agreement is missing after a restore, until all have agreed.
+    restoring: Option<restoring::Restoring>,
+    /// The encodings before each replacement, to inform replicas that still use them.
+    earlier: Vec<Codec>,
+    notices: Vec<(SocketAddr, Vec<u8>)>,
+    held_replies: HeldReplies,
+    subscribers: subscribers::Subscribers<S>,
+    unknown_past: UnknownPast,
+    /// When unsynced data must be synced. `None` if everything is synced.
+    sync_at: Option<Option<Duration>>,
+    room: admission::Room,
+    /// Queries that were held back when it was last looked, and when to look next.
+    held_back: BTreeSet<RequestId>,
+    look_at: Duration,
+    dropped: u64,
+    updates: u64,
+    queries: u64,
+    other_versions: u64,
+    /// Datagrams that the transport dropped before they came here.
+    refused: u64,
+    journal_bytes: usize,
+    image_bytes: usize,
+}
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Sets where a peer is. Until then nothing is sent to it.
+    pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
+        self.peers[peer.index()] = Some(address);
+    }
+
+    /// Sets how to handle updates with missing dependencies.
+    pub fn set_unknown_past(&mut self, unknown_past: UnknownPast) {
+        self.unknown_past = unknown_past;
+    }
+
+    /// One input by itself, durable before the output is returned.
+    pub fn handle(&mut self, now: Duration, input: Input<'_>) -> Result<Output, HostError> {
+        self.take(now, input)?;
+        self.commit(now)
+    }
+
+    /// Handles an input. [`Host::commit`] releases its outputs.
+    pub fn take(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
+        match input {
+            Input::Datagram { from, bytes } => self.datagram(now, from, bytes),
+            Input::Tick => self.fire(now),
+        }
+    }
+
+    /// Sends gossip to a peer before its timer expires, if there is a reason. [`Host::commit`] releases the
+    /// message.
+    pub fn gossip(&mut self, now: Duration, to: ReplicaId) -> Result<(), HostError> {
+        self.step(now, None, NodeInput::Timer(Timer::Gossip { to }))
+    }
+
+    fn datagram(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) -> Result<(), HostError> {
+        let (sender, packet) = match self.config.codec.decode::<S>(bytes) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                if error == DecodeError::Cluster {
+                    self.tell_replaced(from, bytes);
+                }
+                if let Some(obstacle) = Obstacle::of_decoding(error) {
+                    self.note_obstacle(now, from, obstacle);
+                }
+                return self.drop(DropReason::Undecodable(error));
+            }
+        };
+        if sender == Sender::Replica(self.config.node.id) {
+            return self.drop(DropReason::Mine);
+        }
+        self.observer.arrived(payload::name(&packet), bytes.len());
+        if let Sender::Replica(peer) = sender {
+            if let Some(why) = self.doubt(now, peer, (from, bytes), &packet)? {
+                match why {
+                    DropReason::Conflict(_) => self.contacts.met(peer, Obstacle::Refused, now),
+                    _ => self.contacts.heard(peer, from, now),
+                }
+                return self.drop(why);
+            }
+            self.contacts.heard(peer, from, now);
+        }
+        if let Sender::Replica(peer) = sender {
+            self.pacing.heard(peer);
+        }
+        match packet {
+            Packet::Message(message @ (Message::Update(_) | Message::Sequencing(_)))
+                if !self.may_take_updates(now) =>
+            {
+                self.before_start(sender, message)
+            }
+            Packet::Message(_) if self.ignores(sender) => self.drop(DropReason::Starting),
+            Packet::Message(message) => {
+                if let Sender::FrontEnd(front_end) = sender {
+                    let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::VERSION);
+                    self.front_ends.heard(front_end, (from, version));
+                }
+                if let Some(why) = self.impossible(sender, &message) {
+                    return self.drop(why);
+                }
+                self.observer.received(sender, &message);
+                if let Some(id) = self.builds_on_lost(&message) {
+                    let refused = Message::Refused { id, reason: Refusal::Restored };
+                    self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
+                    return self.drop(DropReason::UnknownPast);
+                }
+                if let Some(reason) = self.refusal(&message) {
+                    return self.refuse(&message, reason);
+                }
+                if !self.has_room(now, &message, bytes.len())? {
+                    return self.turn_away(sender, &message);
+                }
+                self.note_pull(sender, &message);
+                let news = News::of(sender, &message, self.state.replica.replica_ts());
+                self.step(now, Some(sender), NodeInput::Message(sender, message))?;
+                self.note_missing(now, sender, news);
+                Ok(())
+            }
+            // The state of this replica is not confirmed yet.
+            Packet::Joining { .. } | Packet::Known { .. } if self.restoring.is_some() => {
+                self.drop(DropReason::Starting)
+            }
+            Packet::Joining { .. } => {
+                if let Sender::Replica(peer) = sender {
+                    self.tell_votes(peer);
+                    self.packets.push((peer, joining::answer(&self.state, peer)));
+                }
+                Ok(())
+            }
+            Packet::Known { replica_ts, newest } => match sender {
+                Sender::Replica(peer) => {
+                    self.contacts.answered(peer, now);
+                    self.on_known(peer, &replica_ts, newest)
+                }
+                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
+            },
+            Packet::CopyRequest { digest, offset } => match sender {
+                Sender::Replica(peer) => self.on_copy_request(now, peer, digest, offset),
+                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
+            },
+            Packet::CopyPart(part) => match sender {
+                Sender::Replica(peer) => self.on_copy_part(now, peer, &part),
+                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
+            },
+            Packet::BackupRequest { digest, offset } => match sender {
+                Sender::FrontEnd(client) => {
+                    self.on_backup_request(now, (client, from), digest, offset)
+                }
+                Sender::Replica(_) => self.drop(DropReason::Useless),
+            },
+            Packet::Restored(proposal) => match sender {
+                Sender::Replica(peer) => self.on_restored(peer, proposal),
+                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
+            },
+            Packet::Replaced => match sender {
+                Sender::Replica(_) => Err(HostError::Replaced),
+                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
+            },
+            Packet::OtherVersion { id, types: client } => {
+                let replica = ServiceTypes::of::<S>();
+                self.front_ends.heard(id.front_end, (from, S::VERSION));
+                let refused =
+                    Message::Refused { id, reason: Refusal::OtherVersion { client, replica } };
+                self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
+                self.drop(DropReason::Undecodable(DecodeError::ServiceVersion))
+            }
+            Packet::StatusRequest => {
+                self.status_to.push(from);
+                Ok(())
+            }
+            Packet::AnswerPart(_)
+            | Packet::AnswerTooLarge { .. }
+            | Packet::BackupPart(_)
+            | Packet::Status(_)
+            | Packet::Rejected { .. } => self.drop(DropReason::Useless),
+        }
+    }
+
+    /// It has not lost state, as far as its peers know, and has its copy if it is a newcomer.
+    fn may_take_updates(&self, now: Duration) -> bool {
+        self.joining.may_take_updates(now) && !self.has_no_copy()
+    }
+
+    fn drop(&mut self, why: DropReason) -> Result<(), HostError> {
+        self.note(why);
+        let is_version = matches!(
+            why,
+            DropReason::Undecodable(
+                DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. }
+            )
+        );
+        self.other_versions += u64::from(is_version);
+        Ok(())
+    }
+
+    fn fire(&mut self, now: Duration) -> Result<(), HostError> {
+        let due: Vec<_> =
+            self.timers.iter().filter(|(_, at)| **at <= now).map(|(timer, _)| *timer).collect();
+        // This replica may have an old copy of its data. Its messages would claim that it still has
+        // everything.
+        let is_silent = !self.may_take_updates(now);
+        for timer in due {
+            self.timers.remove(&timer);
+            let rests = matches!(timer, Timer::Gossip { to } if self.pacing.rests(to, now));
+            match is_silent || rests {
+                true => drop(self.timers.insert(timer, now + self.config.gossip_every)),
+                false => self.step(now, None, NodeInput::Timer(timer))?,
+            }
+        }
+        if now >= self.look_at {
+            self.drop_old_queries(now);
+            self.identities.forget_old_conflicts(now);
+        }
+        self.try_full_disk(now)?;
+        self.forget_images(now);
+        self.ask_what_peers_know(now);
+        Ok(())
+    }
+
+    fn step(
+        &mut self,
+        now: Duration,
+        from: Option<Sender>,
+        input: NodeInput<S>,
+    ) -> Result<(), HostError> {
+        let mut fx = Effects::default();
+        let query = match &input {
+            NodeInput::Message(_, Message::Query { id, .. }) => Some(*id),
+            _ => None,
+        };
+        let seen = self.observer.wants_steps().then(|| input.clone());
+        let node = &self.config.node;
+        let handled = |state: &mut _| node.handle(state, input, &mut fx);
+        poison::guard(&mut self.state, handled, |state| &state.replica)?;
+        if let Some(input) = &seen {
+            self.tell_of(StepInput::Handled(input), &fx);
+        }
+        if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
+            self.observer.held_back(id);
+        }
+        for timer in fx.start_timers {
+            self.timers.insert(timer, now + self.duration(timer));
+        }
+        for timer in fx.cancel_timers {
+            self.timers.remove(&timer);
+        }
+        for event in &fx.events {
+            self.observer.event(event);
+            // A front end that says so may be wrong, and must not be able to stop us; a peer cannot be.
+            if let (Event::StateLost { known, remembered }, Some(Sender::Replica(_))) =
+                (event, from)
+            {
+                let (origin, known, remembered) = (self.config.node.id, *known, *remembered);
+                return Err(HostError::StateLost { origin, known, remembered });
+            }
+        }
+        self.queued.journal.append(&mut fx.journal);
+        self.queued.processed.append(&mut fx.processed);
+        self.queued.sends.append(&mut fx.sends);
+        Ok(())
+    }
+
+    /// How long a timer runs.
+    fn duration(&self, timer: Timer) -> Duration {
+        match (timer, &self.state.sequencer.phase) {
+            (Timer::Order, Phase::Follower) => {
+                LEADER_PATIENCE + LEADER_STAGGER * u32::from(self.config.node.id.0)
+            }
+            (Timer::Order, _) => VOTE_RETRY_EVERY,
+            _ => self.config.gossip_every,
+        }
+    }
+
+    fn tell_of(&mut self, input: StepInput<'_, S>, fx: &Effects<S>) {
+        let Effects { journal, sends, start_timers: start, cancel_timers: cancel, .. } = fx;
+        let state = &self.state;
+        self.observer.stepped(&Step { input, journal, sends, start, cancel, state });
+    }
+
+    fn me(&self) -> Sender {
+        Sender::Replica(self.config.node.id)
+    }
+}

@@ -1,0 +1,259 @@
+//! Accepts only the data directory of a peer that took part first, and one process at a time.
+//! `host/identity.rs` sends and reports the decisions.
+//!
+//! A replica takes part when it sends gossip. Before that, it asks its peers what they know, and an empty
+//! directory that was put in the place of the true one is found out. So questions record nothing.
+//!
+//! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
+//! machine. Therefore each datagram between replicas ends with a [`Mark`], which tells copies apart.
+
+use crate::ReplicaId;
+use crate::runtime::{Conflict, net::socket::canonical};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+
+/// Bytes of a [`Mark`] at the end of a datagram.
+pub const MARK_BYTES: usize = 6;
+
+/// How long a peer's last known process may take to answer before another one is accepted in its place.
+pub const CHECK_FOR: Duration = Duration::from_secs(1);
+
+/// Refused processes that are remembered for each peer. Beyond it, the oldest is forgotten and checked again.
+const REFUSED_MAX: usize = 16;
+
+/// The sender of a datagram between replicas. Zeros: the replica has no data directory, as in simulations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Mark {
+    /// A random number of the data directory, drawn when it was made. A copy has the same.
+    pub directory: u32,
+    /// A random number of the process. Two processes have the same one in 65,536 times.
+    pub run: u16,
+}
+
+impl Mark {
+    pub(in crate::runtime) fn bytes(self) -> [u8; MARK_BYTES] {
+        let ([a, b, c, d], [e, f]) = (self.directory.to_le_bytes(), self.run.to_le_bytes());
+        [a, b, c, d, e, f]
+    }
+
+    /// Reads the end of a datagram between replicas.
+    pub(in crate::runtime) fn of(datagram: &[u8]) -> Self {
+        let [a, b, c, d, e, f] = datagram.last_chunk().copied().unwrap_or_default();
+        Self { directory: u32::from_le_bytes([a, b, c, d]), run: u16::from_le_bytes([e, f]) }
+    }
+}
+
+/// A datagram that names a peer as its sender.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::runtime) struct Heard {
+    pub mark: Mark,
+    pub from: SocketAddr,
+    /// The peer's address by the configuration.
+    pub configured: Option<SocketAddr>,
+    /// The peer is not known to hold any update, so nothing is lost with its directory.
+    pub holds_nothing: bool,
+    /// The datagram has gossip, and not only a question or an answer of a replica that starts.
+    pub takes_part: bool,
+}
+
+/// Whether a datagram is from the peer that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) enum Verdict {
+    Accepted,
+    /// The same, and its data directory must be recorded before anything else is done.
+    FirstContact,
+    /// Not before the process that was heard earlier had time to answer.
+    Checking,
+    Refused(Conflict),
+}
+
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    /// The number of its data directory; zero before it took part.
+    directory: u32,
+    current: Option<(Mark, SocketAddr)>,
+    rival: Option<Rival>,
+    refused: VecDeque<Mark>,
+    told_at: Option<Duration>,
+}
+
+/// A process that may be a restart of the current one, or a copy beside it.
+#[derive(Clone, Copy, Debug)]
+struct Rival {
+    mark: Mark,
+    address: SocketAddr,
+    since: Duration,
+    heard_at: Duration,
+}
+
+/// All peers of a replica, by place.
+#[derive(Debug)]
+pub(in crate::runtime) struct PeerIdentities(Vec<Peer>);
+
+impl PeerIdentities {
+    /// `directories` are the recorded numbers, by place.
+    pub fn new(directories: &[u32], places: usize) -> Self {
+        let number = |place| directories.get(place).copied().unwrap_or_default();
+        let peer = |place| Peer { directory: number(place), ..Peer::default() };
+        Self((0..places).map(peer).collect())
+    }
+
+    /// Whether this is the accepted process and nothing is to be recorded, which is usual and cheap to tell.
+    pub fn is_current(
+        &mut self,
+        peer: ReplicaId,
+        mark: Mark,
+        from: SocketAddr,
+        takes_part: bool,
+    ) -> bool {
+        let Peer { current, directory, .. } = &mut self.0[peer.index()];
+        let current = current.as_mut().filter(|(current, _)| *current == mark);
+        let is_recorded = !takes_part || *directory == mark.directory;
+        current.filter(|_| is_recorded).map(|(_, at)| *at = from).is_some()
+    }
+
+    /// Whether a process of the recorded data directory may have written this.
+    pub fn may_be(&self, peer: ReplicaId, mark: Mark) -> bool {
+        [0, mark.directory].contains(&self.0[peer.index()].directory)
+    }
+
+    /// Where the accepted process was heard last.
+    pub fn address(&self, peer: ReplicaId) -> Option<SocketAddr> {
+        self.0[peer.index()].current.map(|(_, address)| address)
+    }
+
+    /// Judges a datagram of a process that is not the accepted one.
+    pub fn judge(&mut self, now: Duration, peer: ReplicaId, heard: Heard) -> Verdict {
+        let peer = &mut self.0[peer.index()];
+        let Heard { mark, from, configured, holds_nothing, takes_part } = heard;
+        if peer.refused.contains(&mark) {
+            return Verdict::Refused(Conflict::SecondProcess);
+        }
+        if peer.directory != 0 && peer.directory != mark.directory && !holds_nothing {
+            return Verdict::Refused(Conflict::OtherDirectory);
+        }
+        let is_at = |address: SocketAddr| canonical(address) == canonical(from);
+        let is_configured = configured.is_some_and(is_at);
+        // Two processes cannot share an address, so the earlier one has ended.
+        let succeeds = match peer.current {
+            Some((_, address)) => is_at(address) || holds_nothing && is_configured,
+            None => is_configured,
+        };
+        let rival = peer.rival.filter(|rival| rival.mark == mark);
+        // One that was silent itself had no chance to be told.
+        let rival = rival.filter(|rival| now < rival.heard_at + CHECK_FOR);
+        let since = rival.map_or(now, |rival| rival.since);
+        if !succeeds && now < since + CHECK_FOR {
+            peer.rival = Some(Rival { mark, address: from, since, heard_at: now });
+            return Verdict::Checking;
+        }
+        (peer.current, peer.rival) = (Some((mark, from)), None);
+        if !takes_part || peer.directory == mark.directory {
+            return Verdict::Accepted;
+        }
+        peer.directory = mark.directory;
+        Verdict::FirstContact
+    }
+
+    /// The accepted process has answered, so its rival is a copy. Returns the rival's address.
+    pub fn answered(&mut self, peer: ReplicaId) -> Option<SocketAddr> {
+        let peer = &mut self.0[peer.index()];
+        let rival = peer.rival.take()?;
+        if peer.refused.len() == REFUSED_MAX {
+            peer.refused.pop_front();
+        }
+        peer.refused.push_back(rival.mark);
+        Some(rival.address)
+    }
+
+    /// Returns whether to answer a process that claims to be this peer. This is limited to once in each
+    /// interval.
+    pub fn may_tell(&mut self, now: Duration, peer: ReplicaId, every: Duration) -> bool {
+        let told_at = &mut self.0[peer.index()].told_at;
+        let due = told_at.is_none_or(|at| now >= at + every);
+        if due {
+            *told_at = Some(now);
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: ReplicaId = ReplicaId(1);
+    const MS: Duration = Duration::from_millis(1);
+
+    fn heard(directory: u32, run: u16, port: u16) -> Heard {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let (mark, configured) = (Mark { directory, run }, Some(at(1)));
+        Heard { mark, from: at(port), configured, holds_nothing: false, takes_part: true }
+    }
+
+    fn met() -> PeerIdentities {
+        let mut peers = PeerIdentities::new(&[], 2);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), Verdict::FirstContact);
+        peers
+    }
+
+    #[test]
+    fn restart_at_the_same_address_is_accepted_at_once() {
+        assert_eq!(met().judge(MS, PEER, heard(7, 2, 1)), Verdict::Accepted);
+    }
+
+    #[test]
+    fn restart_at_another_address_is_accepted_after_a_silence() {
+        let mut peers = met();
+        let judged = [0, 500, 999, 1_000].map(|ms| peers.judge(ms * MS, PEER, heard(7, 2, 2)));
+        assert_eq!(judged, [[Verdict::Checking; 3].as_slice(), &[Verdict::Accepted]].concat()[..]);
+    }
+
+    #[test]
+    fn copy_beside_a_live_process_is_refused_for_good() {
+        let mut peers = met();
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.answered(PEER), Some(heard(7, 2, 2).from));
+        let refused = Verdict::Refused(Conflict::SecondProcess);
+        assert_eq!([1, 5_000].map(|ms| peers.judge(ms * MS, PEER, heard(7, 2, 2))), [refused; 2]);
+    }
+
+    #[test]
+    fn other_directory_is_refused_unless_nothing_can_be_lost() {
+        let mut peers = met();
+        let refused = Verdict::Refused(Conflict::OtherDirectory);
+        assert_eq!(peers.judge(MS, PEER, heard(8, 2, 1)), refused);
+        let unused = Heard { holds_nothing: true, ..heard(8, 2, 1) };
+        assert_eq!(peers.judge(MS, PEER, unused), Verdict::FirstContact);
+    }
+
+    /// An operator starts a replica with an empty directory, and then puts the true one back.
+    #[test]
+    fn directory_that_never_took_part_leaves_no_trace() {
+        for mut peers in [PeerIdentities::new(&[], 2), met()] {
+            let asks = Heard { holds_nothing: true, takes_part: false, ..heard(8, 2, 1) };
+            assert_eq!(peers.judge(MS, PEER, asks), Verdict::Accepted);
+            assert!(peers.is_current(PEER, asks.mark, asks.from, false));
+            assert!(!peers.is_current(PEER, asks.mark, asks.from, true), "it is judged again");
+            let accepted = [Verdict::Accepted, Verdict::FirstContact];
+            assert!(accepted.contains(&peers.judge(2 * MS, PEER, heard(7, 3, 1))));
+            let refused = Verdict::Refused(Conflict::OtherDirectory);
+            assert_eq!(peers.judge(3 * MS, PEER, heard(8, 2, 1)), refused);
+        }
+    }
+
+    #[test]
+    fn after_a_restart_the_configured_address_is_believed_first() {
+        let mut peers = PeerIdentities::new(&[0, 7], 2);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), Verdict::Accepted);
+        assert_eq!(peers.judge(2 * MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+    }
+
+    /// A process that was refused somewhere and speaks again much later must be checked again.
+    #[test]
+    fn silence_of_the_newcomer_does_not_count() {
+        let mut peers = met();
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.judge(9_000 * MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+    }
+}

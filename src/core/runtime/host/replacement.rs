@@ -1,0 +1,155 @@
+//! The replacement of a replica: members send a copy, the new replica receives it, and the replaced one is
+//! informed.
+
+use super::{Host, HostError};
+use crate::{
+    Effects, Message, ReplicaId, Sender, Sequencing, Service, Votes,
+    runtime::{
+        COPY_DIGEST_BYTES, Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError,
+        wire::pieces::Given,
+    },
+};
+use std::{net::SocketAddr, time::Duration};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Sets the encodings before each replacement, so that replaced replicas can be informed. Call
+    /// [`Host::identify`] first.
+    pub fn set_earlier(&mut self, earlier: Vec<Codec>) {
+        let mark = self.config.codec.mark;
+        self.earlier = earlier.into_iter().map(|codec| Codec { mark, ..codec }).collect();
+    }
+
+    /// Does it take no part yet? A newcomer without its copy holds nothing that anyone may build on, and a
+    /// restored replica does not know yet from which number on updates are counted.
+    pub fn has_no_copy(&self) -> bool {
+        self.copying.is_some() || self.restoring.is_some()
+    }
+
+    /// Returns whether this is the first start of a replacement replica. If it is not, peers report its
+    /// lost data.
+    pub(super) fn copies(&self) -> bool {
+        let node = &self.config.node;
+        let nothing = self.state.replica.replica_ts().entries().all(|(_, count)| count == 0);
+        node.group.is_newcomer(node.id) && nothing && !self.config.grace.is_zero()
+    }
+
+    pub(super) fn members(&self) -> Vec<ReplicaId> {
+        let node = &self.config.node;
+        node.group.members().filter(|peer| *peer != node.id).collect()
+    }
+
+    /// Tells a replacement replica which promises this replica has made in the vote on ordered updates.
+    pub(super) fn tell_votes(&mut self, peer: ReplicaId) {
+        if self.config.node.group.is_newcomer(peer) {
+            let Votes { view, accepted, barrier } = self.state.replica.votes().clone();
+            let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
+            self.packets.push((peer, Packet::Message(joined)));
+        }
+    }
+
+    /// Handles a message that comes before this replica may take updates. Only a replacement replica uses one
+    /// of them: the promises of a member.
+    pub(super) fn before_start(
+        &mut self,
+        sender: Sender,
+        message: Message<S>,
+    ) -> Result<(), HostError> {
+        match (&mut self.copying, sender, message) {
+            (
+                Some(copying),
+                Sender::Replica(member),
+                Message::Sequencing(Sequencing::Joined { view, accepted, barrier }),
+            ) => {
+                copying.votes.insert(member, Votes { view, accepted, barrier });
+                Ok(())
+            }
+            _ => self.drop(DropReason::Starting),
+        }
+    }
+
+    /// Asks for a copy, once all members have said that they have recorded the replacement: that they answer
+    /// in this epoch says so.
+    pub(super) fn ask_for_copy(&mut self, now: Duration) {
+        let (may, members) = (self.may_copy(), self.members());
+        let Some(copying) = self.copying.as_mut().filter(|_| may) else { return };
+        while let Some(asked) = copying.ask(now, &members) {
+            self.packets.push(asked);
+        }
+    }
+
+    fn may_copy(&self) -> bool {
+        let others = self.members().len();
+        self.config.node.rules().may_copy(others - self.joining.silent(), others)
+    }
+
+    /// When to ask for more of it.
+    pub(super) fn copy_at(&self) -> Option<Duration> {
+        let copying = self.copying.as_ref()?;
+        self.may_copy().then(|| copying.ask_at())
+    }
+
+    pub(super) fn on_copy_request(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        digest: [u8; COPY_DIGEST_BYTES],
+        offset: u64,
+    ) -> Result<(), HostError> {
+        let group = self.config.node.group;
+        if !group.is_newcomer(from) || self.has_no_copy() {
+            return self.drop(DropReason::Useless);
+        }
+        if !self.given.as_ref().is_some_and(|given| given.is_kept(now)) {
+            self.given = Given::of(&self.state.replica, now);
+        }
+        let Some(given) = &mut self.given else { return self.drop(DropReason::Unencodable) };
+        let parts = given.answer(now, digest, offset);
+        self.packets.extend(parts.into_iter().map(|part| (from, Packet::CopyPart(part))));
+        Ok(())
+    }
+
+    pub(super) fn on_copy_part(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        part: &CopyPart,
+    ) -> Result<(), HostError> {
+        let (members, entries) = (self.members(), usize::from(self.config.node.group.updatable));
+        let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
+        let Some(mut replica) = copying.take(now, from, &members, part, entries) else {
+            return Ok(());
+        };
+        replica.add_votes(copying.votes.values());
+        let mut fx = Effects::default();
+        let blank = std::mem::replace(&mut self.state, self.config.node.start(replica, &mut fx));
+        // Durable before anything else is said.
+        match self.checkpoint() {
+            Err(HostError::Storage(StorageError::NoSpace { .. })) => {
+                self.state = blank;
+                self.room.for_updates.is_full = true;
+                return Ok(());
+            }
+            done => done?,
+        }
+        (self.copying, self.room.for_updates.is_full) = (None, false);
+        let (rules, replica) = (self.config.node.rules(), &self.state.replica);
+        self.subscribers.restart(rules, replica.value_ts());
+        self.timers = fx.start_timers.into_iter().map(|timer| (timer, now)).collect();
+        Ok(())
+    }
+
+    /// A datagram of another cluster: if it is of this one's past, and from one that was replaced since, it
+    /// is told so.
+    pub(super) fn tell_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
+        let (me, group) = (self.config.node.id, self.config.node.group);
+        let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {
+            Ok((Sender::Replica(old), _)) if !group.is_member(old) => {
+                // Only those that were there then can say so in its language.
+                let known = me.0 < codec.group.replicas;
+                known.then(|| codec.encode::<S>(self.me(), &Packet::Replaced).ok()).flatten()
+            }
+            _ => None,
+        });
+        self.notices.extend(told.map(|bytes| (from, bytes)));
+    }
+}

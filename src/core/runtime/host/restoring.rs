@@ -1,0 +1,116 @@
+//! How the replicas of a restored cluster begin: they agree on the number after which updates are
+//! counted.
+//!
+//! Each was restored by itself, at its own time, and that time is the number which it proposes. The highest
+//! one wins, so no number is used that an earlier restore from the same backup may have used. Until all
+//! have said that they hold it durably, none takes requests or gossips.
+
+use super::{Host, HostError};
+use crate::{
+    ReplicaId, Restore, Service,
+    runtime::{ASK_EVERY, DropReason, Observer, Packet, Proposal, Storage, StorageError},
+};
+use std::time::Duration;
+
+/// Whose agreement is missing.
+#[derive(Debug)]
+pub(super) struct Restoring {
+    silent: Vec<ReplicaId>,
+    ask_at: Duration,
+}
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// After a restore, begins to agree with the others.
+    pub(super) fn start_restored(&mut self, now: Duration) -> Result<(), HostError> {
+        if self.proposal().is_some_and(|proposal| !proposal.agreed) {
+            self.restoring = Some(Restoring { silent: self.members(), ask_at: now });
+            self.conclude()?;
+        }
+        Ok(())
+    }
+
+    fn proposal(&self) -> Option<Proposal> {
+        let restore = self.state.replica.restore();
+        restore.map(|Restore { backup, start, agreed, .. }| Proposal {
+            backup: *backup,
+            start: *start,
+            agreed: *agreed,
+            asks: false,
+        })
+    }
+
+    pub(super) fn ask_restored(&mut self, now: Duration) {
+        let Some(own) = self.proposal() else { return };
+        let Some(restoring) = self.restoring.as_mut().filter(|restoring| now >= restoring.ask_at)
+        else {
+            return;
+        };
+        restoring.ask_at = now + ASK_EVERY;
+        let question = |peer: &ReplicaId| (*peer, Packet::Restored(Proposal { asks: true, ..own }));
+        self.packets.extend(restoring.silent.iter().map(question));
+    }
+
+    pub(super) fn ask_restored_at(&self) -> Option<Duration> {
+        self.restoring.as_ref().map(|restoring| restoring.ask_at)
+    }
+
+    pub(super) fn on_restored(
+        &mut self,
+        peer: ReplicaId,
+        theirs: Proposal,
+    ) -> Result<(), HostError> {
+        // One that was never restored: its cluster is in service, or was just made.
+        let none = Proposal { backup: 0, start: 0, agreed: true, asks: false };
+        let own = self.proposal().unwrap_or(none);
+        if self.restoring.is_some() {
+            if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
+                let same_backup = theirs.backup == own.backup;
+                return Err(HostError::RestoredApart { peer, same_backup });
+            }
+            if theirs.start > own.start && !self.adopt(theirs.start, false)? {
+                return Ok(());
+            }
+            if theirs.start >= own.start {
+                let everybody = self.members();
+                let restoring = self.restoring.as_mut().expect("it was just looked at");
+                if theirs.start > own.start {
+                    restoring.silent = everybody;
+                }
+                restoring.silent.retain(|silent| *silent != peer);
+                self.conclude()?;
+            }
+        }
+        if theirs.asks {
+            self.packets.push((peer, Packet::Restored(self.proposal().unwrap_or(none))));
+        }
+        Ok(())
+    }
+
+    /// If all have agreed, requests may come.
+    fn conclude(&mut self) -> Result<(), HostError> {
+        let all = self.restoring.as_ref().is_some_and(|restoring| restoring.silent.is_empty());
+        let start = self.proposal().map_or(0, |proposal| proposal.start);
+        if all && self.adopt(start, true)? {
+            self.restoring = None;
+        }
+        Ok(())
+    }
+
+    /// Makes a start durable before anyone is told of it. False: there is no space for it yet.
+    fn adopt(&mut self, start: u64, agreed: bool) -> Result<bool, HostError> {
+        let before = self.state.replica.clone();
+        self.state.replica.agree(start, agreed);
+        match self.checkpoint() {
+            Err(HostError::Storage(StorageError::NoSpace { .. })) => {
+                self.state.replica = before;
+                self.note(DropReason::NoSpace);
+                return Ok(false);
+            }
+            done => done?,
+        }
+        let mut fx = Default::default();
+        self.state = self.config.node.start(self.state.replica.clone(), &mut fx);
+        self.subscribers.restart(self.config.node.rules(), self.state.replica.value_ts());
+        Ok(true)
+    }
+}

@@ -1,0 +1,154 @@
+//! The start of a host: recovery, and the questions to its peers.
+
+use super::{
+    Host, HostConfig, ORDERED_BATCH, QUERY_PATIENCE, admission::Room, commit::recover_with_feed,
+    pacing,
+};
+use crate::{
+    Destination, Effects, Message, RecordKey, ReplicaId, RequestId, Service, Timestamp,
+    runtime::{
+        HostError, Observer, Packet, Step, StepInput, Storage, UnknownPast,
+        host::contacts::Contacts, host::copy::Copying, host::front_ends::FrontEnds,
+        host::held_replies::HeldReplies, host::joining::Joining,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Recovers the replica from the storage, or starts with an empty one.
+    pub fn open(
+        mut config: HostConfig,
+        mut storage: D,
+        mut observer: O,
+        now: Duration,
+    ) -> Result<Self, HostError> {
+        config.codec = config.codec.of_service::<S>();
+        config.node.limits.ordered_batch = ORDERED_BATCH;
+        let saved = storage.load()?;
+        observer.recovered(&saved);
+        let image_bytes = saved.image.as_ref().map_or(0, Vec::len);
+        let journal_bytes = saved.batches.iter().map(Vec::len).sum();
+        let (replica, feed) =
+            recover_with_feed(&config.node, saved.image.as_deref(), &saved.batches)?;
+        let mut fx = Effects::default();
+        let state = config.node.start(replica, &mut fx);
+        let members = usize::from(config.node.group.replicas);
+        let zero = config.node.group.zero();
+        let (me, count, every) = (config.node.id, config.node.group.replicas, config.gossip_every);
+        let pacing = pacing::Pacing::new(me, count, &zero, every);
+        let joining = Joining::new(config.node.id, config.node.group, &state, config.grace, now);
+        let missing = super::missing::Missing::new(config.node.group);
+        let mut host = Self {
+            config,
+            state,
+            storage,
+            observer,
+            peers: vec![None; members],
+            front_ends: FrontEnds::default(),
+            timers: BTreeMap::new(),
+            missing,
+            pacing,
+            queued: Effects::default(),
+            status_to: Vec::new(),
+            packets: Vec::new(),
+            contacts: Contacts::default(),
+            lost: Vec::new(),
+            identities: super::identity::Identities::default(),
+            joining,
+            is_joining: true,
+            copying: None,
+            given: None,
+            backup: None,
+            restoring: None,
+            earlier: Vec::new(),
+            notices: Vec::new(),
+            held_replies: HeldReplies::default(),
+            subscribers: super::subscribers::Subscribers::new(feed),
+            unknown_past: UnknownPast::default(),
+            sync_at: None,
+            room: Room::new(now),
+            held_back: BTreeSet::new(),
+            look_at: now + QUERY_PATIENCE,
+            dropped: 0,
+            updates: 0,
+            queries: 0,
+            other_versions: 0,
+            refused: 0,
+            journal_bytes,
+            image_bytes,
+        };
+        let group = host.config.node.group;
+        host.observer.started(group);
+        host.copying = host.copies().then(|| Copying::new(now));
+        host.start_restored(now)?;
+        host.pull_from_all();
+        host.observer.stepped(&Step {
+            input: StepInput::Started,
+            journal: &[],
+            sends: &host.queued.sends,
+            start: &fx.start_timers,
+            cancel: &[],
+            state: &host.state,
+        });
+        // A first word to each peer at once: they may wait for us.
+        host.timers.extend(fx.start_timers.into_iter().map(|timer| (timer, now)));
+        host.ask_what_peers_know(now);
+        Ok(host)
+    }
+
+    /// Requests missing updates from all peers, so that the replica catches up sooner.
+    fn pull_from_all(&mut self) {
+        if self.has_no_copy() {
+            return;
+        }
+        let (me, group) = (self.config.node.id, self.config.node.group);
+        let pull = Message::Pull { replica_ts: self.state.replica.replica_ts().clone() };
+        let peers = group.members().filter(|peer| *peer != me);
+        self.queued.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));
+    }
+
+    pub(super) fn ask_what_peers_know(&mut self, now: Duration) {
+        self.ask_restored(now);
+        let mut asked = if self.restoring.is_some() { Vec::new() } else { self.joining.ask(now) };
+        asked.extend(self.contacts.ask(now));
+        asked.sort_unstable();
+        asked.dedup();
+        for peer in asked {
+            let replica_ts = self.state.replica.replica_ts().clone();
+            self.packets.push((peer, Packet::Joining { replica_ts }));
+        }
+        self.ask_for_copy(now);
+    }
+
+    /// Handles the report of a peer about the updates that this replica must have.
+    pub(super) fn on_known(
+        &mut self,
+        peer: ReplicaId,
+        known: &Timestamp,
+        newest: Option<RequestId>,
+    ) -> Result<(), HostError> {
+        let held = self.state.replica.replica_ts();
+        let beyond = known.entries().find(|(origin, count)| *count > held.get(*origin));
+        if let Some((origin, known)) = beyond {
+            let remembered = held.get(origin);
+            return Err(HostError::StateLost { origin, known, remembered });
+        }
+        // A copy of the directory has served meanwhile, and used the same number for another update.
+        let origin = self.config.node.id;
+        if let Some(newest) = newest
+            && let key = (RecordKey { origin, seq: known.get(origin) })
+            && let Some(own) = self.state.replica.record(key)
+            && own.update.id != newest
+        {
+            return Err(HostError::StateLost { origin, known: key.seq, remembered: key.seq - 1 });
+        }
+        // If its votes were lost on the way, it is asked again.
+        if self.copying.as_ref().is_none_or(|copying| copying.votes.contains_key(&peer)) {
+            self.joining.answered(peer);
+        }
+        Ok(())
+    }
+}

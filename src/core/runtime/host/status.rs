@@ -1,0 +1,81 @@
+//! The status of a host.
+
+use super::Host;
+use crate::{
+    ManagerState, Service,
+    runtime::{DropReason, LAGS_MAX, LOST_PEERS_MAX, Observer, Status, Storage, host::lag::lags},
+};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Returns the state of the replica.
+    pub fn state(&self) -> &ManagerState<S> {
+        &self.state
+    }
+
+    /// Returns the observer.
+    pub fn observer(&self) -> &O {
+        &self.observer
+    }
+
+    /// The same, to tell it something.
+    pub fn observer_mut(&mut self) -> &mut O {
+        &mut self.observer
+    }
+
+    /// Returns the storage.
+    pub fn storage(&self) -> &D {
+        &self.storage
+    }
+
+    /// Returns the storage, to change its behaviour in tests.
+    pub fn storage_mut(&mut self) -> &mut D {
+        &mut self.storage
+    }
+
+    /// Ends it, and hands the storage back.
+    pub fn into_storage(self) -> D {
+        self.storage
+    }
+
+    /// Sets how many datagrams the transport has dropped by itself, for the status.
+    pub fn set_refused(&mut self, count: u64) {
+        self.refused = count;
+    }
+
+    /// Counts a datagram that the transport lost.
+    pub fn note(&mut self, lost: DropReason) {
+        self.dropped += 1;
+        self.observer.dropped(lost);
+    }
+
+    /// How it is. Whether it takes updates is as of the last commit.
+    pub fn status(&self) -> Status {
+        let ManagerState { replica, waiting, .. } = &self.state;
+        Status {
+            replica_ts: replica.replica_ts().clone(),
+            value_ts: replica.value_ts().clone(),
+            discarded: replica.discarded().clone(),
+            log: replica.log().len() as u64,
+            pending: replica.pending_count() as u64,
+            waiting: waiting.len() as u64,
+            executed: replica.executed().len() as u64,
+            dropped: self.dropped + self.refused,
+            other_versions: self.other_versions,
+            durability: self.config.durability.level(),
+            acknowledged_by: self.config.acknowledged_by,
+            full: self.room.for_updates.is_full,
+            log_full: self.room.is_log_full,
+            was_full: self.room.for_updates.was_full,
+            joining: self.is_joining,
+            updates: self.updates,
+            queries: self.queries,
+            lag: lags(self.config.node.id, self.config.node.group, &self.state)
+                .take(LAGS_MAX.into())
+                .map(|lag| u32::try_from(lag).unwrap_or(u32::MAX))
+                .collect(),
+            service_version: S::VERSION,
+            lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
+            conflicts: self.identities.conflicts().into_iter().take(LAGS_MAX.into()).collect(),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Refuses valid messages: implausible claims, updates with missing dependencies, and updates that do not
+//! fit into the log.
+
+use super::{Host, HostError, QUERY_PATIENCE};
+use crate::{
+    Destination, Effects, Message, Refusal, RequestId, Sender, Service,
+    rules::first_beyond,
+    runtime::{DropReason, Observer, StepInput, Storage, UnknownPast},
+};
+use std::time::Duration;
+
+/// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
+/// refused.
+///
+/// An update can depend on one that does not exist. It is then blocked forever, and so are the log records
+/// after it. Without this limit, one client could use up
+/// [`PENDING_UPDATES_MAX`](crate::PENDING_UPDATES_MAX).
+pub const WAITING_UPDATES_MAX: usize = 64;
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Returns whether the message contains a false claim about the updates of this replica.
+    ///
+    /// Gossip that does so is not caught here: it says that we have lost state, which stops us.
+    pub(super) fn impossible(&self, from: Sender, message: &Message<S>) -> Option<DropReason> {
+        let me = self.config.node.id;
+        let claimed = match (from, message) {
+            (Sender::Replica(_), Message::Pull { replica_ts }) => replica_ts,
+            _ => return None,
+        };
+        let issued = self.state.replica.count_of(me);
+        let too_much = self.config.node.group.is_updatable(me) && claimed.get(me) > issued;
+        too_much.then_some(DropReason::Impossible)
+    }
+
+    /// The request, if it builds on updates that a restore has lost. Not if it is known all the same: it
+    /// was in the backup, although some of its past was not.
+    pub(super) fn builds_on_lost(&self, message: &Message<S>) -> Option<RequestId> {
+        let (id, prev) = match message {
+            Message::Update(update) => (update.id, &update.prev),
+            Message::Query { id, prev, .. } => (*id, prev),
+            _ => return None,
+        };
+        (self.state.replica.has_lost(prev) && !self.is_duplicate(id)).then_some(id)
+    }
+
+    /// Returns the reason to refuse this message, if any: missing dependencies or a full log.
+    pub(super) fn refusal(&self, message: &Message<S>) -> Option<Refusal> {
+        let Message::Update(update) = message else { return None };
+        let (replica, me) = (&self.state.replica, self.config.node.id);
+        // The protocol refuses these by itself, and says why.
+        let read_only = !self.config.node.group.is_updatable(me);
+        if read_only || update.prev.get(me) > replica.count_of(me) {
+            return None;
+        }
+        if let Some(same) = update.id.same_key() {
+            let executed = replica.executed().range(same.clone()).map(|(id, _)| *id);
+            let waiting = replica.waiting_of(update.id.front_end).filter(|id| same.contains(id));
+            if executed.chain(waiting).any(|id| id != update.id) {
+                return Some(Refusal::KeyReused);
+            }
+        }
+        if self.is_duplicate(update.id) {
+            return None;
+        }
+        if self.room.is_log_full {
+            return Some(Refusal::LogFull);
+        }
+        if replica.value_ts().covers(&update.prev) {
+            return None;
+        }
+        let unknown = !replica.replica_ts().covers(&update.prev);
+        let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
+        let refused =
+            self.unknown_past == UnknownPast::Refuse && unknown || waiting == WAITING_UPDATES_MAX;
+        refused.then_some(Refusal::Overloaded)
+    }
+
+    /// Refuses an update and requests its dependencies, so that a repetition is accepted.
+    pub(super) fn refuse(
+        &mut self,
+        message: &Message<S>,
+        reason: Refusal,
+    ) -> Result<(), HostError> {
+        let Message::Update(update) = message else { return Ok(()) };
+        let (id, replica) = (update.id, &self.state.replica);
+        let refused = Message::Refused { id, reason };
+        self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
+        if let Some(missing) = first_beyond(&update.prev, replica.replica_ts()) {
+            let pull = Message::Pull { replica_ts: replica.replica_ts().clone() };
+            self.queued.sends.push((Destination::Replica(missing.origin), pull));
+        }
+        self.drop(match reason {
+            Refusal::LogFull => DropReason::LogFull,
+            _ => DropReason::UnknownPast,
+        })
+    }
+
+    /// Drops queries that have been blocked for too long. Clients can disappear or claim false
+    /// dependencies, and their queries would use up the limit.
+    pub(super) fn drop_old_queries(&mut self, now: Duration) {
+        let waits = |id: &&RequestId| self.state.waiting.contains_key(id);
+        let dropped: Vec<_> = self.held_back.iter().filter(waits).copied().collect();
+        if !dropped.is_empty() {
+            self.state.waiting.retain(|id, _| !self.held_back.contains(id));
+            self.tell_of(StepInput::GaveUp(&dropped), &Effects::default());
+        }
+        self.held_back = self.state.waiting.keys().copied().collect();
+        self.look_at = now + QUERY_PATIENCE;
+    }
+}

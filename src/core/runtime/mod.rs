@@ -1,0 +1,54 @@
+//! Replicas over UDP with durable storage, and their clients.
+//!
+//! A replica here is the node that the model checker examines. The runtime turns bytes into inputs of its
+//! handlers, and effects into bytes. It makes no decision of the protocol.
+//!
+//! | folder | content |
+//! |---|---|
+//! | `wire` | encoding of datagrams: [`Codec`] accepts only well-formed ones |
+//! | `storage` | the data directory, which survives a power failure: [`Storage`], [`FileStorage`] |
+//! | `host` | one replica between datagrams and storage, without sockets or clocks: [`Host`] |
+//! | `client` | sessions with failover: [`Client`], `AsyncClient` (feature `tokio`), and [`Session`] |
+//! | `subscription` | notifications of changes: [`Subscriptions`] |
+//! | `net` | sockets, host names and encryption: [`udp`], [`Sealer`] |
+//! | `watch` | logs, metrics, health pages and recorded runs: [`Watch`] |
+//!
+//! A client of a running cluster (`chinwag cluster --service counter` runs one):
+//!
+//! ```no_run
+//! use chinwag::{runtime::udp, services::Counter};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut client = udp::session::<Counter>("chinwag-cluster/cluster.toml")?;
+//!     client.update(5)?;
+//!     assert!(client.query(())? >= 5, "a client reads its own writes, whoever answers");
+//!     Ok(())
+//! }
+//! ```
+
+mod backup;
+mod client;
+mod cluster;
+pub mod command;
+mod config;
+mod host;
+mod net;
+mod replaced;
+pub mod replacement;
+mod server;
+mod storage;
+mod subscription;
+mod watch;
+mod wire;
+
+pub use backup::*;
+pub use client::*;
+pub use cluster::*;
+pub use config::*;
+pub use host::*;
+pub use net::*;
+pub use server::*;
+pub use storage::{Disk, *};
+pub use subscription::*;
+pub use watch::*;
+pub use wire::*;

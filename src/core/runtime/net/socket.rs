@@ -1,0 +1,210 @@
+//! Sockets: no other file of replicas and blocking clients has any.
+
+use crate::runtime::Transport;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
+use socket2::{Domain, Socket, Type};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+/// The requested size of the receive buffer, in bytes. Datagrams wait there during disk writes. Linux
+/// provides twice this size, if `net.core.rmem_max` permits it: enough for two gossip messages of
+/// [`GOSSIP_FRAGMENTS_MAX`](crate::runtime::GOSSIP_FRAGMENTS_MAX) datagrams. In a larger buffer, requests
+/// would wait longer than their clients.
+pub const SOCKET_BUFFER_BYTES: usize = 208 << 10;
+
+/// How long to wait for a network that is slower than we are to take a datagram, before that one is lost.
+pub const SEND_WAIT: Duration = Duration::from_millis(5);
+
+/// TCP connections that wait until they are accepted.
+const TCP_BACKLOG: i32 = 128;
+
+/// A UDP socket. It never blocks: a wait is a wait for it to have something.
+#[derive(Debug)]
+pub struct UdpTransport {
+    socket: UdpSocket,
+    is_ipv6: bool,
+    waker: Option<SocketWaker>,
+}
+
+/// Ends the wait of a [`UdpTransport`] from another thread.
+#[derive(Clone, Debug)]
+pub struct SocketWaker(Arc<Wakes>);
+
+#[derive(Debug)]
+struct Wakes {
+    /// A socket of loopback that sends only to itself.
+    socket: UdpSocket,
+    is_awake: AtomicBool,
+}
+
+impl SocketWaker {
+    fn new() -> io::Result<Self> {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        socket.connect(socket.local_addr()?)?;
+        socket.set_nonblocking(true)?;
+        Ok(Self(Arc::new(Wakes { socket, is_awake: AtomicBool::new(false) })))
+    }
+
+    /// Ends the present wait, or the next one.
+    pub fn wake(&self) {
+        if !self.0.is_awake.swap(true, Ordering::AcqRel) {
+            // If the system does not take it, the wait ends by itself soon.
+            let _ = self.0.socket.send(&[0]);
+        }
+    }
+
+    /// Allows the next call of [`SocketWaker::wake`] to send again, before the last datagram is removed.
+    /// So no call is lost, and some only end a further wait.
+    fn rest(&self) {
+        self.0.is_awake.store(false, Ordering::Release);
+        let _ = self.0.socket.recv(&mut [0]);
+    }
+}
+
+impl UdpTransport {
+    /// A socket at this address. `[::]` means all addresses, also those of IPv4.
+    pub fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
+        let address = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+        let socket = bind(address, Type::DGRAM)?;
+        socket.set_nonblocking(true)?;
+        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+        let socket = UdpSocket::from(socket);
+        let is_ipv6 = socket.local_addr()?.is_ipv6();
+        Ok(Self { socket, is_ipv6, waker: None })
+    }
+
+    /// Returns a handle that ends a wait of this transport from another thread.
+    pub fn waker(&mut self) -> io::Result<SocketWaker> {
+        let waker = self.waker.take().map_or_else(SocketWaker::new, Ok)?;
+        Ok(self.waker.insert(waker).clone())
+    }
+
+    /// Where it is.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    fn take(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
+        match self.socket.recv_from(buffer) {
+            Ok((length, from)) => Ok(Some((length, canonical(from)))),
+            Err(error) if is_transient(error.kind()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn is_within(&self, wait: Duration, what: PollFlags) -> io::Result<bool> {
+        let wait = Timespec::try_from(wait).map_err(io::Error::other)?;
+        let mut waits_for = vec![PollFd::new(&self.socket, what)];
+        let waker = self.waker.as_ref().filter(|_| what == PollFlags::IN);
+        waits_for.extend(waker.map(|waker| PollFd::new(&waker.0.socket, what)));
+        let polled = poll(&mut waits_for, Some(&wait));
+        let [is_ready, is_woken] =
+            [0, 1].map(|at| waits_for.get(at).is_some_and(|fd| !fd.revents().is_empty()));
+        waker.filter(|_| is_woken).into_iter().for_each(SocketWaker::rest);
+        match polled {
+            Ok(_) => Ok(is_ready),
+            Err(Errno::INTR) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Transport for UdpTransport {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        let to = as_seen_from(self.is_ipv6, to);
+        match self.socket.send_to(bytes, to) {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock
+                    && self.is_within(SEND_WAIT, PollFlags::OUT)? =>
+            {
+                self.socket.send_to(bytes, to).map(drop)
+            }
+            sent => sent.map(drop),
+        }
+    }
+
+    fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        wait: Duration,
+    ) -> io::Result<Option<(usize, SocketAddr)>> {
+        match self.take(buffer)? {
+            None if !wait.is_zero() && self.is_within(wait, PollFlags::IN)? => self.take(buffer),
+            received => Ok(received),
+        }
+    }
+}
+
+/// Listens for TCP connections at this address. `[::]` means all addresses, also those of IPv4.
+pub(in crate::runtime) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind(address, Type::STREAM)?;
+    socket.listen(TCP_BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Binds a socket. `[::]` also receives IPv4, independent of the system's defaults, and only IPv4 on a
+/// system without IPv6.
+fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let bind_to = |address: SocketAddr| {
+        let socket = Socket::new(Domain::for_address(address), kind, None)?;
+        if address.ip() == Ipv6Addr::UNSPECIFIED {
+            socket.set_only_v6(false)?;
+        }
+        if kind == Type::STREAM {
+            // Connections of an earlier process can still be in the state TIME_WAIT.
+            socket.set_reuse_address(true)?;
+        }
+        socket.bind(&address.into())?;
+        Ok(socket)
+    };
+    let has_no_ipv6 = |error: &io::Error| {
+        let code = error.raw_os_error();
+        [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL].iter().any(|no| code == Some(no.raw_os_error()))
+    };
+    match bind_to(address) {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && has_no_ipv6(&error) => {
+            bind_to((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        bound => bound,
+    }
+}
+
+/// An address of IPv4 as such. Sockets for IPv6 name it by a mapped address.
+pub(in crate::runtime) fn canonical(address: SocketAddr) -> SocketAddr {
+    (address.ip().to_canonical(), address.port()).into()
+}
+
+/// A socket for IPv6 reaches IPv4 by mapped addresses.
+pub(in crate::runtime) fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketAddr {
+    match to {
+        SocketAddr::V4(v4) if is_ipv6 => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
+        to => to,
+    }
+}
+
+/// Nothing came, or a peer was not there when something was sent to it earlier (ICMP), or a signal came:
+/// nothing is wrong with the socket.
+pub(in crate::runtime) fn is_transient(kind: io::ErrorKind) -> bool {
+    use io::ErrorKind::*;
+    matches!(
+        kind,
+        WouldBlock
+            | TimedOut
+            | Interrupted
+            | ConnectionRefused
+            | ConnectionReset
+            | HostUnreachable
+            | NetworkUnreachable
+            | NetworkDown
+    )
+}

@@ -1,0 +1,176 @@
+//! A whole replica in one value: storage, socket, metrics and pages, as the configuration describes them.
+
+use super::{
+    Channel, Config, FileStorage, Health, HostError, Metrics, Recorder, ReplicaConfig,
+    Subscriptions, TimedStorage, TraceHeader, Watch,
+    net::udp::{self, ServeError, SystemClock, UdpTransport},
+    replacement,
+    subscription::Desk,
+    watch::http::Pages,
+};
+use crate::{ReplicaId, Service};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+use tracing::{info, warn};
+
+type Host<S> =
+    super::Host<S, TimedStorage<FileStorage, SystemClock>, (Watch<SystemClock>, Option<Recorder>)>;
+
+/// A replica that serves inside this process.
+///
+/// ```no_run
+/// use chinwag::{runtime::Server, services::Counter};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     Ok(Server::<Counter>::open("rm0.toml")?.run()?)
+/// }
+/// ```
+pub struct Server<S: Service> {
+    config: Config,
+    host: Host<S>,
+    transport: Channel<UdpTransport>,
+    clock: SystemClock,
+    subscriptions: Subscriptions<S>,
+    stop: Arc<AtomicBool>,
+}
+
+/// How a [`Server`] starts and stops.
+#[derive(Clone, Debug, Default)]
+pub struct Start {
+    /// Create the data directory. Only for the first start of a replica: one that has lost its data must
+    /// not serve.
+    pub init: bool,
+    /// Set this to stop the replica. It keeps everything that it has acknowledged.
+    pub stop: Arc<AtomicBool>,
+    /// Set this to read the key ring again.
+    pub reload: Arc<AtomicBool>,
+    /// Gets the condition of the replica in words whenever it changes.
+    pub tell: Option<fn(&str)>,
+}
+
+impl<S: Service> Server<S> {
+    /// Opens the replica that a configuration file describes. Its data directory must exist.
+    pub fn open(config: impl AsRef<Path>) -> Result<Self, ServeError> {
+        Self::read(config.as_ref(), Start::default())
+    }
+
+    /// Creates the replica that a configuration file describes. Its data directory must not exist yet.
+    pub fn create(config: impl AsRef<Path>) -> Result<Self, ServeError> {
+        Self::read(config.as_ref(), Start { init: true, ..Start::default() })
+    }
+
+    fn read(path: &Path, start: Start) -> Result<Self, ServeError> {
+        let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
+        if config.service != S::name() {
+            let (found, expected) = (&config.service, S::name());
+            let why = format!("{}: service: {found:?}, and this is {expected:?}", path.display());
+            return Err(invalid(why));
+        }
+        if config.replica.as_ref().is_some_and(|replica| replica.api.is_some()) {
+            let why = "replica.api: only the service's own program, `chinwag::program`, serves the HTTP API";
+            return Err(invalid(format!("{}: {why}", path.display())));
+        }
+        Self::start(config, start)
+    }
+
+    /// Opens the replica that this configuration describes.
+    ///
+    /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
+    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that somebody must correct the configuration.
+    pub fn start(config: Config, start: Start) -> Result<Self, ServeError> {
+        let Some(replica) = &config.replica else {
+            let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
+            return Err(invalid(why.into()));
+        };
+        let (id, clock) = (ReplicaId(replica.id), SystemClock::default());
+        let mut transport = udp::listen(&config, replica)?;
+        if let Some(keys) = &config.keys {
+            transport.reload_from(keys.clone(), start.reload);
+        }
+        let recorded = replacement::record::<S>(&config)?;
+        if recorded.replaced > 0 {
+            info!("{id:?}: recorded who was replaced, for good");
+        }
+        if let Some(version) = recorded.version {
+            info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::VERSION);
+        }
+        let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
+        let storage = storage.map_err(HostError::Storage)?;
+        let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
+        transport.count_in(metrics.clone());
+        metrics.watch_socket(transport.inner().local_addr()?);
+        let storage = TimedStorage::new(storage, clock, &metrics);
+        let mut watch = Watch::new(id, clock, metrics.clone(), Arc::clone(&health));
+        watch.tell(start.tell);
+        if let Some(page) = replica.http_address() {
+            let page = Pages { metrics, health, clock }.serve(page).map_err(|error| {
+                io::Error::new(error.kind(), format!("replica.http_listen: {page}: {error}"))
+            })?;
+            info!("{id:?}: http://{page}/metrics, /healthz and /readyz");
+        }
+        let observer = (watch, recorder::<S>(&config, replica)?);
+        let mut host = udp::open::<S, _, _>(&config, storage, observer, &clock)?;
+        let waker = transport.inner_mut().waker()?;
+        let desk = Desk::new(config.codec(), config.earlier_codecs(), waker);
+        let subscriptions = Subscriptions(Arc::new(desk));
+        host.serve_subscribers(Arc::clone(&subscriptions.0));
+        Ok(Self { config, host, transport, clock, subscriptions, stop: start.stop })
+    }
+
+    /// Returns a handle to subscribe to changes inside this process.
+    pub fn subscriptions(&self) -> Subscriptions<S> {
+        self.subscriptions.clone()
+    }
+
+    /// Returns a flag that stops the replica when it is set.
+    pub fn stop_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.stop)
+    }
+
+    /// Serves until the replica is asked to stop.
+    pub fn run(self) -> Result<(), ServeError> {
+        let Self { config, mut host, mut transport, clock, subscriptions: _, stop } = self;
+        let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
+        let at = transport.inner().local_addr()?;
+        let peers = udp::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));
+        let held = host.state().replica.replica_ts();
+        info!("{id:?}: serving {} {} at {at}, with {held:?}", S::name(), S::VERSION);
+        let served = udp::serve(&mut host, &mut transport, &clock, &peers, &stop);
+        // The search for addresses ends with it.
+        stop.store(true, Ordering::Relaxed);
+        served?;
+        if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
+            warn!("{id:?}: the recording is not whole: {why}");
+        }
+        for (reason, count) in transport.dropped() {
+            info!(count, "{id:?}: dropped: {reason}");
+        }
+        let (held, dropped) = (host.state().replica.replica_ts(), host.status().dropped);
+        info!(dropped, "{id:?}: stopped, with {held:?}");
+        Ok(())
+    }
+}
+
+fn invalid(why: String) -> ServeError {
+    ServeError::Socket(io::Error::new(io::ErrorKind::InvalidInput, why))
+}
+
+fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<Option<Recorder>> {
+    let Some(directory) = &replica.record else { return Ok(None) };
+    let problem =
+        |kind, why: &str| io::Error::new(kind, format!("record: {}: {why}", directory.display()));
+    if !config.replaced.is_empty() {
+        let why = "not after a replacement: the run would begin in the middle, and `check trace` knows none";
+        return Err(problem(io::ErrorKind::InvalidInput, why));
+    }
+    let node = udp::manager(config, replica);
+    let header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::VERSION));
+    let recorder = Recorder::create(directory, &header);
+    recorder.map(Some).map_err(|error| problem(error.kind(), &error.to_string()))
+}

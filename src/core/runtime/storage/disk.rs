@@ -1,0 +1,257 @@
+//! The files of one directory, and nothing else of a system: the seam below
+//! [`FileStorage`](crate::runtime::FileStorage).
+
+use crate::runtime::StorageError;
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+};
+
+/// A directory with a few files. Synced data survives a power failure, and so does a file name after the
+/// directory is synced. Any part of other data may survive.
+pub trait Disk {
+    /// All of a file; none if there is no such file.
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
+
+    /// Makes an empty file, or empties the one that is there.
+    fn create(&mut self, name: &str) -> io::Result<()>;
+
+    /// Writes into a file that is there, and lengthens it as needed.
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Returns when all data of the file would survive a power failure. After an error, the data since the
+    /// last success is lost or not, and another call would not tell.
+    fn sync(&mut self, name: &str) -> io::Result<()>;
+
+    /// Renames a file, and replaces an existing one.
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Removes a file.
+    fn remove(&mut self, name: &str) -> io::Result<()>;
+
+    /// Returns when all names would survive power loss.
+    fn sync_directory(&mut self) -> io::Result<()>;
+
+    /// Returns the path of a file for messages.
+    fn path(&self, name: &str) -> PathBuf;
+}
+
+impl<D: Disk> Disk for &mut D {
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        (**self).read(name)
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<()> {
+        (**self).create(name)
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        (**self).write_at(name, offset, bytes)
+    }
+
+    fn sync(&mut self, name: &str) -> io::Result<()> {
+        (**self).sync(name)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        (**self).rename(from, to)
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        (**self).remove(name)
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        (**self).sync_directory()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        (**self).path(name)
+    }
+}
+
+/// A directory of the system, locked for as long as this lives.
+#[derive(Debug)]
+pub struct DirectoryDisk {
+    directory: PathBuf,
+    /// Files that were written to, by name.
+    open: BTreeMap<String, File>,
+    _lock: File,
+}
+
+impl DirectoryDisk {
+    /// Opens a directory; with `init`, makes it if it is not there.
+    pub fn open(directory: &Path, init: bool) -> Result<Self, StorageError> {
+        if init {
+            make(directory).map_err(io_error("make it", directory))?;
+        } else if !directory.is_dir() {
+            return Err(StorageError::Uninitialised { path: directory.into() });
+        }
+        let lock = lock(&directory.join("lock"))?;
+        Ok(Self { directory: directory.into(), open: BTreeMap::new(), _lock: lock })
+    }
+
+    fn file(&mut self, name: &str) -> io::Result<&mut File> {
+        if !self.open.contains_key(name) {
+            let file = OpenOptions::new().write(true).open(self.path(name))?;
+            self.open.insert(name.into(), file);
+        }
+        Ok(self.open.get_mut(name).expect("it was just inserted"))
+    }
+}
+
+impl Disk for DirectoryDisk {
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        read_if_there(&self.path(name))
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<()> {
+        let file = private_file().truncate(true).open(self.path(name))?;
+        self.open.insert(name.into(), file);
+        Ok(())
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file(name)?;
+        file.seek(SeekFrom::Start(offset))?;
+        file.write_all(bytes)
+    }
+
+    fn sync(&mut self, name: &str) -> io::Result<()> {
+        self.file(name)?.sync_data()
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path(from), self.path(to))?;
+        self.open.remove(to);
+        if let Some(file) = self.open.remove(from) {
+            self.open.insert(to.into(), file);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.open.remove(name);
+        fs::remove_file(self.path(name))
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        File::open(&self.directory)?.sync_all()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+}
+
+/// Options to create a file that only its owner can read, independent of the umask. The mode of an existing
+/// file stays.
+pub(in crate::runtime) fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// Creates a directory and its parents that only their owner can enter, independent of the umask. The mode
+/// of an existing directory stays.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
+}
+
+fn make(directory: &Path) -> io::Result<()> {
+    create_private_directory(directory)?;
+    match directory.canonicalize()?.parent() {
+        Some(parent) => File::open(parent)?.sync_all(),
+        None => Ok(()),
+    }
+}
+
+fn lock(path: &Path) -> Result<File, StorageError> {
+    let open = private_file().open(path);
+    let file = open.map_err(io_error("open it", path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path: path.into() }),
+        Err(TryLockError::Error(error)) => Err(io_error("lock it", path)(error)),
+    }
+}
+
+/// All of a file; none if there is no such file.
+pub(in crate::runtime) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces a file: a temporary one beside it, sync, rename, sync of the directory. After power loss the old
+/// or the new is there, never neither. Owner, group and mode of an existing file stay, and only its owner can
+/// read a new one. Errors of the system; then the old one is there, and perhaps `NAME.new` beside it.
+pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_within(0o777, path, content)
+}
+
+/// Replaces a file as [`replace_file`] does, but keeps only these bits of the mode of an existing file.
+pub(in crate::runtime) fn replace_within(
+    mode_max: u32,
+    path: &Path,
+    content: &[u8],
+) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_os_string();
+    temporary.push(".new");
+    // An existing file would keep its mode and could be a link, so the temporary file is always a new one.
+    remove_if_there(Path::new(&temporary))?;
+    let mut file = private_file().create_new(true).open(&temporary)?;
+    match fs::metadata(path) {
+        Ok(old) => keep_access(&file, &old, mode_max)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Gives a file the owner, the group and the mode of another one. If the system does not allow to keep the
+/// owner and the group, the present group gets no access, because it may be another one.
+#[cfg(unix)]
+fn keep_access(file: &File, old: &fs::Metadata, mode_max: u32) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+    let kept = fchown(file, Some(old.uid()), Some(old.gid())).is_ok();
+    let allowed = if kept { mode_max } else { mode_max & !0o070 };
+    file.set_permissions(fs::Permissions::from_mode(old.mode() & allowed))
+}
+
+#[cfg(not(unix))]
+fn keep_access(_: &File, _: &fs::Metadata, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Removes a file, if there is one.
+pub(in crate::runtime) fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+pub(in crate::runtime) fn io_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> StorageError + use<> {
+    let path = path.to_path_buf();
+    move |error| match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::NoSpace { path },
+        _ => StorageError::Io { doing, path, error },
+    }
+}

@@ -1,0 +1,96 @@
+//! The meaning of an acknowledgement.
+
+use serde::{Deserialize, Serialize};
+use std::{fmt, time::Duration};
+
+/// How durable an update is when its client gets the reply.
+///
+/// At every level, a replica syncs an update before it sends the update to a peer. After a power failure,
+/// it may have lost updates that only its clients knew, but none that a peer knows. So replicas never
+/// diverge, and no number is used twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Durability {
+    /// It is synced: it survives power loss.
+    #[default]
+    Fsync,
+    /// It is handed to the system: it survives the end of the process, and after this long power loss, too.
+    Interval(Duration),
+    /// It is handed to the system, which writes it when it likes.
+    Memory,
+}
+
+/// A level without its interval, as it is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// See [`Durability::Fsync`].
+    #[default]
+    Fsync,
+    /// See [`Durability::Interval`].
+    Interval,
+    /// See [`Durability::Memory`].
+    #[serde(rename = "os", alias = "memory")]
+    Memory,
+}
+
+impl Durability {
+    /// Without its interval.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Fsync => Level::Fsync,
+            Self::Interval(_) => Level::Interval,
+            Self::Memory => Level::Memory,
+        }
+    }
+
+    /// Returns when unsynced data must be synced at the latest.
+    pub(in crate::runtime) fn sync_at(self, now: Duration) -> Option<Duration> {
+        match self {
+            Self::Fsync => Some(now),
+            Self::Interval(interval) => Some(now + interval),
+            Self::Memory => None,
+        }
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fsync => "fsync",
+            Self::Interval => "interval",
+            Self::Memory => "os",
+        })
+    }
+}
+
+/// The section `[replica.durability]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DurabilityConfig {
+    /// How durable an acknowledged update is.
+    pub level: Level,
+    /// How long it takes at most before it is synced, if the level is [`Level::Interval`]: milliseconds, 1 to
+    /// [`INTERVAL_MS_MAX`](crate::runtime::INTERVAL_MS_MAX).
+    pub interval_ms: u64,
+    /// How many replicas hold it.
+    #[serde(rename = "ack_replicas", alias = "acknowledged_by")]
+    pub acknowledged_by: u16,
+}
+
+impl Default for DurabilityConfig {
+    fn default() -> Self {
+        Self { level: Level::Fsync, interval_ms: 1_000, acknowledged_by: 1 }
+    }
+}
+
+impl DurabilityConfig {
+    /// The level, and how many replicas must hold an update.
+    pub fn of(&self) -> (Durability, u16) {
+        let durability = match self.level {
+            Level::Fsync => Durability::Fsync,
+            Level::Interval => Durability::Interval(Duration::from_millis(self.interval_ms)),
+            Level::Memory => Durability::Memory,
+        };
+        (durability, self.acknowledged_by)
+    }
+}

@@ -1,0 +1,183 @@
+//! Whose a data directory is, and how its files say so.
+
+use crate::runtime::{ClusterId, ServiceTypes, StorageError};
+use crate::{Group, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The version of the files' form. A directory of another version is refused.
+pub const FORMAT_VERSION: u16 = 3;
+
+/// Bytes before the first frame of a file.
+pub(in crate::runtime) const HEADER_BYTES: usize = 36;
+
+const MAGIC: &[u8; 4] = b"CWJ\n";
+
+/// Whose directory it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The cluster's identity, which covers its size as well.
+    pub cluster_id: ClusterId,
+    /// The cluster's size.
+    pub group: Group,
+    /// The replica's place.
+    pub replica: ReplicaId,
+    /// The types of the data.
+    pub types: ServiceTypes,
+}
+
+/// The content of the file `identity`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    format: u16,
+    cluster: String,
+    service: String,
+    cluster_id: String,
+    updatable: u16,
+    replicas: u16,
+    replica: u16,
+    service_version: u32,
+    service_types: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<u16>,
+    directory: String,
+    /// The low halves of the peers' directory numbers, by place; zero before the first contact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    peers: Vec<u32>,
+}
+
+/// A data directory's random number, and those of the peers that it has met.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::runtime) struct Numbers {
+    pub own: u64,
+    pub peers: Vec<u32>,
+}
+
+impl Identity {
+    /// The text of the file, for a directory of this number.
+    pub(in crate::runtime) fn text(&self, numbers: &Numbers) -> String {
+        let Self { cluster, service, cluster_id, group, replica, types } = self.clone();
+        let written = Written {
+            format: FORMAT_VERSION,
+            cluster,
+            service,
+            cluster_id: cluster_id.to_string(),
+            updatable: group.updatable,
+            replicas: group.replicas,
+            replica: replica.0,
+            service_version: types.version,
+            service_types: format!("{:08x}", types.fingerprint),
+            replaced: group
+                .places()
+                .filter(|place| !group.is_member(*place))
+                .map(|p| p.0)
+                .collect(),
+            directory: format!("{:016x}", numbers.own),
+            peers: numbers.peers.clone(),
+        };
+        toml::to_string(&written).expect("text and numbers can be written")
+    }
+
+    /// Reads the file back: whose the directory is, and the numbers in it.
+    pub(in crate::runtime) fn read(
+        path: &Path,
+        bytes: &[u8],
+    ) -> Result<(Self, Numbers), StorageError> {
+        let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
+        let text = String::from_utf8_lossy(bytes);
+        if let Some(found) = other_version(&text) {
+            return Err(StorageError::Version { path: path.into(), found });
+        }
+        let written: Written = toml::from_str(&text)
+            .map_err(|_| corrupt("it does not say whose directory this is"))?;
+        let number = |text: &str| {
+            let number = u64::from_str_radix(text, 16);
+            number.map_err(|_| corrupt("it has a number that is none"))
+        };
+        let (directory, cluster_id) = (number(&written.directory)?, number(&written.cluster_id)?);
+        let types = number(&written.service_types)?;
+        let identity = Self {
+            cluster: written.cluster,
+            service: written.service,
+            cluster_id: ClusterId(cluster_id),
+            group: Group {
+                updatable: written.updatable,
+                replicas: written.replicas,
+                ..Group::replaced(&written.replaced)
+            },
+            replica: ReplicaId(written.replica),
+            types: ServiceTypes { version: written.service_version, fingerprint: types as u32 },
+        };
+        Ok((identity, Numbers { own: directory, peers: written.peers }))
+    }
+
+    /// In a few words, for messages.
+    pub fn describe(&self) -> String {
+        let Self { cluster, service, cluster_id, group, replica, types } = self;
+        let Group { updatable, replicas, .. } = *group;
+        format!(
+            "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
+             {updatable} updatable, service {service} {}",
+            types.version
+        )
+    }
+}
+
+/// The version that the text names, if it is not ours.
+fn other_version(text: &str) -> Option<u16> {
+    let line = text.lines().find_map(|line| line.strip_prefix("format = "))?;
+    line.trim().parse().ok().filter(|version| *version != FORMAT_VERSION)
+}
+
+/// The header of each file. It prevents that files of two directories or of two times are mixed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct Header {
+    pub replica: ReplicaId,
+    pub cluster: ClusterId,
+    /// Chosen at random when the directory was made.
+    pub directory: u64,
+    /// The number of the last frame before the file.
+    pub base: u64,
+}
+
+impl Header {
+    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[..4].copy_from_slice(MAGIC);
+        bytes[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[6..8].copy_from_slice(&self.replica.0.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.cluster.0.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.directory.to_le_bytes());
+        bytes[24..32].copy_from_slice(&self.base.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[..32]);
+        bytes[32..].copy_from_slice(&crc.to_le_bytes());
+        bytes
+    }
+
+    /// Where the chain of checksums starts. Nobody outside can know it, so no operation's bytes can be made
+    /// to look like a frame.
+    pub fn seed(&self) -> u32 {
+        crc32fast::hash(&self.bytes())
+    }
+
+    /// Reads the start of a file of `owner`'s directory; its `base` is the file's own.
+    pub fn read(owner: &Self, file: &[u8]) -> Result<Self, &'static str> {
+        let Some((found, _)) = file.split_first_chunk::<HEADER_BYTES>() else {
+            return Err("the file is shorter than its header");
+        };
+        let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
+        let expected = Self { base, ..*owner };
+        match *found == expected.bytes() {
+            true => Ok(expected),
+            false if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] => {
+                Err("the header's checksum is wrong")
+            }
+            false => Err("the file was written for another directory, or by another version"),
+        }
+    }
+}

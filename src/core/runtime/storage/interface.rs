@@ -1,0 +1,252 @@
+//! The storage interface of a host, and an implementation in memory. [`FileStorage`](super::FileStorage)
+//! uses files.
+
+use crate::ReplicaId;
+use crate::runtime::ServiceTypes;
+use std::{cmp::Ordering, fmt, io, path::PathBuf};
+
+/// Durable storage of one replica.
+pub trait Storage {
+    /// The last checkpoint and every whole batch after it, oldest first.
+    fn load(&mut self) -> Result<Saved, StorageError>;
+
+    /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
+    /// and a later call can succeed. A batch that fits never finds a full disk.
+    fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
+
+    /// Reserves space for a batch with client updates. It leaves a reserve for gossip and checkpoints,
+    /// because these can free space. Errors are the same as for [`Storage::reserve`].
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        self.reserve(bytes)
+    }
+
+    /// Adds a batch, durable once [`Storage::sync`] has returned. On error the node must stop: whether the
+    /// batch is there is unknown.
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
+
+    /// Returns when all batches would survive a power failure. After an error the replica must stop. A
+    /// failed sync is never repeated, because the system may have discarded the data.
+    fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Replaces everything by `image`, atomically and durably. After [`StorageError::NoSpace`] all is as it
+    /// was, or the image is there and the journal still is, too.
+    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError>;
+
+    /// The random numbers of the replicas' data directories, by place, this one included; zero if it is not
+    /// known. Empty: this storage is no data directory.
+    fn directories(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    /// Records durably which data directory a peer has.
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        let _ = (peer, directory);
+        Ok(())
+    }
+}
+
+/// The recovered data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Saved {
+    /// The last checkpoint; none at first.
+    pub image: Option<Vec<u8>>,
+    /// The batches after it.
+    pub batches: Vec<Vec<u8>>,
+    /// Bytes of a torn last batch that were dropped. Nobody was told of it.
+    pub torn_bytes: u64,
+}
+
+/// Why a replica cannot be read or written. The node must not go on.
+#[derive(Debug)]
+pub enum StorageError {
+    /// The system refused.
+    Io {
+        /// The failed operation.
+        doing: &'static str,
+        /// With which file.
+        path: PathBuf,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// The content of a file is damaged.
+    Corrupt {
+        /// Which file.
+        path: PathBuf,
+        /// From which byte on.
+        offset: u64,
+        /// The damage.
+        problem: &'static str,
+    },
+    /// Nothing is there, and nobody said that this is the first start.
+    Uninitialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// There is no data directory and no backup at this path.
+    NoReplica {
+        /// The path.
+        path: PathBuf,
+    },
+    /// Something is there, and somebody said that this is the first start.
+    Initialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// A replica is to be restored, and the directory is not empty.
+    NotEmpty {
+        /// The existing file.
+        path: PathBuf,
+    },
+    /// The directory is another replica's.
+    Foreign {
+        /// The file that says so.
+        path: PathBuf,
+        /// Whose it is.
+        found: String,
+        /// Whose it should be.
+        expected: String,
+    },
+    /// The data have other types than the service.
+    Types {
+        /// The file that says so.
+        path: PathBuf,
+        /// The service's name.
+        service: String,
+        /// The types of the data.
+        found: ServiceTypes,
+        /// The types of the service.
+        expected: ServiceTypes,
+    },
+    /// It was written by another version of this program.
+    Version {
+        /// The file that says so.
+        path: PathBuf,
+        /// The version of its form.
+        found: u16,
+    },
+    /// No space is left. Nothing was changed.
+    NoSpace {
+        /// Which file should have grown.
+        path: PathBuf,
+    },
+    /// It failed earlier in this process, and is not tried again.
+    FailedBefore {
+        /// Which file should have been written.
+        path: PathBuf,
+    },
+    /// Another process has it.
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+    },
+}
+
+impl fmt::Display for StorageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io { doing, path, error } => write!(f, "{}: {doing}: {error}", path.display()),
+            Self::Corrupt { path, offset, problem } => write!(
+                f,
+                "{}: corrupt at byte {offset}: {problem}. This replica must not go on without it. \
+                 Put back the newest undamaged copy of the whole directory; its peers refuse it if that is \
+                 too old. `chinwag dump` shows what can be read",
+                path.display()
+            ),
+            Self::Uninitialised { path } => write!(
+                f,
+                "{}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
+                 restore the directory, because a replica that lost its data must not come back",
+                path.display()
+            ),
+            Self::NoReplica { path } => {
+                write!(
+                    f,
+                    "{}: is neither a backup nor the data directory of a replica",
+                    path.display()
+                )
+            }
+            Self::Initialised { path } => {
+                write!(f, "{}: a replica is here already. Leave out --init", path.display())
+            }
+            Self::NotEmpty { path } => write!(
+                f,
+                "{}: is there, and only an empty data directory can be restored to. Nothing was \
+                 changed. Move the directory away first",
+                path.display()
+            ),
+            Self::Foreign { path, found, expected } => write!(
+                f,
+                "{}: belongs to `{found}`, but the configuration says `{expected}`",
+                path.display()
+            ),
+            Self::Types { path, service, found, expected } => {
+                let (path, written, now) = (path.display(), found.version, expected.version);
+                write!(
+                    f,
+                    "{path}: nothing was changed. The data were written by {service} {written}"
+                )?;
+                match written.cmp(&now) {
+                    Ordering::Less => write!(
+                        f,
+                        ", and this is {service} {now}, which cannot read them. Return a migration from \
+                         version {written}, with exactly its types, in `Service::migrations`"
+                    ),
+                    Ordering::Greater => {
+                        write!(f, ", and this is {service} {now}. Use the newer program")
+                    }
+                    Ordering::Equal => write!(
+                        f,
+                        ", and since then the types of the service have changed, but not its version. \
+                         Increase `Service::VERSION` and write a migration, or undo the change"
+                    ),
+                }
+            }
+            Self::Version { path, found } => write!(
+                f,
+                "{}: written in form {found}, and this program knows form {} only. Use the program that \
+                 wrote it, or one of its form; nothing was changed",
+                path.display(),
+                crate::runtime::FORMAT_VERSION
+            ),
+            Self::NoSpace { path } => write!(f, "{}: no space is left for it", path.display()),
+            Self::FailedBefore { path } => {
+                write!(f, "{}: not written, since the disk failed before", path.display())
+            }
+            Self::Locked { path } => {
+                write!(f, "{}: another process uses this directory", path.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for StorageError {}
+
+/// A disk that forgets with the process, for tests and simulations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemoryStorage {
+    saved: Saved,
+}
+
+impl Storage for MemoryStorage {
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        Ok(self.saved.clone())
+    }
+
+    fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        self.saved.batches.push(batch.to_vec());
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+        self.saved = Saved { image: Some(image.to_vec()), ..Saved::default() };
+        Ok(())
+    }
+}

@@ -1,0 +1,315 @@
+//! Subscribers inside the process of a replica, such as the connections of an HTTP API.
+
+use super::{Notification, Place, Since};
+use crate::{
+    Service, Timestamp,
+    runtime::{Codec, SessionError, udp::SocketWaker},
+};
+use std::{
+    collections::VecDeque,
+    fmt,
+    future::poll_fn,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
+    time::{Duration, Instant},
+};
+
+/// Maximum number of subscribers in the process of a replica.
+pub const SUBSCRIBERS_MAX: usize = 20_000;
+
+/// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
+/// again.
+pub const MAILBOX_MAX: usize = 8;
+
+/// So many subscribers that have left may be remembered at least.
+const LEFT_MAX: usize = 256;
+
+/// Accepts subscribers inside the process of a replica.
+/// [`Server::subscriptions`](crate::runtime::Server::subscriptions) returns it.
+///
+/// ```no_run
+/// use chinwag::{runtime::{Server, Since}, services::Counter};
+/// use std::time::Duration;
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let server = Server::<Counter>::open("rm0.toml")?;
+///     let subscriptions = server.subscriptions();
+///     std::thread::spawn(|| server.run());
+///
+///     let mut totals = subscriptions.subscribe((), Since::Now)?;
+///     while let Some(notification) = totals.wait(Duration::MAX) {
+///         println!("{:?} at {}", notification.answer, notification.position);
+///     }
+///     Ok(())
+/// }
+/// ```
+pub struct Subscriptions<S: Service>(pub(in crate::runtime) Arc<Desk<S>>);
+
+impl<S: Service> Clone for Subscriptions<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+/// A subscriber's end of a subscription. Dropping it ends the subscription.
+pub struct Subscription<S: Service> {
+    mailbox: Arc<Mailbox<S>>,
+    desk: Arc<Desk<S>>,
+}
+
+/// The reason why a subscription did not begin.
+#[derive(Debug)]
+pub enum SubscribeError {
+    /// The token or position cannot be used in this cluster.
+    Token(SessionError),
+    /// There are [`SUBSCRIBERS_MAX`] subscribers already.
+    TooMany,
+}
+
+impl fmt::Display for SubscribeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Token(error) => error.fmt(f),
+            Self::TooMany => write!(
+                f,
+                "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for SubscribeError {}
+
+/// The place where new subscribers wait for the thread of the replica.
+pub(in crate::runtime) struct Desk<S: Service> {
+    codec: Codec,
+    earlier: Vec<Codec>,
+    waker: SocketWaker,
+    /// `None` after the replica has stopped.
+    arrived: Mutex<Option<Vec<Newcomer<S>>>>,
+    count: AtomicUsize,
+    /// The number of subscribers that have left, and of whom the replica has not heard yet.
+    left: AtomicUsize,
+}
+
+/// A new subscriber.
+pub(in crate::runtime) struct Newcomer<S: Service> {
+    pub query: S::Query,
+    pub from: From,
+    pub mailbox: Arc<Mailbox<S>>,
+}
+
+/// Where a subscriber is.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) enum From {
+    /// It gets an answer that reflects these updates.
+    Session(Timestamp),
+    /// It has been told of everything up to here.
+    Place(Place),
+}
+
+impl<S: Service> Desk<S> {
+    pub fn new(codec: Codec, earlier: Vec<Codec>, waker: SocketWaker) -> Self {
+        let arrived = Mutex::new(Some(Vec::new()));
+        Self {
+            codec,
+            earlier,
+            waker,
+            arrived,
+            count: AtomicUsize::new(0),
+            left: AtomicUsize::new(0),
+        }
+    }
+
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<Newcomer<S>>>> {
+        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the subscribers that have arrived since the last call.
+    pub fn take(&self) -> Vec<Newcomer<S>> {
+        self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Accepts no further subscribers, and returns those that have arrived since the last call.
+    pub fn close(&self) -> Vec<Newcomer<S>> {
+        self.arrived().take().unwrap_or_default()
+    }
+
+    /// Returns whether it is worth while to look for subscribers that have left. Then the next call
+    /// returns false.
+    pub fn must_sweep(&self) -> bool {
+        let many = LEFT_MAX.max(self.count.load(Ordering::Relaxed) / 4);
+        let is_due = self.left.load(Ordering::Relaxed) > many;
+        if is_due {
+            self.left.store(0, Ordering::Relaxed);
+        }
+        is_due
+    }
+
+    fn wake(&self) {
+        self.waker.wake();
+    }
+}
+
+impl<S: Service> Subscriptions<S> {
+    /// Subscribes to the answer of a query.
+    ///
+    /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    pub fn subscribe(
+        &self,
+        query: S::Query,
+        since: Since,
+    ) -> Result<Subscription<S>, SubscribeError> {
+        let Desk { codec, earlier, .. } = &*self.0;
+        let from = match since {
+            Since::Now => Ok(From::Session(codec.group.zero())),
+            Since::Session(token) => token.open(*codec, earlier).map(From::Session),
+            Since::Position(position) => position.open(*codec, earlier).map(From::Place),
+        };
+        let from = from.map_err(SubscribeError::Token)?;
+        if self.0.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.0.count.fetch_sub(1, Ordering::Relaxed);
+            return Err(SubscribeError::TooMany);
+        }
+        let mailbox = Arc::new(Mailbox::default());
+        let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
+        match self.0.arrived().as_mut() {
+            Some(arrived) => arrived.push(newcomer),
+            None => mailbox.close(),
+        }
+        self.0.wake();
+        Ok(Subscription { mailbox, desk: Arc::clone(&self.0) })
+    }
+}
+
+impl<S: Service> Subscription<S> {
+    /// Waits for the next notification. Returns `None` when the replica has stopped. Works with every
+    /// asynchronous runtime.
+    pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the next notification, or arranges that the task is woken when there is one.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
+        let mut inner = self.mailbox.lock();
+        match self.take(&mut inner) {
+            None if !inner.is_closed => {
+                inner.waker = Some(context.waker().clone());
+                Poll::Pending
+            }
+            next => Poll::Ready(next),
+        }
+    }
+
+    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
+    pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
+        let end = Instant::now().checked_add(at_most);
+        let waker = Waker::from(Arc::new(Parked(thread::current())));
+        loop {
+            if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
+                return next;
+            }
+            match end.map(|end| end.saturating_duration_since(Instant::now())) {
+                Some(Duration::ZERO) => return None,
+                Some(left) => thread::park_timeout(left),
+                None => thread::park(),
+            }
+        }
+    }
+
+    fn take(&self, inner: &mut Inner<S>) -> Option<Arc<Notification<S>>> {
+        let next = inner.notifications.pop_front();
+        if next.is_some() && std::mem::take(&mut inner.is_behind) {
+            self.desk.wake();
+        }
+        next
+    }
+}
+
+/// A thread that waits for a notification.
+struct Parked(Thread);
+
+impl Wake for Parked {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl<S: Service> Drop for Subscription<S> {
+    fn drop(&mut self) {
+        self.mailbox.lock().is_closed = true;
+        self.desk.count.fetch_sub(1, Ordering::Relaxed);
+        self.desk.left.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The notifications that a subscriber has not taken yet.
+pub(in crate::runtime) struct Mailbox<S: Service>(Mutex<Inner<S>>);
+
+/// The fate of a notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) enum Offer {
+    /// The subscriber gets it.
+    Taken,
+    /// The subscriber is too slow.
+    Full,
+    /// The subscriber is gone.
+    Closed,
+}
+
+struct Inner<S: Service> {
+    notifications: VecDeque<Arc<Notification<S>>>,
+    waker: Option<Waker>,
+    /// The subscriber or the replica is gone.
+    is_closed: bool,
+    /// There are further updates, and no room for a notification.
+    is_behind: bool,
+}
+
+impl<S: Service> Default for Mailbox<S> {
+    fn default() -> Self {
+        let (notifications, waker) = (VecDeque::new(), None);
+        Self(Mutex::new(Inner { notifications, waker, is_closed: false, is_behind: false }))
+    }
+}
+
+impl<S: Service> Mailbox<S> {
+    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the subscription has ended.
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Delivers a notification. If there is no room, the subscriber wakes the replica when it takes the
+    /// next one.
+    pub fn offer(&self, notification: &Arc<Notification<S>>) -> Offer {
+        let mut inner = self.lock();
+        if inner.is_closed {
+            return Offer::Closed;
+        }
+        inner.is_behind = inner.notifications.len() >= MAILBOX_MAX;
+        if inner.is_behind {
+            return Offer::Full;
+        }
+        inner.notifications.push_back(Arc::clone(notification));
+        let waker = inner.waker.take();
+        // Outside the lock, because the woken thread needs it at once.
+        drop(inner);
+        waker.into_iter().for_each(Waker::wake);
+        Offer::Taken
+    }
+
+    /// Tells the subscriber that the replica has stopped.
+    pub fn close(&self) {
+        let mut inner = self.lock();
+        inner.is_closed = true;
+        inner.waker.take().into_iter().for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,252 @@
+//! Figures of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
+
+use crate::runtime::{Condition, LostPeer, host::lag::lags, net::system_drops::SystemDrops};
+use crate::{Group, ManagerState, ReplicaId, Service};
+use prometheus_client::{
+    encoding::text,
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::{Registry, Unit},
+};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+type Label = [(&'static str, String); 1];
+type Real = Gauge<f64, AtomicU64>;
+
+/// The media type of [`Metrics::text`].
+pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A counter for each value of one label. The values are words of the program, so there are few.
+#[derive(Clone, Debug, Default)]
+pub(in crate::runtime) struct Counts {
+    label: &'static str,
+    family: Family<Label, Counter>,
+    /// Those that were counted before, without a lock or a search in the family. A text that is in two places
+    /// has two entries here, and one counter.
+    known: Vec<(&'static str, Counter)>,
+}
+
+impl Counts {
+    pub fn add(&mut self, value: &'static str, by: u64) {
+        let known = self.known.iter().find(|(text, _)| std::ptr::eq(*text, value));
+        if let Some((_, counter)) = known {
+            counter.inc_by(by);
+            return;
+        }
+        let counter = self.family.get_or_create_owned(&[(self.label, word(value))]);
+        counter.inc_by(by);
+        self.known.push((value, counter));
+    }
+}
+
+/// The text as a label: `update reply` is `update_reply`.
+fn word(text: &str) -> String {
+    let parts = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
+}
+
+/// How long the disk takes.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) struct Disk {
+    pub sync: Histogram,
+    pub checkpoint: Histogram,
+}
+
+/// All figures. Clones share them; the text may be asked for from any thread.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    registry: Arc<Registry>,
+    pub(in crate::runtime) received: Counts,
+    pub(in crate::runtime) received_bytes: Counts,
+    pub(in crate::runtime) sent: Counts,
+    pub(in crate::runtime) sent_bytes: Counts,
+    pub(in crate::runtime) dropped: Counts,
+    pub(in crate::runtime) updates: Counter,
+    pub(in crate::runtime) queries: Counter,
+    pub(in crate::runtime) held_back: Counter,
+    pub(in crate::runtime) held_for: Histogram,
+    pub(in crate::runtime) oldest: Real,
+    pub(in crate::runtime) batch_records: Histogram,
+    pub(in crate::runtime) batch_bytes: Histogram,
+    pub(in crate::runtime) checkpoint_bytes: Gauge,
+    pub(in crate::runtime) torn_bytes: Counter,
+    pub(in crate::runtime) disk: Disk,
+    gauges: Gauges,
+    system_drops: SystemDrops,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Gauges {
+    waiting: Gauge,
+    log: Gauge,
+    pending: Gauge,
+    executed: Gauge,
+    condition: Family<Label, Gauge>,
+    lag: Family<Label, Gauge>,
+    silent: Family<Label, Gauge>,
+    held: Family<Label, Gauge>,
+}
+
+fn seconds() -> Histogram {
+    // 16 us to 8 s.
+    Histogram::new(exponential_buckets(16e-6, 2.0, 20))
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::with_prefix("chinwag");
+        let r = &mut registry;
+        let mut counts = |name, label, help| counts(r, name, label, help);
+        let received = counts("datagrams_received", "kind", "Datagrams that could be read");
+        let received_bytes = counts("bytes_received", "kind", "Bytes of them");
+        let sent = counts("datagrams_sent", "kind", "Datagrams handed to the system");
+        let sent_bytes = counts("bytes_sent", "kind", "Bytes of them");
+        let dropped = counts("dropped", "reason", "Datagrams dropped, or not made");
+        let (disk, gauges) = (disk(r), gauges(r));
+        let (updates, queries, held_back) = requests(r);
+        let (batch_records, batch_bytes) = batches(r);
+        let held_for = seconds();
+        let help = "How long answered queries had been held back";
+        r.register_with_unit("query_held_back", help, Unit::Seconds, held_for.clone());
+        let oldest = Real::default();
+        let help = "How long the oldest query that is held back has been";
+        r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
+        let checkpoint_bytes = Gauge::default();
+        let help = "Size of the last checkpoint";
+        r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
+        let torn_bytes = Counter::default();
+        let help = "Bytes of a torn last batch that the start dropped";
+        r.register("torn_bytes", help, torn_bytes.clone());
+        let system_drops = SystemDrops::default();
+        r.register_collector(Box::new(system_drops.clone()));
+        Self {
+            registry: registry.into(),
+            received,
+            received_bytes,
+            sent,
+            sent_bytes,
+            dropped,
+            updates,
+            queries,
+            held_back,
+            held_for,
+            oldest,
+            batch_records,
+            batch_bytes,
+            checkpoint_bytes,
+            torn_bytes,
+            disk,
+            gauges,
+            system_drops,
+        }
+    }
+}
+
+fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> Counts {
+    let counts = Counts { label, ..Counts::default() };
+    r.register(name, help, counts.family.clone());
+    counts
+}
+
+fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
+    let mut counter = |name, help| {
+        let counter = Counter::default();
+        r.register(name, help, counter.clone());
+        counter
+    };
+    let updates = counter("updates", "Updates recorded here for front ends");
+    let queries = counter("queries", "Queries answered");
+    (updates, queries, counter("queries_held_back", "Queries that had to wait"))
+}
+
+fn batches(r: &mut Registry) -> (Histogram, Histogram) {
+    let records = Histogram::new(exponential_buckets(1.0, 2.0, 13));
+    r.register("batch_records", "Records in a batch of the journal", records.clone());
+    let bytes = Histogram::new(exponential_buckets(64.0, 2.0, 15));
+    r.register_with_unit("batch", "Size of a batch of the journal", Unit::Bytes, bytes.clone());
+    (records, bytes)
+}
+
+fn disk(r: &mut Registry) -> Disk {
+    let disk = Disk { sync: seconds(), checkpoint: seconds() };
+    r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
+    let help = "How long a checkpoint took";
+    r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
+    disk
+}
+
+fn gauges(r: &mut Registry) -> Gauges {
+    let all = Gauges::default();
+    r.register("queries_waiting", "Queries that are held back", all.waiting.clone());
+    r.register("log_records", "Records in the log", all.log.clone());
+    r.register("pending_records", "Of these, how many wait for their past", all.pending.clone());
+    r.register("dedup_entries", "Identifiers in the executed table", all.executed.clone());
+    r.register("replica_state", "1 for what it is: joining, full or ready", all.condition.clone());
+    let help = "Updates held here that a peer is not known to hold";
+    r.register("replication_lag_updates", help, all.lag.clone());
+    let help = "How long a peer has not answered; 0 while there is contact";
+    r.register_with_unit("peer_silent", help, Unit::Seconds, all.silent.clone());
+    r.register("updates_held", "Updates ever received, by origin", all.held.clone());
+    all
+}
+
+impl Metrics {
+    /// In OpenMetrics' text form.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        text::encode(&mut text, &self.registry).expect("a string takes everything");
+        text
+    }
+
+    /// Also reports datagrams that the system drops at the socket with this address.
+    pub fn watch_socket(&self, at: SocketAddr) {
+        // There is one socket; a second one would be told of under the first one's name.
+        let _ = self.system_drops.0.set(at);
+    }
+
+    /// Sets how long the peers of this group have been silent.
+    pub(in crate::runtime) fn silent(&self, (me, group): (ReplicaId, Group), lost: &[LostPeer]) {
+        for peer in group.members().filter(|peer| *peer != me) {
+            let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
+            let label = [("peer", format!("{peer:?}"))];
+            self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
+        }
+    }
+
+    /// Updates the metrics that follow from the state.
+    pub(in crate::runtime) fn look<S: Service>(
+        &self,
+        (me, group): (ReplicaId, Group),
+        state: &ManagerState<S>,
+        condition: Condition,
+    ) {
+        let (gauges, replica) = (&self.gauges, &state.replica);
+        gauges.waiting.set(whole(state.waiting.len() as u64));
+        gauges.log.set(whole(replica.log().len() as u64));
+        gauges.pending.set(whole(replica.pending_count() as u64));
+        gauges.executed.set(whole(replica.executed().len() as u64));
+        for each in Condition::ALL {
+            let gauge = gauges.condition.get_or_create_owned(&[("state", word(each.word()))]);
+            gauge.set((each == condition).into());
+        }
+        let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
+        let peers = (0..).map(ReplicaId).zip(lags(me, group, state));
+        for (peer, lag) in peers.filter(|(peer, _)| *peer != me && group.is_member(*peer)) {
+            gauges.lag.get_or_create_owned(&label("peer", peer)).set(whole(lag));
+        }
+        for (origin, count) in replica.replica_ts().entries() {
+            gauges.held.get_or_create_owned(&label("origin", origin)).set(whole(count));
+        }
+    }
+}
+
+fn whole(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}

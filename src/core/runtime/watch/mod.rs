@@ -1,0 +1,17 @@
+//! The sources of information for operators: logs, metrics, pages and recorded runs.
+
+pub mod http;
+pub mod live;
+pub(in crate::runtime) mod metrics;
+mod observer;
+mod recorder;
+mod trace;
+mod warnings;
+mod watcher;
+
+pub use metrics::*;
+pub use observer::*;
+pub use recorder::*;
+pub use trace::*;
+pub use warnings::*;
+pub use watcher::*;

@@ -1,0 +1,374 @@
+//! Encoding of the protocol's data types. `packet.rs` and `journal.rs` combine them into datagrams and files.
+//!
+//! `postcard` encodes each value. Redundant data is left out: the length of a timestamp follows from the
+//! group, and the timestamp of a record from its dependencies and number.
+
+use crate::runtime::wire::earlier::{Earlier, earlier};
+pub(in crate::runtime) use crate::runtime::wire::error::{DecodeError, EncodeError};
+use crate::{
+    FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, ServiceTypes,
+    Timestamp, Update,
+};
+use postcard::experimental::serialized_size;
+use serde::{Serialize, de::DeserializeOwned};
+use std::sync::Arc;
+
+/// Maximum count or number. No cluster reaches it, and the limit excludes overflow in all calculations with
+/// counts.
+pub const COUNT_MAX: u64 = 1 << 62;
+
+/// Room that is made before it is known how much is written: most datagrams are shorter, and their bytes need
+/// not move.
+const WRITER_BYTES: usize = 128;
+
+/// Puts values one after the other.
+pub(in crate::runtime) struct Writer {
+    bytes: Vec<u8>,
+    failed: bool,
+    /// Whether each timestamp is written with the number of ordered updates.
+    ordered: bool,
+    /// Whether a number of ordered updates was left out that is not zero.
+    left_out: bool,
+}
+
+impl Default for Writer {
+    fn default() -> Self {
+        let bytes = Vec::with_capacity(WRITER_BYTES);
+        Self { bytes, failed: false, ordered: false, left_out: false }
+    }
+}
+
+/// Returns the size of an encoded update, in bytes.
+pub(in crate::runtime) fn update_bytes<S: Service>(
+    update: &Update<S>,
+) -> Result<usize, EncodeError> {
+    let Update { id, acknowledged, prev, op } = update;
+    let serials = [id.serial, *acknowledged].map(|serial| (serial.incarnation, serial.number));
+    let counts = prev.entries().map(|(_, count)| serialized_size(&count));
+    let all = [serialized_size(&serials), serialized_size(op)].into_iter().chain(counts);
+    all.sum::<Result<usize, _>>().map_err(|_| EncodeError::Service)
+}
+
+/// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
+/// updates for each timestamp, and the barrier of each record.
+pub(in crate::runtime) fn record_bytes<S: Service>(
+    record: &LogRecord<S>,
+    has_order: bool,
+) -> Result<usize, EncodeError> {
+    let (RecordKey { origin, seq }, prev) = (record.key(), &record.update.prev);
+    let size = |bytes: postcard::Result<usize>| bytes.map_err(|_| EncodeError::Service);
+    let head = size(serialized_size(&(origin.0, seq, record.update.id.front_end.0)))?;
+    let order = match has_order {
+        true => {
+            let beyond = size(serialized_size(&(record.ts.ordered() - prev.ordered())))?;
+            usize::from(prev.ordered() == 0) + beyond
+        }
+        false => 0,
+    };
+    Ok(head + update_bytes(&record.update)? + order)
+}
+
+impl Writer {
+    pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
+        let bytes = std::mem::take(&mut self.bytes);
+        match postcard::to_extend(value, bytes) {
+            Ok(bytes) => self.bytes = bytes,
+            Err(_) => self.failed = true,
+        }
+        self
+    }
+
+    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.bytes.extend_from_slice(bytes);
+        self
+    }
+
+    /// Writes something with timestamps. The function gets `true`, and is called again, if any timestamp
+    /// counts ordered updates. Most clusters have none, and then need no byte for them.
+    pub fn with_order(&mut self, write: impl Fn(&mut Self, bool)) -> &mut Self {
+        let start = self.bytes.len();
+        write(self, false);
+        if std::mem::take(&mut self.left_out) {
+            self.bytes.truncate(start);
+            self.ordered = true;
+            write(self, true);
+            self.ordered = false;
+        }
+        self
+    }
+
+    /// Writes a timestamp of this replica's records, or of the ordered updates.
+    pub fn timestamp(&mut self, ts: &Timestamp) -> &mut Self {
+        for count in ts.counts() {
+            self.put(&count);
+        }
+        match self.ordered {
+            true => self.put(&ts.ordered()),
+            false => self.needs_order(ts.ordered() > 0),
+        }
+    }
+
+    /// Whether ordered updates are written. If they occur otherwise, everything is written again.
+    pub fn needs_order(&mut self, occur: bool) -> &mut Self {
+        self.left_out |= occur && !self.ordered;
+        self
+    }
+
+    /// Whether each timestamp is written with the number of ordered updates.
+    pub fn has_order(&self) -> bool {
+        self.ordered
+    }
+
+    pub fn serial(&mut self, serial: Serial) -> &mut Self {
+        self.put(&serial.incarnation).put(&serial.number)
+    }
+
+    pub fn request_id(&mut self, id: RequestId) -> &mut Self {
+        self.put(&id.front_end.0).serial(id.serial)
+    }
+
+    /// An update without its front end, which the reader knows.
+    pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
+        let Update { id, acknowledged, prev, op } = update;
+        self.serial(id.serial).serial(*acknowledged).timestamp(prev).put(op)
+    }
+
+    pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+        let RecordKey { origin, seq } = record.key();
+        self.needs_order(origin == ReplicaId::SEQUENCER);
+        self.put(&origin.0).put(&seq).put(&record.update.id.front_end.0).update(&record.update);
+        self.barrier(record)
+    }
+
+    /// Writes how many ordered updates a causal record waits for beyond its dependencies.
+    pub fn barrier<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+        let beyond = record.ts.ordered() - record.update.prev.ordered();
+        match (record.origin, self.ordered) {
+            (ReplicaId::SEQUENCER, _) => self,
+            (_, true) => self.put(&beyond),
+            (_, false) => self.needs_order(beyond > 0),
+        }
+    }
+
+    /// How many bytes were put so far.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn finish(self) -> Result<Vec<u8>, EncodeError> {
+        assert!(!self.left_out, "a number of ordered updates was left out: use `with_order`");
+        if self.failed { Err(EncodeError::Service) } else { Ok(self.bytes) }
+    }
+}
+
+/// Takes values one after the other. Allocates no more than the bytes that are there account for.
+#[derive(Clone)]
+pub(in crate::runtime) struct Reader<'a> {
+    rest: &'a [u8],
+    group: Group,
+    /// The types that the bytes have; the service's own, if not given.
+    types: Option<ServiceTypes>,
+    /// They have the version of the service, but another shape.
+    is_changed: bool,
+    /// Whether each timestamp has the number of ordered updates.
+    ordered: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(rest: &'a [u8], group: Group) -> Self {
+        Self { rest, group, types: None, is_changed: false, ordered: false }
+    }
+
+    /// The members of the cluster.
+    pub fn group(&self) -> Group {
+        self.group
+    }
+
+    /// From here on, each timestamp has the number of ordered updates, or none has.
+    pub fn with_order(&mut self, ordered: bool) {
+        self.ordered = ordered;
+    }
+
+    /// Whether each timestamp has the number of ordered updates.
+    pub fn has_order(&self) -> bool {
+        self.ordered
+    }
+
+    /// From here on, the data have these types. If they are changed, operations and queries are not readable.
+    pub fn of_types(&mut self, types: ServiceTypes, is_changed: bool) {
+        (self.types, self.is_changed) = (Some(types), is_changed);
+    }
+
+    /// The types of the sender.
+    pub fn types<S: Service>(&self) -> ServiceTypes {
+        self.types.unwrap_or(ServiceTypes { version: S::VERSION, fingerprint: 0 })
+    }
+
+    /// The version of the service that wrote the bytes, if it is another one.
+    fn earlier<S: Service>(&self) -> Result<Option<Earlier<S>>, DecodeError> {
+        match self.types::<S>().version {
+            _ if self.is_changed => Err(DecodeError::ServiceVersion),
+            version if version == S::VERSION => Ok(None),
+            version => earlier(version).map(Some).ok_or(DecodeError::ServiceVersion),
+        }
+    }
+
+    /// An operation, also of an earlier version of the service.
+    pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
+        let Some(earlier) = self.earlier::<S>()? else { return self.take() };
+        let (op, rest) = (earlier.op)(self.rest).ok_or(DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(op)
+    }
+
+    /// The same of a query.
+    pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
+        let Some(earlier) = self.earlier::<S>()? else { return self.take() };
+        let (query, rest) = (earlier.query)(self.rest).ok_or(DecodeError::ServiceVersion)?;
+        self.rest = rest;
+        Ok(query)
+    }
+
+    /// An answer, which must be of this version.
+    pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
+        match self.types::<S>().version == S::VERSION {
+            true => self.take(),
+            false => Err(DecodeError::ServiceVersion),
+        }
+    }
+
+    pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let (value, rest) =
+            postcard::take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(value)
+    }
+
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::TooShort)?;
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    /// Takes bytes from the end.
+    pub fn last<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (rest, array) = self.rest.split_last_chunk().ok_or(DecodeError::TooShort)?;
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    /// All that is left.
+    pub fn remainder(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.rest)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    pub fn end(&self) -> Result<(), DecodeError> {
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
+    }
+
+    pub fn count(&mut self) -> Result<u64, DecodeError> {
+        let count = self.take()?;
+        if count <= COUNT_MAX { Ok(count) } else { Err(DecodeError::Count) }
+    }
+
+    pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
+        let counts = (0..self.group.updatable).map(|_| self.count());
+        let ts: Timestamp = counts.collect::<Result<_, _>>()?;
+        Ok(if self.ordered { ts.with(ReplicaId::SEQUENCER, self.count()?) } else { ts })
+    }
+
+    pub fn serial(&mut self) -> Result<Serial, DecodeError> {
+        Ok(Serial { incarnation: self.take()?, number: self.count()? })
+    }
+
+    pub fn request_id(&mut self) -> Result<RequestId, DecodeError> {
+        Ok(RequestId { front_end: FrontEndId(self.take()?), serial: self.serial()? })
+    }
+
+    pub fn update<S: Service>(&mut self, front_end: FrontEndId) -> Result<Update<S>, DecodeError> {
+        let id = RequestId { front_end, serial: self.serial()? };
+        let acknowledged = self.serial()?;
+        if acknowledged > id.serial {
+            return Err(DecodeError::Acknowledged);
+        }
+        Ok(Update { id, acknowledged, prev: self.timestamp()?, op: self.op::<S>()? })
+    }
+
+    pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
+        let (origin, seq) = (ReplicaId(self.take()?), self.count()?);
+        let front_end = FrontEndId(self.take()?);
+        let update = self.update(front_end)?;
+        self.made(origin, seq, update)
+    }
+
+    /// The record that a replica made of an update, if it can have made it.
+    pub fn made<S: Service>(
+        &mut self,
+        origin: ReplicaId,
+        seq: u64,
+        update: Update<S>,
+    ) -> Result<LogRecord<S>, DecodeError> {
+        // A record that depends on itself would be blocked forever.
+        let is_known = self.group.is_updatable(origin) || origin == ReplicaId::SEQUENCER;
+        if !is_known || seq <= update.prev.get(origin) {
+            return Err(DecodeError::Record);
+        }
+        let mut ts = update.prev.with(origin, seq);
+        if self.ordered && origin != ReplicaId::SEQUENCER {
+            let ordered = ts.ordered().checked_add(self.count()?).filter(|sum| *sum <= COUNT_MAX);
+            ts.set(ReplicaId::SEQUENCER, ordered.ok_or(DecodeError::Count)?);
+        }
+        Ok(LogRecord { origin, ts, update })
+    }
+
+    /// Records in ascending order, so that no handler meets one twice.
+    pub fn records<S: Service>(&mut self) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+        self.ascending(|reader, _| reader.record())
+    }
+
+    /// The same, each read by a function that gets the one before.
+    pub fn ascending<S: Service>(
+        &mut self,
+        read: impl Fn(&mut Self, Option<&LogRecord<S>>) -> Result<LogRecord<S>, DecodeError>,
+    ) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+        let count: u32 = self.take()?;
+        let mut records: Vec<Arc<LogRecord<S>>> = Vec::new();
+        for _ in 0..count {
+            let record = read(self, records.last().map(Arc::as_ref))?;
+            if records.last().is_some_and(|last| last.key() >= record.key()) {
+                return Err(DecodeError::Order);
+            }
+            records.push(Arc::new(record));
+        }
+        Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::{Store, StoreOp};
+
+    #[test]
+    fn what_an_update_and_its_record_take_is_known_before_they_are_written() {
+        for (n, key) in [(0, ""), (127, "a"), (1 << 20, "a longer one"), (COUNT_MAX, "last")] {
+            let serial = Serial { incarnation: n as u32, number: n };
+            let id = RequestId { front_end: FrontEndId(n), serial };
+            let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
+            let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
+            let update: Update<Store> = Update { id, acknowledged: serial, prev, op };
+            let mut out = Writer::default();
+            out.update(&update);
+            assert_eq!(update_bytes(&update), Ok(out.len()));
+            let ts = update.prev.with(ReplicaId(1), 4);
+            let record = LogRecord { origin: ReplicaId(1), ts, update };
+            let mut out = Writer::default();
+            out.record(&record);
+            assert_eq!(record_bytes(&record, false), Ok(out.len()));
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! The content of a datagram after its header, for each kind.
+
+use crate::runtime::{
+    ANSWER_PARTS_MAX, AnswerPart, COPY_BYTES_MAX, Codec, CopyPart, Packet, Proposal,
+    wire::codec::{DecodeError, Reader, Writer},
+    wire::status_payload::{read_status, write_status},
+    wire::{compact, sequencing},
+};
+use crate::{Gossip, LogRecord, Message, RequestId, Sender, Service};
+use std::sync::Arc;
+
+const KIND_UPDATE: u8 = 0;
+const KIND_UPDATE_REPLY: u8 = 1;
+const KIND_QUERY: u8 = 2;
+pub(in crate::runtime) const KIND_ANSWER: u8 = 3;
+const KIND_REFUSED: u8 = 4;
+const KIND_GOSSIP: u8 = 5;
+const KIND_PULL: u8 = 6;
+const KIND_TELL: u8 = 7;
+pub(in crate::runtime) const KIND_ANSWER_PART: u8 = 8;
+const KIND_ANSWER_TOO_LARGE: u8 = 9;
+const KIND_STATUS_REQUEST: u8 = 10;
+const KIND_STATUS: u8 = 11;
+const KIND_JOINING: u8 = 12;
+const KIND_KNOWN: u8 = 13;
+const KIND_COPY_REQUEST: u8 = 14;
+const KIND_COPY_PART: u8 = 15;
+const KIND_REPLACED: u8 = 16;
+const KIND_REJECTED: u8 = 17;
+const KIND_RESTORED: u8 = 18;
+const KIND_BACKUP_REQUEST: u8 = 19;
+const KIND_BACKUP_PART: u8 = 20;
+const KIND_SEQUENCING: u8 = 21;
+const KIND_DECIDED: u8 = 22;
+const KIND_LAST: u8 = KIND_DECIDED;
+
+/// The sender and receiver of a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) enum Direction {
+    BetweenReplicas,
+    ToReplica,
+    ToClient,
+}
+
+pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
+    match kind {
+        KIND_GOSSIP | KIND_PULL | KIND_SEQUENCING | KIND_JOINING | KIND_KNOWN => {
+            Some(Direction::BetweenReplicas)
+        }
+        KIND_COPY_REQUEST | KIND_COPY_PART | KIND_REPLACED | KIND_REJECTED | KIND_RESTORED => {
+            Some(Direction::BetweenReplicas)
+        }
+        KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
+            Some(Direction::ToReplica)
+        }
+        0..=KIND_LAST => Some(Direction::ToClient),
+        _ => None,
+    }
+}
+
+pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
+    match packet {
+        Packet::Message(Message::Update(_)) => KIND_UPDATE,
+        Packet::Message(Message::UpdateReply { decided: Some(_), .. }) => KIND_DECIDED,
+        Packet::Message(Message::UpdateReply { decided: None, .. }) => KIND_UPDATE_REPLY,
+        Packet::Message(Message::Query { .. }) => KIND_QUERY,
+        Packet::Message(Message::QueryReply { .. }) => KIND_ANSWER,
+        Packet::Message(Message::Refused { .. }) => KIND_REFUSED,
+        Packet::Message(Message::Gossip(_)) => KIND_GOSSIP,
+        Packet::Message(Message::Pull { .. }) => KIND_PULL,
+        Packet::Message(Message::Tell { .. }) => KIND_TELL,
+        Packet::Message(Message::Sequencing(_)) => KIND_SEQUENCING,
+        Packet::AnswerPart(_) => KIND_ANSWER_PART,
+        Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
+        // It is never sent. A request with data of another version of the service is read as this.
+        Packet::OtherVersion { .. } => KIND_QUERY,
+        Packet::StatusRequest => KIND_STATUS_REQUEST,
+        Packet::Status(_) => KIND_STATUS,
+        Packet::Joining { .. } => KIND_JOINING,
+        Packet::Known { .. } => KIND_KNOWN,
+        Packet::CopyRequest { .. } => KIND_COPY_REQUEST,
+        Packet::CopyPart(_) => KIND_COPY_PART,
+        Packet::BackupRequest { .. } => KIND_BACKUP_REQUEST,
+        Packet::BackupPart(_) => KIND_BACKUP_PART,
+        Packet::Restored(_) => KIND_RESTORED,
+        Packet::Replaced => KIND_REPLACED,
+        Packet::Rejected { .. } => KIND_REJECTED,
+    }
+}
+
+/// The kind in words, for counters.
+pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
+    match packet {
+        Packet::Message(message) => message.kind(),
+        Packet::AnswerPart(_) => "answer part",
+        Packet::AnswerTooLarge { .. } => "answer too large",
+        Packet::OtherVersion { .. } => "request of another version",
+        Packet::StatusRequest => "status request",
+        Packet::Status(_) => "status",
+        Packet::Joining { .. } => "joining",
+        Packet::Known { .. } => "known",
+        Packet::CopyRequest { .. } => "copy request",
+        Packet::CopyPart(_) => "copy part",
+        Packet::BackupRequest { .. } => "backup request",
+        Packet::BackupPart(_) => "backup part",
+        Packet::Restored(_) => "restored",
+        Packet::Replaced => "replaced",
+        Packet::Rejected { .. } => "rejected",
+    }
+}
+
+/// Reads the payload of this kind, if this sender may send it.
+pub(in crate::runtime) fn read<S: Service>(
+    codec: &Codec,
+    reader: &mut Reader<'_>,
+    sender: Sender,
+    kind: u8,
+) -> Result<Packet<S>, DecodeError> {
+    let message = match (kind, sender) {
+        (KIND_UPDATE, Sender::FrontEnd(front_end)) => {
+            let id = RequestId { front_end, serial: reader.clone().serial()? };
+            let update = match reader.update(front_end) {
+                Err(DecodeError::ServiceVersion) => {
+                    reader.remainder();
+                    return Ok(Packet::OtherVersion { id, types: reader.types::<S>() });
+                }
+                update => update?,
+            };
+            codec.admit(&update).map_err(|_| DecodeError::Unsendable)?;
+            Message::Update(update)
+        }
+        (KIND_QUERY, Sender::FrontEnd(front_end)) => {
+            let id = RequestId { front_end, serial: reader.serial()? };
+            let prev = reader.timestamp()?;
+            match reader.query::<S>() {
+                Err(DecodeError::ServiceVersion) => {
+                    reader.remainder();
+                    return Ok(Packet::OtherVersion { id, types: reader.types::<S>() });
+                }
+                query => Message::Query { id, prev, query: query? },
+            }
+        }
+        (KIND_TELL, Sender::FrontEnd(_)) => {
+            Message::Tell { ts: reader.timestamp()?, body: reader.remainder().to_vec() }
+        }
+        (KIND_STATUS_REQUEST, Sender::FrontEnd(_)) => return Ok(Packet::StatusRequest),
+        (KIND_UPDATE_REPLY, Sender::Replica(_)) => Message::UpdateReply {
+            id: reader.request_id()?,
+            ts: reader.timestamp()?,
+            decided: None,
+        },
+        (KIND_DECIDED, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            Message::UpdateReply { id, ts, decided: Some(reader.op::<S>()?) }
+        }
+        (KIND_ANSWER, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            Message::QueryReply { id, ts, answer: reader.answer::<S>()? }
+        }
+        (KIND_REFUSED, Sender::Replica(_)) => {
+            Message::Refused { id: reader.request_id()?, reason: reader.take()? }
+        }
+        (KIND_GOSSIP, Sender::Replica(_)) => Message::Gossip(read_gossip(codec, reader)?),
+        (KIND_SEQUENCING, Sender::Replica(_)) => Message::Sequencing(sequencing::read(reader)?),
+        (KIND_PULL, Sender::Replica(_)) => Message::Pull { replica_ts: reader.timestamp()? },
+        (KIND_ANSWER_PART, Sender::Replica(_)) => {
+            return read_part(reader).map(Packet::AnswerPart);
+        }
+        (KIND_ANSWER_TOO_LARGE, Sender::Replica(_)) => {
+            let (id, bytes) = (reader.request_id()?, reader.take()?);
+            return Ok(Packet::AnswerTooLarge { id, bytes });
+        }
+        (KIND_STATUS, Sender::Replica(_)) => return read_status(reader).map(Packet::Status),
+        (KIND_JOINING, Sender::Replica(_)) => {
+            return Ok(Packet::Joining { replica_ts: reader.timestamp()? });
+        }
+        (KIND_KNOWN, Sender::Replica(_)) => {
+            let (replica_ts, has_newest) = (reader.timestamp()?, reader.take()?);
+            let newest = if has_newest { Some(reader.request_id()?) } else { None };
+            return Ok(Packet::Known { replica_ts, newest });
+        }
+        (KIND_COPY_REQUEST, Sender::Replica(_)) => {
+            let (digest, offset) = (reader.array()?, reader.count()?);
+            return Ok(Packet::CopyRequest { digest, offset });
+        }
+        (KIND_COPY_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::CopyPart),
+        (KIND_BACKUP_REQUEST, Sender::FrontEnd(_)) => {
+            let (digest, offset) = (reader.array()?, reader.count()?);
+            return Ok(Packet::BackupRequest { digest, offset });
+        }
+        (KIND_BACKUP_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::BackupPart),
+        (KIND_RESTORED, Sender::Replica(_)) => {
+            let (backup, start) = (reader.take()?, reader.count()?);
+            let (agreed, asks) = (reader.take()?, reader.take()?);
+            return Ok(Packet::Restored(Proposal { backup, start, agreed, asks }));
+        }
+        (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
+        (KIND_REJECTED, Sender::Replica(_)) => {
+            return Ok(Packet::Rejected { why: reader.take()?, other: reader.take()? });
+        }
+        (0..=KIND_LAST, _) => return Err(DecodeError::Sender),
+        _ => return Err(DecodeError::Kind),
+    };
+    Ok(Packet::Message(message))
+}
+
+fn read_gossip<S: Service>(
+    codec: &Codec,
+    reader: &mut Reader<'_>,
+) -> Result<Gossip<S>, DecodeError> {
+    let (complete, asks) = (reader.take()?, reader.take()?);
+    let (ts, rows): (_, u16) = (reader.timestamp()?, reader.take()?);
+    if rows != 0 && rows != codec.group.replicas {
+        return Err(DecodeError::Table);
+    }
+    let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<Vec<_>, _>>()?;
+    // Nobody knows of more than he holds himself, or sends more than he claims.
+    if table.iter().any(|row| !ts.covers(row)) {
+        return Err(DecodeError::Table);
+    }
+    let log = compact::read_records(reader)?;
+    if log.iter().any(|record: &Arc<LogRecord<S>>| record.key().seq > ts.get(record.origin)) {
+        return Err(DecodeError::Record);
+    }
+    Ok(Gossip { log, ts, complete, asks, table, epoch: codec.group.epoch })
+}
+
+/// Writes the payload.
+pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
+    match packet {
+        Packet::Message(Message::Update(update)) => out.update(update),
+        Packet::Message(Message::UpdateReply { id, ts, decided }) => {
+            out.request_id(*id).timestamp(ts);
+            decided.iter().fold(out, |out, op| out.put(op))
+        }
+        Packet::Message(Message::Sequencing(message)) => sequencing::write(out, message),
+        Packet::Message(Message::Query { id, prev, query }) => {
+            out.serial(id.serial).timestamp(prev).put(query)
+        }
+        Packet::Message(Message::QueryReply { id, ts, answer }) => {
+            out.request_id(*id).timestamp(ts).put(answer)
+        }
+        Packet::Message(Message::Refused { id, reason }) => out.request_id(*id).put(reason),
+        Packet::Message(Message::Gossip(gossip)) => write_gossip(out, gossip),
+        Packet::Message(Message::Pull { replica_ts }) => out.timestamp(replica_ts),
+        Packet::Message(Message::Tell { ts, body }) => out.timestamp(ts).raw(body),
+        Packet::AnswerPart(AnswerPart { id, ts, part, parts, bytes }) => {
+            out.request_id(*id).timestamp(ts).put(part).put(parts).raw(bytes)
+        }
+        Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
+        Packet::StatusRequest => out,
+        Packet::OtherVersion { .. } => out,
+        Packet::Status(status) => write_status(out, status),
+        Packet::Joining { replica_ts } => out.timestamp(replica_ts),
+        Packet::Known { replica_ts, newest } => {
+            out.timestamp(replica_ts).put(&newest.is_some());
+            match newest {
+                Some(id) => out.request_id(*id),
+                None => out,
+            }
+        }
+        Packet::CopyRequest { digest, offset } | Packet::BackupRequest { digest, offset } => {
+            out.raw(digest).put(offset)
+        }
+        Packet::Restored(Proposal { backup, start, agreed, asks }) => {
+            out.put(backup).put(start).put(agreed).put(asks)
+        }
+        Packet::CopyPart(part) | Packet::BackupPart(part) => {
+            let CopyPart { digest, total, offset, last, bytes } = part;
+            out.raw(digest).put(total).put(offset).put(last).put(bytes)
+        }
+        Packet::Replaced => out,
+        Packet::Rejected { why, other } => out.put(why).put(other),
+    };
+}
+
+fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {
+    let Gossip { log, ts, complete, asks, table, .. } = gossip;
+    out.put(complete).put(asks).timestamp(ts).put(&(table.len() as u16));
+    for row in table {
+        out.timestamp(row);
+    }
+    compact::write_records(out, log)
+}
+
+fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
+    let (digest, total, offset) = (reader.array()?, reader.count()?, reader.count()?);
+    let (last, bytes): (_, Vec<u8>) = (reader.take()?, reader.take()?);
+    if total > COPY_BYTES_MAX || offset > total || bytes.len() as u64 > total - offset {
+        return Err(DecodeError::Count);
+    }
+    Ok(CopyPart { digest, total, offset, last, bytes })
+}
+
+fn read_part(reader: &mut Reader<'_>) -> Result<AnswerPart, DecodeError> {
+    let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+    let (part, parts): (u16, u16) = (reader.take()?, reader.take()?);
+    if parts > ANSWER_PARTS_MAX || part >= parts {
+        return Err(DecodeError::Count);
+    }
+    Ok(AnswerPart { id, ts, part, parts, bytes: reader.remainder().to_vec() })
+}

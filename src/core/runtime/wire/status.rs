@@ -1,0 +1,63 @@
+//! How a replica is, as operators see it.
+
+use crate::{
+    ReplicaId, Timestamp,
+    runtime::{Condition, Conflict, Level, LostPeer},
+};
+use serde::Serialize;
+
+/// The status of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct Status {
+    /// The updates that it has received.
+    pub replica_ts: Timestamp,
+    /// The updates that it has applied.
+    pub value_ts: Timestamp,
+    /// Up to where records have left its log.
+    pub discarded: Timestamp,
+    /// Records in the log.
+    pub log: u64,
+    /// Of these, how many wait for their past.
+    pub pending: u64,
+    /// Queries that are held back.
+    pub waiting: u64,
+    /// Identifiers in the executed table.
+    pub executed: u64,
+    /// Number of dropped datagrams, for any reason.
+    pub dropped: u64,
+    /// Of these, how many were of another version of the wire format or of the service.
+    pub other_versions: u64,
+    /// The meaning of its acknowledgements.
+    pub durability: Level,
+    /// How many replicas hold an update when it is acknowledged.
+    pub acknowledged_by: u16,
+    /// Its disk is full: it refuses updates.
+    pub full: bool,
+    /// Its log is full of records that an absent replica lacks: it refuses updates.
+    pub log_full: bool,
+    /// Whether it has refused an update within the last minute because its disk was full.
+    pub was_full: bool,
+    /// It has started, and refuses updates until its peers have answered.
+    pub joining: bool,
+    /// Updates that it recorded for front ends since it started.
+    pub updates: u64,
+    /// Queries that it answered since it started.
+    pub queries: u64,
+    /// How many of its updates each replica is not known to have, for the first
+    /// [`LAGS_MAX`](crate::runtime::LAGS_MAX) replicas.
+    pub lag: Vec<u32>,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// The first [`LOST_PEERS_MAX`](crate::runtime::LOST_PEERS_MAX) peers without contact.
+    pub lost: Vec<LostPeer>,
+    /// Peers that it refuses or that refuse it, within the last minute; at most
+    /// [`LAGS_MAX`](crate::runtime::LAGS_MAX).
+    pub conflicts: Vec<(ReplicaId, Conflict)>,
+}
+
+impl Status {
+    /// Whether it takes updates.
+    pub fn condition(&self) -> Condition {
+        Condition::of(self.joining, self.full, self.log_full)
+    }
+}

@@ -1,0 +1,88 @@
+//! The status of a replica as a datagram carries it.
+
+use crate::ReplicaId;
+use crate::runtime::{
+    Conflict, LAGS_MAX, LOST_PEERS_MAX, LostPeer, Status,
+    wire::codec::{DecodeError, Reader, Writer},
+};
+
+pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut Writer {
+    let Status { replica_ts, value_ts, discarded, .. } = status;
+    out.timestamp(replica_ts).timestamp(value_ts).timestamp(discarded);
+    let Status { log, pending, waiting, executed, dropped, other_versions, .. } = status;
+    out.put(&[*log, *pending, *waiting, *executed, *dropped, *other_versions]);
+    let Status { durability, acknowledged_by, full, joining, .. } = status;
+    out.put(durability).put(acknowledged_by).put(full).put(joining);
+    let Status { updates, queries, lag, .. } = status;
+    out.put(&[*updates, *queries]).put(&(lag.len() as u16));
+    for updates in lag {
+        out.put(updates);
+    }
+    out.put(&status.service_version).put(&status.log_full).put(&status.was_full);
+    out.put(&(status.lost.len() as u16));
+    for LostPeer { peer, seconds, obstacle } in &status.lost {
+        out.put(&peer.0).put(seconds).put(obstacle);
+    }
+    out.put(&(status.conflicts.len() as u16));
+    for (peer, conflict) in &status.conflicts {
+        out.put(&peer.0).put(conflict);
+    }
+    out
+}
+
+pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError> {
+    let (replica_ts, value_ts) = (reader.timestamp()?, reader.timestamp()?);
+    let discarded = reader.timestamp()?;
+    let [log, pending, waiting, executed, dropped, other_versions] = reader.take()?;
+    let (durability, acknowledged_by, full) = (reader.take()?, reader.take()?, reader.take()?);
+    let (joining, [updates, queries], lags) = (reader.take()?, reader.take()?, reader.take()?);
+    if lags > LAGS_MAX {
+        return Err(DecodeError::Count);
+    }
+    let lag = (0..lags).map(|_| reader.take()).collect::<Result<_, _>>()?;
+    let (service_version, log_full, was_full) = (reader.take()?, reader.take()?, reader.take()?);
+    let (lost, conflicts) = (read_lost(reader)?, read_conflicts(reader)?);
+    Ok(Status {
+        replica_ts,
+        value_ts,
+        discarded,
+        log,
+        pending,
+        waiting,
+        executed,
+        dropped,
+        other_versions,
+        durability,
+        acknowledged_by,
+        full,
+        log_full,
+        was_full,
+        joining,
+        updates,
+        queries,
+        lag,
+        service_version,
+        lost,
+        conflicts,
+    })
+}
+
+fn read_lost(reader: &mut Reader<'_>) -> Result<Vec<LostPeer>, DecodeError> {
+    let count: u16 = reader.take()?;
+    if count > LOST_PEERS_MAX {
+        return Err(DecodeError::Count);
+    }
+    let lost = |reader: &mut Reader<'_>| {
+        let (peer, seconds, obstacle) = (ReplicaId(reader.take()?), reader.take()?, reader.take()?);
+        Ok(LostPeer { peer, seconds, obstacle })
+    };
+    (0..count).map(|_| lost(reader)).collect()
+}
+
+fn read_conflicts(reader: &mut Reader<'_>) -> Result<Vec<(ReplicaId, Conflict)>, DecodeError> {
+    let count: u16 = reader.take()?;
+    if count > LAGS_MAX {
+        return Err(DecodeError::Count);
+    }
+    (0..count).map(|_| Ok((ReplicaId(reader.take()?), reader.take()?))).collect()
+}

@@ -1,0 +1,280 @@
+//! `chinwag update` and `chinwag query`.
+
+use crate::{Failure, config_with, output::program_name, stop_flag, with};
+use chinwag::{
+    FrontEndId, Order, Refusal, ReplicaId, Timestamp,
+    runtime::{
+        Acknowledged, ClientError, Config, Route, SessionError, SessionFile, SessionToken,
+        command::{Services, Syntax, WithService},
+        udp::{self, UdpClient},
+    },
+};
+use clap::Args;
+use serde_json::json;
+use std::{
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::atomic::Ordering,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How much of standard input is read. No update may be that long, so the rest makes no difference.
+const INPUT_BYTES_MAX: u64 = 64 << 10;
+
+/// How often to look whether another process has released a session file.
+const SESSION_POLL: Duration = Duration::from_millis(5);
+
+/// How often `watch` asks.
+const WATCH_EVERY: Duration = Duration::from_millis(100);
+
+/// Options of `chinwag update`, `query` and `watch`.
+#[derive(Args)]
+pub struct CallArgs {
+    /// The configuration of the cluster or of any of its replicas.
+    #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+    config: PathBuf,
+    /// The key ring, instead of the configuration's.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    keys: Option<PathBuf>,
+    /// Continue the session in this file, or start one in it. Its updates replace only values that the
+    /// session has seen, except for the first one: that one, and every update without a session, replaces all
+    /// values that the reachable replicas have.
+    #[arg(long)]
+    session: Option<PathBuf>,
+    /// Continue after the session with this token, which --json prints.
+    #[arg(long = "token", alias = "seen")]
+    seen: Option<String>,
+    /// Send the request to this replica only.
+    #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
+    at: Option<u16>,
+    /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
+    #[arg(long)]
+    fresh: bool,
+    /// How long to wait before giving up, in milliseconds.
+    #[arg(long, default_value_t = 10_000)]
+    timeout_ms: u64,
+    /// Print a JSON object. `token` contains the updates that the session has seen.
+    #[arg(long)]
+    json: bool,
+    /// Query only keys that begin with this.
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// Query only keys behind this one, which is the last of the page before.
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Query at most this number of keys.
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<u32>,
+    /// The request, for example `put door open`. `-` stands for the text on standard input. Put `--` before
+    /// other words that begin with `-` and are not numbers.
+    #[arg(allow_negative_numbers = true)]
+    words: Vec<String>,
+}
+
+/// What is asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// An update.
+    Update,
+    /// One answer.
+    Query,
+    /// Each new answer.
+    Watch,
+}
+
+/// Asks it.
+pub fn call<P: Services>(args: &CallArgs, kind: Kind) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let service = config.service.clone();
+    with::<P, _, _>(&args.config, &service, Call { args, config, kind })
+}
+
+struct Call<'a> {
+    args: &'a CallArgs,
+    config: Config,
+    kind: Kind,
+}
+
+impl WithService for Call<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { args, config, kind } = self;
+        let mut words = with_input(&args.words, io::stdin())?;
+        let limit = args.limit.map(|limit| limit.to_string());
+        let options = [("--prefix", &args.prefix), ("--after", &args.after), ("--limit", &limit)];
+        for (name, value) in options {
+            words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
+        }
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        let (op, query) = match kind {
+            Kind::Update => (Some(S::parse_update(&words).map_err(Failure::operator)?), None),
+            _ => (None, Some(S::parse_query(&words).map_err(Failure::operator)?)),
+        };
+        let (mut client, session) = session::<S>(args, &config)?;
+        let mut result = Ok(());
+        if let Some(op) = op {
+            result = result.and_then(|()| self::update(&mut client, op, args.json));
+        }
+        if let Some(query) = query {
+            if args.fresh {
+                client.synchronize().map_err(|error| failed(&error))?;
+            }
+            // Otherwise, a query directly after an update could miss it.
+            else if args.session.is_none() && args.seen.is_none() && args.at.is_none() {
+                client.catch_up().map_err(|error| failed(&error))?;
+            }
+            result = result.and_then(|()| match kind {
+                Kind::Watch => watch(&mut client, &query, args.json),
+                _ => self::query(&mut client, query, args.json),
+            });
+        }
+        if let Some(session) = session {
+            let saved = session.save(&client.token());
+            saved.map_err(|error| Failure::new(1, format!("done, but not kept: {error}")))?;
+        }
+        result
+    }
+}
+
+/// The words, with the text of `input` in the place of a `-`.
+fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, Failure> {
+    let mut words = words.to_vec();
+    let mut places = words.iter_mut().filter(|word| *word == "-");
+    let (Some(place), None) = (places.next(), places.next()) else { return Ok(words) };
+    place.clear();
+    let read = input.take(INPUT_BYTES_MAX).read_to_string(place);
+    read.map_err(|error| Failure::operator(format!("-: cannot read standard input: {error}")))?;
+    // The end of the last line is the shell's, not the value's.
+    if place.ends_with('\n') {
+        place.pop();
+    }
+    Ok(words)
+}
+
+fn update<S: Syntax>(client: &mut UdpClient<S>, op: S::Op, as_json: bool) -> Result<(), Failure> {
+    let Acknowledged { id, ts } = client.update(op.clone()).map_err(|error| failed(&error))?;
+    // The update is recorded, so an error of this query does not matter.
+    let answer = S::afterthought(&op).and_then(|query| client.query(query).ok());
+    let remark = answer.and_then(|answer| S::remark(&op, &answer));
+    let position = (S::order(&op) != Order::Causal).then(|| ts.ordered());
+    match (as_json, position) {
+        (true, _) => {
+            let token = client.token();
+            let done = json!({
+                "id": id, "ts": ts, "position": position, "remark": remark, "token": token
+            });
+            println!("{done}");
+        }
+        (false, Some(position)) => println!("recorded at {ts:?}, position {position}"),
+        (false, None) => println!("recorded at {ts:?}"),
+    }
+    if let Some(remark) = remark.filter(|_| !as_json) {
+        eprintln!("{}: {remark}", program_name());
+    }
+    Ok(())
+}
+
+fn query<S: Syntax>(
+    client: &mut UdpClient<S>,
+    query: S::Query,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let (mut next, mut is_first) = (Some(query), true);
+    while let Some(query) = next {
+        let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
+        match as_json {
+            true => println!("{}", json!({ "answer": answer, "token": client.token() })),
+            // Not a line of output, which would be a value.
+            false if S::is_nothing(&answer) && is_first => {
+                eprintln!("{}: nothing is there", program_name())
+            }
+            false if S::is_nothing(&answer) => {}
+            false => println!("{}", S::render(&answer)),
+        }
+        (next, is_first) = (S::next_page(&query, &answer), false);
+    }
+    Ok(())
+}
+
+/// Asks again and again until the process is asked to stop, and prints each answer that differs from the
+/// last one.
+fn watch<S: Syntax>(
+    client: &mut UdpClient<S>,
+    query: &S::Query,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let (stop, mut last) = (stop_flag()?, None);
+    while !stop.load(Ordering::Relaxed) {
+        let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
+        if last.as_ref() != Some(&answer) {
+            match as_json {
+                true => println!("{}", json!({ "answer": answer, "token": client.token() })),
+                false => println!("{}", S::render(&answer)),
+            }
+            last = Some(answer);
+        }
+        thread::sleep(WATCH_EVERY);
+    }
+    Ok(())
+}
+
+fn failed(error: &ClientError) -> Failure {
+    let code = match error {
+        ClientError::OutcomeUnknown { .. } => 3,
+        ClientError::TooLarge(_) => 2,
+        ClientError::DependencyUnavailable(_) | ClientError::Refused(Refusal::Restored) => 6,
+        _ => 1,
+    };
+    Failure::new(code, error)
+}
+
+fn session<S: Syntax>(
+    args: &CallArgs,
+    config: &Config,
+) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
+    let fresh = udp::random_front_end().map_err(|error| Failure::new(1, error))?;
+    let (name, seen, file) = match &args.session {
+        None => ((fresh, 0), config.group().zero(), None),
+        Some(path) => {
+            let patience = Duration::from_millis(args.timeout_ms);
+            let (file, seen) = open_session(path, fresh, config, patience)?;
+            ((file.front_end(), file.incarnation()), seen, Some(file))
+        }
+    };
+    let give_up = Duration::from_millis(args.timeout_ms);
+    let mut client = udp::connect(config, name, seen, give_up).map_err(Failure::operator)?;
+    if let Some(token) = &args.seen {
+        let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
+        joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
+    }
+    if let Some(at) = args.at {
+        if at >= config.group().replicas {
+            let most = config.group().replicas - 1;
+            return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
+        }
+        client.set_route(Route::Only(ReplicaId(at)));
+    }
+    Ok((client, file))
+}
+
+/// Opens a session file, and waits while other processes use it.
+fn open_session(
+    path: &Path,
+    fresh: FrontEndId,
+    config: &Config,
+    patience: Duration,
+) -> Result<(SessionFile, Timestamp), Failure> {
+    let start = Instant::now();
+    loop {
+        match SessionFile::open(path, fresh, config.codec(), &config.earlier_codecs()) {
+            Err(SessionError::InUse) if start.elapsed() < patience => thread::sleep(SESSION_POLL),
+            Err(error) => {
+                let code = if matches!(error, SessionError::InUse) { 1 } else { 2 };
+                return Err(Failure::new(code, format!("{}: {error}", path.display())));
+            }
+            Ok(opened) => return Ok(opened),
+        }
+    }
+}

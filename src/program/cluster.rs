@@ -1,0 +1,314 @@
+//! A cluster on this machine, each replica a process.
+
+use crate::{Failure, keys, live, output::program_name, read_config, stop_flag};
+use chinwag::{
+    Group, ReplicaId,
+    runtime::{
+        Clock, Config, REPLICAS_MAX, ReplicaConfig, UPDATABLE_MAX,
+        command::Services,
+        create_private_directory, replace_file,
+        udp::{self, SystemClock},
+    },
+};
+use clap::Args;
+use serde_json::{Value, json};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+/// How long a replica that was asked to stop may take.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+
+/// The key ring that is made with a new cluster, although it is on loopback: other users of the machine are
+/// there too.
+const KEYS: &str = "keys.toml";
+
+/// Replicas of a new cluster by default.
+const REPLICAS: u16 = 3;
+
+/// Options of `chinwag cluster`.
+#[derive(Args)]
+pub struct ClusterArgs {
+    /// Number of replicas that accept updates. The default is 3, or the number in an existing cluster.
+    #[arg(long)]
+    replicas: Option<u16>,
+    /// Number of additional read-only replicas.
+    #[arg(long)]
+    read_only: Option<u16>,
+    /// The service, if this program has several. The default is that of an existing cluster, or the
+    /// first one.
+    #[arg(long)]
+    service: Option<String>,
+    /// Directory for configurations and data. An existing cluster in it continues.
+    #[arg(long, default_value = "chinwag-cluster")]
+    dir: PathBuf,
+    /// Record every step of every replica in this directory, for `check conformance`.
+    #[arg(long, value_name = "DIR")]
+    record: Option<PathBuf>,
+    /// The port for the HTTP API of replica 0. Further replicas get the following ports. The default are free
+    /// ports. Only for a new cluster.
+    #[arg(long, value_name = "PORT")]
+    api: Option<u16>,
+    /// Serve a web page on this machine that shows the cluster live.
+    #[arg(long)]
+    watch: bool,
+    /// Print a JSON object when all processes have started.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs it until asked to stop.
+pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
+    let stop = stop_flag()?;
+    let configs = cluster_configs::<P>(args)?;
+    let io = |error: io::Error| Failure::new(1, error);
+    let program = std::env::current_exe().map_err(io)?;
+    let mut children: Vec<(ReplicaId, Child)> = Vec::new();
+    for (id, path) in &configs {
+        let mut command = Command::new(&program);
+        // The pipe closes when this process ends for any reason, and the replica then stops, too.
+        command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
+        let data = read_config(path)?.replica.map(|replica| replica.data_dir);
+        if !data.unwrap_or_default().join("identity").exists() {
+            command.arg("--init");
+        }
+        if let Some(directory) = &args.record {
+            command.arg("--record").arg(directory);
+        }
+        children.push((*id, command.spawn().map_err(io)?));
+    }
+    let main = args.dir.join("cluster.toml");
+    let main = main.canonicalize().map_err(io)?;
+    let watch = match args.watch {
+        true => Some(live::serve(&main).map_err(io)?),
+        false => None,
+    };
+    match args.json {
+        true => {
+            let mut started = started(&main, &configs, &children)?;
+            if let Some(at) = watch {
+                started["watch"] = json!(format!("http://{at}/"));
+            }
+            println!("{started}");
+        }
+        false => {
+            println!(
+                "{} replicas, each a process; Ctrl-C stops them. In another terminal:",
+                children.len()
+            );
+            println!("  export CHINWAG_CONFIG={}", main.display());
+            let program = program_name();
+            println!("  {program} status");
+            println!("  {program} top");
+            // In the cluster's directory, so that both are deleted together.
+            let session = main.with_file_name("me");
+            let (update, query) = example(&read_config(&main)?.service);
+            println!("  {program} update --session {} {update}", session.display());
+            println!("  {program} query --session {} {query}", session.display());
+            let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
+            let replica = first.and_then(|config| config.replica);
+            if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
+                println!("HTTP API: http://{at}/v1/");
+            }
+            if let Some(at) = watch {
+                println!("In a browser: http://{at}/");
+            }
+        }
+    }
+    supervise(&mut children, &args.dir, &stop)?;
+    match stop.load(Ordering::Relaxed) {
+        true => Ok(()),
+        false => Err(Failure::new(1, nobody_left(args, children.len()))),
+    }
+}
+
+/// Prints the running processes as JSON.
+fn started(
+    main: &Path,
+    configs: &[(ReplicaId, PathBuf)],
+    children: &[(ReplicaId, Child)],
+) -> Result<Value, Failure> {
+    let replica = |((replica, path), (_, child)): (&(ReplicaId, PathBuf), &(_, Child))| {
+        let config = read_config(path)?;
+        let http = config.replica.as_ref().and_then(ReplicaConfig::http_address);
+        let api = config.replica.as_ref().and_then(ReplicaConfig::api_address);
+        Ok(json!({
+            "replica": replica.0,
+            "address": config.replicas[replica.index()],
+            "http": http.map(|address| address.to_string()),
+            "api": api.map(|address| format!("http://{address}/v1")),
+            "pid": child.id(),
+        }))
+    };
+    let replicas =
+        configs.iter().zip(children).map(replica).collect::<Result<Vec<_>, Failure>>()?;
+    Ok(json!({ "config": main, "replicas": replicas }))
+}
+
+fn example(service: &str) -> (&'static str, &'static str) {
+    match service {
+        "counter" => ("add 5", "value"),
+        "set" => ("add milk", "elements"),
+        "board" => ("post 'Lost: my dog'", "posts"),
+        "bank" => ("deposit 100", "balance"),
+        "kv" => ("put door open", "get door"),
+        _ => ("'UPDATE AS JSON'", "'QUERY AS JSON'"),
+    }
+}
+
+fn nobody_left(args: &ClusterArgs, count: usize) -> String {
+    let dir = args.dir.display();
+    format!(
+        "all {count} replicas have ended, each as it says above. What they acknowledged is in {dir}: \
+         `chinwag cluster --dir {dir}` serves it again"
+    )
+}
+
+/// Explains the end of a replica process, and how to start it again.
+fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
+    let why = match status.code() {
+        None => "killed".to_string(),
+        Some(0) => "asked to stop".to_string(),
+        Some(2) => "something must be mended first, as it said".to_string(),
+        Some(4) => "its disk failed, as it said".to_string(),
+        Some(5) => "it had lost state that its peers know of; see docs/operations.md".to_string(),
+        Some(_) => "as it said".to_string(),
+    };
+    let config = dir.join(format!("rm{}.toml", replica.0));
+    let again = format!("`chinwag serve --config {}` starts it again", config.display());
+    format!("{replica:?}: ended ({status}): {why}. {again}")
+}
+
+/// Waits until asked to stop, or until nobody is left. Then asks the children to.
+fn supervise(
+    children: &mut [(ReplicaId, Child)],
+    dir: &Path,
+    stop: &AtomicBool,
+) -> Result<(), Failure> {
+    let mut gone = vec![false; children.len()];
+    while !stop.load(Ordering::Relaxed) && gone.contains(&false) {
+        for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
+            if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
+                eprintln!("{}", epitaph(*replica, dir, status));
+                *gone = true;
+            }
+        }
+        std::thread::sleep(udp::STOP_POLL);
+    }
+    // Not by signals: the system can give the process ID of a replica that ended to another process.
+    children.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
+    let clock = SystemClock::default();
+    for (replica, child) in children {
+        while child.try_wait().is_ok_and(|status| status.is_none()) {
+            if clock.now() > STOP_WITHIN {
+                eprintln!("{replica:?}: does not stop; killed");
+                let _ = child.kill();
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    Ok(())
+}
+
+/// The members' configuration files: those that are there, or new ones on free ports of loopback.
+fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, Failure> {
+    let main = args.dir.join("cluster.toml");
+    let paths = |group: Group| {
+        group.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
+    };
+    if main.exists() {
+        let found = read_config(&main)?;
+        if let Some(wanted) = args.service.as_ref().filter(|wanted| **wanted != found.service) {
+            let there = format!("{}: serves {}", main.display(), found.service);
+            return Err(Failure::operator(format!(
+                "{there}, not {wanted}. Name another --dir or that --service"
+            )));
+        }
+        let group = found.group();
+        let there = [group.updatable, group.replicas - group.updatable];
+        for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
+            if let Some(wanted) =
+                wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
+            {
+                return Err(Failure::operator(format!(
+                    "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
+                     the number",
+                    main.display()
+                )));
+            }
+        }
+        return Ok(paths(group));
+    }
+    let io = |error: io::Error| Failure::operator(format!("{}: {error}", args.dir.display()));
+    let names = P::names();
+    let service = args.service.as_deref().unwrap_or(names[0]);
+    if !names.contains(&service) {
+        return Err(Failure::operator(format!("--service: use one of {}", names.join(", "))));
+    }
+    let count = size(args)?;
+    create_private_directory(&args.dir).map_err(io)?;
+    let addresses = udp::free_addresses(count).map_err(io)?;
+    let http = free_http(2 * count).map_err(io)?;
+    let ring = keys::new_ring().map_err(Failure::operator)?;
+    ring.write(&args.dir.join(KEYS)).map_err(Failure::operator)?;
+    let mut config = Config {
+        // Drawn for each cluster, so that a session file of an earlier one is recognised.
+        cluster: format!("local-{:08x}", getrandom::u32().map_err(Failure::operator)?),
+        service: service.into(),
+        replicas: addresses.iter().map(SocketAddr::to_string).collect(),
+        replaced: Vec::new(),
+        updatable: Some(args.replicas.unwrap_or(REPLICAS)),
+        keys: Some(KEYS.into()),
+        replica: None,
+        client: Default::default(),
+    };
+    let write = |path: &Path, config: &Config| {
+        let text = toml::to_string(config).expect("a configuration can be written");
+        Config::parse(path, &text).map_err(Failure::operator)?;
+        replace_file(path, text.as_bytes()).map_err(io)
+    };
+    let paths = paths(config.group());
+    for (id, path) in &paths {
+        let api = match args.api {
+            Some(first) => first.saturating_add(id.0).to_string(),
+            None => http[usize::from(count) + id.index()].to_string(),
+        };
+        let (http, api) = (Some(http[id.index()].to_string()), Some(api));
+        let replica = ReplicaConfig::new(id.0, format!("{id:?}").into());
+        config.replica = Some(ReplicaConfig { http, api, ..replica });
+        write(path, &config)?;
+    }
+    config.replica = None;
+    write(&main, &config)?;
+    Ok(paths)
+}
+
+/// Where a replica's configuration is, in the directory of the cluster's.
+pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
+    main.with_file_name(format!("{id:?}.toml"))
+}
+
+/// Addresses on loopback where nobody listened a moment ago.
+fn free_http(count: u16) -> io::Result<Vec<SocketAddr>> {
+    let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+    let listeners = (0..count).map(bind).collect::<io::Result<Vec<_>>>()?;
+    listeners.iter().map(TcpListener::local_addr).collect()
+}
+
+/// Returns the number of replicas, if it is valid.
+fn size(args: &ClusterArgs) -> Result<u16, Failure> {
+    let (replicas, read_only) = (args.replicas.unwrap_or(REPLICAS), args.read_only.unwrap_or(0));
+    if !(1..=UPDATABLE_MAX).contains(&replicas.into()) {
+        return Err(Failure::operator(format!("--replicas: use 1 to {UPDATABLE_MAX}")));
+    }
+    let most = REPLICAS_MAX - usize::from(replicas);
+    if usize::from(read_only) > most {
+        return Err(Failure::operator(format!("--read-only: use 0 to {most}")));
+    }
+    Ok(replicas + read_only)
+}

@@ -1,0 +1,179 @@
+//! `chinwag verify` and `chinwag dump`: a data directory as it lies there.
+
+use crate::{Failure, backup, unknown_service};
+use chinwag::{
+    Change, Replica,
+    runtime::{
+        Inspection,
+        command::{Services, Syntax, WithService},
+        inspect,
+    },
+};
+use clap::Args;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The end of the help of both.
+pub const EXIT_CODES: &str = "Exit codes:
+  0  it is sound; a torn end, of which nobody was told, is dropped at the next start
+  1  it is damaged: the replica does not start from it
+  2  it cannot be looked at: not a data directory, in use, or of another version";
+
+/// Options of `chinwag verify` and `chinwag dump`.
+#[derive(Args)]
+pub struct DirectoryArgs {
+    /// The data directory, or a backup. No replica may be using the directory. It is not changed.
+    directory: PathBuf,
+    /// Print JSON objects, one per line.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Says whether a directory is sound.
+pub fn verify<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
+    look::<P>(args, false)
+}
+
+/// Says all that is in a directory, as far as it can be read.
+pub fn dump<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
+    look::<P>(args, true)
+}
+
+fn look<P: Services>(args: &DirectoryArgs, all: bool) -> Result<(), Failure> {
+    if args.directory.is_file() {
+        return backup::look::<P>(&args.directory, args.json, all);
+    }
+    let found = inspect(&args.directory).map_err(Failure::operator)?;
+    let name = found.identity.service.clone();
+    let unknown = || Failure::operator(unknown_service::<P>(&name));
+    let look = Look { found, json: args.json, all };
+    P::with(&name, look).unwrap_or_else(|| Err(unknown()))
+}
+
+struct Look {
+    found: Inspection,
+    json: bool,
+    all: bool,
+}
+
+impl WithService for Look {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { found, json, all } = self;
+        self::print(json, "directory", &summary(&found), || words(&found));
+        if all {
+            dump_all::<S>(&found, json)?;
+        }
+        if let Some(damage) = &found.damage {
+            return Err(Failure::new(1, damage));
+        }
+        let replica = found.replica::<S>().map_err(|error| Failure::new(1, error))?;
+        tell(&replica, json, all);
+        Ok(())
+    }
+}
+
+/// Prints the content of an intact replica.
+pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
+    self::print(json, "replica", &of_replica(replica, all), || {
+        format!(
+            "sound: holds {:?}, reflects {:?}, {} records in the log, {} identifiers",
+            replica.replica_ts(),
+            replica.value_ts(),
+            replica.log().len(),
+            replica.executed().len()
+        )
+    });
+    if all && !json {
+        println!("value {:?}", replica.value());
+    }
+}
+
+fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
+    for batch in &found.batches {
+        let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
+        let (sequence, offset) = (batch.sequence, batch.offset);
+        let value = json!({ "number": sequence, "offset": offset, "changes": changes });
+        print(json, "batch", &value, || {
+            let mut lines = vec![format!("batch {sequence} at byte {offset}")];
+            lines.extend(changes.iter().flat_map(describe));
+            lines.join("\n")
+        });
+    }
+    Ok(())
+}
+
+fn describe<S: Syntax>(change: &Change<S>) -> Vec<String> {
+    let (first, records) = match change {
+        Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
+        Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),
+        Change::Join { view } => (format!("join {view:?}"), &[][..]),
+        Change::RaiseBarrier { position } => (format!("barrier at {position}"), &[][..]),
+        Change::Accept { proposal } => {
+            (format!("accept under {:?}", proposal.ballot), &proposal.records[..])
+        }
+    };
+    let records = records.iter().map(|record| format!("    {record:?}"));
+    [format!("  {first}")].into_iter().chain(records).collect()
+}
+
+fn summary(found: &Inspection) -> Value {
+    let identity = &found.identity;
+    json!({
+        "cluster": identity.cluster,
+        "cluster_id": identity.cluster_id.to_string(),
+        "service": identity.service,
+        "replica": identity.replica.0,
+        "replicas": identity.group.replicas,
+        "updatable": identity.group.updatable,
+        "image": found.image.as_ref().map(|(number, image)| {
+            json!({ "number": number, "bytes": image.len() })
+        }),
+        "batches": found.batches.len(),
+        "last_batch": found.batches.last().map(|batch| batch.sequence),
+        "torn_bytes": found.torn_bytes,
+        "damage": found.damage.as_ref().map(ToString::to_string),
+    })
+}
+
+fn words(found: &Inspection) -> String {
+    let image = match &found.image {
+        None => "no readable checkpoint".into(),
+        Some((_, image)) if image.is_empty() => "no checkpoint yet".into(),
+        Some((number, image)) => format!("checkpoint {number} of {} bytes", image.len()),
+    };
+    let batches = match (found.batches.first(), found.batches.last()) {
+        (Some(first), Some(last)) => {
+            format!("batches {} to {} in the journal", first.sequence, last.sequence)
+        }
+        _ => "no batch in the journal".into(),
+    };
+    let torn = found.torn_bytes;
+    format!("{}\n{image}, {batches}, {torn} bytes of a torn end", found.identity.describe())
+}
+
+fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
+    let mut value = json!({
+        "replica_ts": replica.replica_ts(),
+        "value_ts": replica.value_ts(),
+        "discarded": replica.discarded(),
+        "log": replica.log().len(),
+        "executed": replica.executed().len(),
+    });
+    if all {
+        value["log"] = json!(replica.log().collect::<Vec<_>>());
+        value["executed"] = json!(replica.executed().iter().collect::<Vec<_>>());
+        // Some values have keys that JSON does not have.
+        let debug = || Value::String(format!("{:?}", replica.value()));
+        value["value"] = serde_json::to_value(replica.value()).unwrap_or_else(|_| debug());
+    }
+    value
+}
+
+pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
+    match as_json {
+        true => println!("{}", json!({ kind: value })),
+        false => println!("{}", words()),
+    }
+}

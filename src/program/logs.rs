@@ -1,0 +1,83 @@
+//! Where the log of a replica goes, and how it looks.
+
+use crate::{Failure, log_writer::LogWriter};
+use clap::{Args, ValueEnum};
+use sd_notify::NotifyState;
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    io::{self, IsTerminal},
+    sync::OnceLock,
+};
+use tracing_subscriber::{
+    Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt,
+};
+
+static WRITER: OnceLock<LogWriter> = OnceLock::new();
+
+/// How the log looks.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// An object a line.
+    Json,
+}
+
+/// The log, which goes to standard error.
+#[derive(Args)]
+pub struct LogArgs {
+    /// Log level: error, warn, info, debug (kind and size of each datagram) or off; or `target=level,..`.
+    #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
+    log: String,
+    /// How the log looks.
+    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_enum, default_value = "text")]
+    log_format: LogFormat,
+}
+
+impl LogArgs {
+    /// Starts logging.
+    pub fn start(&self) -> Result<(), Failure> {
+        let filter: Targets = self.log.parse().map_err(|error| {
+            let levels = "error, warn, info, debug, trace or off";
+            Failure::operator(format!("--log: {:?}: {error}; use {levels}", self.log))
+        })?;
+        let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let writer = LogWriter::start(io::stderr()).map_err(|error| Failure::new(1, error))?;
+        let writer = WRITER.get_or_init(|| writer);
+        let layer =
+            fmt::layer().with_writer(|| writer.clone()).with_ansi(colour).with_target(false);
+        let registry = tracing_subscriber::registry();
+        match self.log_format {
+            LogFormat::Text => registry.with(layer.with_filter(filter)).init(),
+            LogFormat::Json => {
+                registry.with(layer.json().flatten_event(true).with_filter(filter)).init();
+            }
+        }
+        std::panic::set_hook(Box::new(|panic| {
+            let backtrace = Backtrace::capture();
+            match backtrace.status() {
+                BacktraceStatus::Captured => tracing::error!("{panic}\n{backtrace}"),
+                _ => tracing::error!("{panic}"),
+            }
+            finish();
+        }));
+        Ok(())
+    }
+}
+
+/// Waits until the log is written, if that is possible soon.
+pub fn finish() {
+    WRITER.get().map(LogWriter::finish);
+}
+
+/// Is there a log?
+pub fn are_on() -> bool {
+    tracing::dispatcher::has_been_set()
+}
+
+/// Tells systemd, if it wants to be told.
+pub fn tell_supervisor(state: &NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
+        tracing::warn!("NOTIFY_SOCKET: {error}");
+    }
+}

@@ -1,0 +1,64 @@
+//! Lines to standard output that outlive their reader.
+
+use crate::Failure;
+use clap::{Command, builder::StyledStr};
+use std::{
+    fmt,
+    io::{ErrorKind, Write},
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
+
+/// The name in our texts, which is that of the ready-made program.
+const NAME: &str = "chinwag";
+
+/// Returns the name by which this program was started.
+pub fn program_name() -> &'static str {
+    static FOUND: OnceLock<String> = OnceLock::new();
+    FOUND.get_or_init(|| {
+        let path = std::env::args_os().next().map(PathBuf::from);
+        let name = path.as_deref().and_then(Path::file_stem).map(|name| name.to_string_lossy());
+        name.map_or(NAME.into(), Into::into)
+    })
+}
+
+/// The text with this program's name in the commands that it recommends, such as `chinwag doctor`.
+pub fn named(text: &str) -> String {
+    text.replace("`chinwag ", &format!("`{} ", program_name()))
+}
+
+/// The command line with this program's name in its help.
+pub fn with_program_name(command: Command) -> Command {
+    if program_name() == NAME {
+        return command;
+    }
+    with_name(command.name(program_name()))
+}
+
+fn with_name(mut command: Command) -> Command {
+    let ours = |text: &StyledStr| {
+        text.to_string().replace(&format!("{NAME} "), &format!("{} ", program_name()))
+    };
+    if let Some(text) = command.get_after_help().map(ours) {
+        command = command.after_help(text);
+    }
+    let names: Vec<_> = command.get_subcommands().map(|c| c.get_name().to_owned()).collect();
+    names.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_name))
+}
+
+static PROBLEM: OnceLock<String> = OnceLock::new();
+
+/// Writes a line. If it cannot be, [`check`] says so at the end, unless it is that nobody reads on.
+pub fn line(to: &mut impl Write, text: fmt::Arguments<'_>) {
+    match writeln!(to, "{text}") {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            let _ = PROBLEM.set(format!("done, but the output is not whole: {error}"));
+        }
+        _ => {}
+    }
+}
+
+/// Was everything written that somebody would have read?
+pub fn check() -> Result<(), Failure> {
+    PROBLEM.get().map_or(Ok(()), |problem| Err(Failure::new(1, problem)))
+}

@@ -1,0 +1,25 @@
+//! Tests of running replicas: processes, sockets and disks.
+#![cfg(feature = "program")]
+
+#[path = "common/openmetrics.rs"]
+mod openmetrics;
+#[path = "common/processes.rs"]
+mod processes;
+
+mod async_client;
+mod bench;
+mod cli;
+mod dependency;
+mod embedded;
+mod failures;
+mod live;
+mod maelstrom;
+mod observability;
+mod operating;
+mod ordered;
+mod replace;
+mod secure;
+mod subscriptions;
+mod trace;
+mod udp;
+mod upgrade;

@@ -1,0 +1,94 @@
+//! The behaviour of a replica with a full disk, and its recovery.
+
+use super::*;
+use chinwag::{Gossip, LogRecord, Refusal, Update, runtime::SPACE_RETRY_EVERY};
+use std::sync::Arc;
+
+/// Room for the reserve, one extent of the journal and a little more.
+const SPACE: usize = 8_700;
+
+/// Sends updates, beginning with this number, until the replica rejects one for lack of space. Returns the
+/// number of that update.
+fn fill(host: &mut DiskHost, now: Duration, first: u64) -> u64 {
+    for number in first.. {
+        let packet = send(host, now, &update(number)).unwrap().swap_remove(0).1;
+        if !is_reply(&packet) {
+            let refused = Message::Refused { id: request(number), reason: Refusal::DiskFull };
+            assert_eq!(packet, Packet::Message(refused));
+            return number;
+        }
+    }
+    unreachable!("a disk is not endless")
+}
+
+/// Returns gossip of a peer with this replica timestamp and these records.
+fn gossip(from: u16, held: [u64; 2], log: Vec<Arc<LogRecord<Counter>>>) -> Vec<u8> {
+    let ts = Timestamp::from_iter(held);
+    let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
+    let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
+    codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap()
+}
+
+#[test]
+fn full_disk_refuses_updates_until_there_is_space() {
+    let mut host = on_disk(Durability::Fsync);
+    host.storage_mut().disk().space = Some(SPACE);
+
+    let refused = fill(&mut host, MS, 1);
+    let was_full = host.status().full;
+    let repeated = send(&mut host, MS, &update(1)).unwrap().swap_remove(0).1;
+    let answered = send(&mut host, MS, &query(1_000)).unwrap().swap_remove(0).1;
+    host.storage_mut().disk().space = None;
+    let told = tick(&mut host, MS + SPACE_RETRY_EVERY);
+
+    assert!(refused > 10 && was_full);
+    assert!(is_reply(&repeated), "it is there already");
+    let Packet::Message(Message::QueryReply { answer, .. }) = answered else { panic!("no answer") };
+    assert_eq!(answer, i128::from(refused) - 1);
+    assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "it is mute");
+    assert!(!host.status().full, "it goes on although no update has come");
+    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
+    assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
+}
+
+#[test]
+fn gossip_is_taken_although_the_disk_is_full() {
+    let mut host = on_disk(Durability::Fsync);
+    host.storage_mut().disk().space = Some(SPACE);
+    let refused = fill(&mut host, MS, 1);
+
+    let (id, prev) = (request(9_999), GROUP.zero());
+    let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: 1 };
+    let record = LogRecord { origin: ReplicaId(1), ts: prev.with(ReplicaId(1), 1), update };
+    send(&mut host, MS, &gossip(1, [0, 1], vec![Arc::new(record)])).unwrap();
+
+    assert_eq!(durable(&mut host), Timestamp::from_iter([refused - 1, 1]));
+}
+
+#[test]
+fn disk_that_the_log_filled_drains_when_absent_replicas_return() {
+    let mut host = on_disk(Durability::Fsync);
+    host.storage_mut().disk().space = Some(SPACE);
+    let refused = fill(&mut host, MS, 1);
+
+    for peer in [1, 2] {
+        send(&mut host, MS, &gossip(peer, [refused - 1, 0], Vec::new())).unwrap();
+    }
+    tick(&mut host, MS + SPACE_RETRY_EVERY);
+
+    assert_eq!((host.status().log, host.status().full), (0, false));
+    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
+    assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
+}
+
+#[test]
+fn a_checkpoint_that_finds_no_space_is_put_off() {
+    let mut host = on_disk(Durability::Fsync);
+    send(&mut host, MS, &update(1)).unwrap();
+    host.storage_mut().disk().space = Some(0);
+    let full = host.checkpoint();
+    assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
+    host.storage_mut().disk().space = Some(SPACE);
+    assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[0].1));
+    assert_eq!(durable(&mut host).get(ReplicaId(0)), 2);
+}

@@ -1,0 +1,23 @@
+//! Tests of the library in one process. They start no other processes and take hardly any real time.
+
+mod common;
+#[path = "common/hosts.rs"]
+mod hosts;
+
+mod corpus;
+mod disk;
+mod durability;
+mod faults;
+mod inductive;
+mod journal;
+mod lies;
+mod migration;
+mod pacing;
+mod protocol;
+mod scenarios;
+mod schedules;
+mod seed;
+mod services;
+mod tidy;
+mod timestamps;
+mod wire;

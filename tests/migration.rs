@@ -1,0 +1,243 @@
+//! Types that change while their data is on disk. Each change works, or the program rejects it before it
+//! modifies any data.
+
+use chinwag::{
+    AppliedUpdate, FrontEndId, Group, Message, MigrateFrom, Migrations, Refusal, ReplicaId,
+    RequestId, Sender, Serial, Service, ServiceTypes, Update,
+    runtime::{
+        ClientError, Config, DecodeError, FileStorage, Host, HostConfig, HostError, Input,
+        Obstacle, Packet, ReplicaConfig, StorageError, replacement, udp,
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{path::Path, time::Duration};
+
+/// Defines a service whose value is the list of its operations.
+macro_rules! service {
+    ($module:ident $version:literal { $($variant:tt)* } $($field:ident)? => $($migrations:tt)*) => {
+        mod $module {
+            use super::*;
+
+            #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+            pub enum Op { $($variant)* }
+
+            #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+            pub struct List {
+                pub ops: Vec<Op>,
+                $(pub $field: bool,)?
+            }
+
+            impl Service for List {
+                const NAME: &'static str = "list";
+                const VERSION: u32 = $version;
+                type Op = Op;
+                type Query = ();
+                type Answer = String;
+
+                fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
+                    self.ops.push(update.op.clone());
+                }
+
+                fn answer(&self, (): &()) -> String {
+                    format!("{:?}", self.ops)
+                }
+
+                fn migrations() -> Migrations<Self> {
+                    $($migrations)*
+                }
+            }
+        }
+    };
+}
+
+service!(first 1 { Add(String), Check(u8) } => Migrations::none());
+service!(variant_in_the_middle 1 { Add(String), Rename(u8), Check(u8) } => Migrations::none());
+service!(variants_sorted 1 { Check(u8), Add(String) } => Migrations::none());
+service!(field_in_an_operation 1 { Add(String, Option<u8>), Check(u8) } => Migrations::none());
+service!(field_in_the_value 1 { Add(String), Check(u8) } shown => Migrations::none());
+service!(variant_at_the_end 1 { Add(String), Check(u8), Remove(u8) } => Migrations::none());
+service!(without_migration 2 { Add(String), Check(u8) } => Migrations::none());
+service!(second 2 { Rename(u8), Check(u16), Add(String) } shown => Migrations::from::<first::List>());
+service!(third 3 { Put(String), Check(u16) } => Migrations::from::<second::List>());
+
+impl MigrateFrom<first::List> for second::List {
+    fn migrate_value(old: first::List) -> Self {
+        Self { ops: old.ops.into_iter().map(Self::migrate_op).collect(), shown: true }
+    }
+
+    fn migrate_op(old: first::Op) -> second::Op {
+        match old {
+            first::Op::Add(text) => second::Op::Add(text),
+            first::Op::Check(item) => second::Op::Check(item.into()),
+        }
+    }
+}
+
+impl MigrateFrom<second::List> for third::List {
+    fn migrate_value(old: second::List) -> Self {
+        Self { ops: old.ops.into_iter().map(Self::migrate_op).collect() }
+    }
+
+    fn migrate_op(old: second::Op) -> third::Op {
+        match old {
+            second::Op::Add(text) => third::Op::Put(text),
+            second::Op::Check(item) => third::Op::Check(item),
+            second::Op::Rename(item) => third::Op::Check(item.into()),
+        }
+    }
+}
+
+fn config(directory: &Path) -> Config {
+    let text = "cluster = 'c'\nservice = 'list'\nreplicas = ['127.0.0.1:9']";
+    let mut config: Config = toml::from_str(text).unwrap();
+    config.replica = Some(ReplicaConfig::new(0, directory.into()));
+    config
+}
+
+fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>, HostError> {
+    let config = config(directory);
+    replacement::record::<S>(&config)?;
+    let storage = FileStorage::open(directory, &config.identity::<S>(ReplicaId(0)), init)?;
+    let host = HostConfig {
+        node: udp::manager(&config, config.replica.as_ref().unwrap()),
+        codec: config.codec(),
+        gossip_every: Duration::from_millis(100),
+        grace: Duration::ZERO,
+        durability: Default::default(),
+        acknowledged_by: 1,
+    };
+    Host::open(host, storage, (), Duration::ZERO)
+}
+
+/// Creates a directory with one operation in the journal and, if requested, one in a checkpoint.
+fn written(checkpoint: bool) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let mut host = open::<first::List>(directory.path(), true).unwrap();
+    for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
+    {
+        let (front_end, serial) = (FrontEndId(5), Serial { incarnation: 0, number: number as u64 });
+        let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+        let update = Update::<first::List> { id, acknowledged: serial, prev, op };
+        let packet = Packet::Message(Message::Update(update));
+        let config = config(directory.path());
+        let bytes = config.codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+        let from = ([127, 0, 0, 1], 9).into();
+        host.handle(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
+        if checkpoint && number == 0 {
+            host.checkpoint().unwrap();
+        }
+    }
+    directory
+}
+
+fn refused<S: Service>(directory: &Path) -> String {
+    let error = open::<S>(directory, false).map(|_| ()).expect_err("the data have other types");
+    assert!(matches!(error, HostError::Storage(StorageError::Types { .. })), "{error}");
+    error.to_string()
+}
+
+#[test]
+fn changed_types_with_an_unchanged_version_are_refused_and_nothing_is_lost() {
+    for checkpoint in [false, true] {
+        let directory = written(checkpoint);
+        let path = directory.path();
+        let all = [
+            refused::<variant_in_the_middle::List>(path),
+            refused::<variants_sorted::List>(path),
+            refused::<field_in_an_operation::List>(path),
+            refused::<field_in_the_value::List>(path),
+            refused::<variant_at_the_end::List>(path),
+        ];
+        for why in all {
+            assert!(
+                why.contains("written by list 1") && why.contains("Increase `Service::VERSION`"),
+                "{why}"
+            );
+        }
+        let host = open::<first::List>(path, false).unwrap();
+        assert_eq!(host.state().replica.value().ops.len(), 2);
+    }
+}
+
+#[test]
+fn data_of_earlier_versions_are_migrated_once_and_later_ones_refused() {
+    for checkpoint in [false, true] {
+        let directory = written(checkpoint);
+        let path = directory.path();
+        let why = refused::<without_migration::List>(path);
+        assert!(why.contains("this is list 2, which cannot read them"), "{why}");
+
+        let host = open::<second::List>(path, false).unwrap();
+        let expected = [second::Op::Add("milk".into()), second::Op::Check(7)];
+        assert_eq!(host.state().replica.value().ops, expected);
+        drop(host);
+        let why = refused::<first::List>(path);
+        assert!(
+            why.contains("written by list 2, and this is list 1. Use the newer program"),
+            "{why}"
+        );
+        let host = open::<third::List>(path, false).unwrap();
+        assert_eq!(host.state().replica.value().ops[0], third::Op::Put("milk".into()));
+
+        // The data is two versions old.
+        let directory = written(checkpoint);
+        let host = open::<third::List>(directory.path(), false).unwrap();
+        assert_eq!(host.state().replica.value().ops.len(), 2);
+    }
+}
+
+#[test]
+fn updates_of_other_versions_are_converted_or_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let codec = config(directory.path()).codec();
+    let (front_end, serial) = (FrontEndId(5), Serial::default());
+    let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+    let old = Update::<first::List> {
+        id,
+        acknowledged: serial,
+        prev: prev.clone(),
+        op: first::Op::Check(7),
+    };
+    let bytes =
+        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(old))).unwrap();
+    let Ok((_, Packet::Message(Message::Update(read)))) = codec.decode::<second::List>(&bytes)
+    else {
+        panic!("it is not read");
+    };
+    assert_eq!(read.op, second::Op::Check(7));
+    let types = ServiceTypes { version: 2, fingerprint: 0 };
+    let new = Update::<second::List> { id, acknowledged: serial, prev, op: second::Op::Check(300) };
+    let bytes =
+        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(new))).unwrap();
+    assert_eq!(codec.decode::<first::List>(&bytes).unwrap().1, Packet::OtherVersion { id, types });
+}
+
+#[test]
+fn changed_types_without_a_new_version_are_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let plain = config(directory.path()).codec();
+    let (ours, theirs) =
+        (plain.of_service::<first::List>(), plain.of_service::<field_in_the_value::List>());
+    let types = ServiceTypes::of::<field_in_the_value::List>();
+    let both = [types, ServiceTypes::of::<first::List>()].map(|types| types.to_string());
+
+    let joining = Packet::<field_in_the_value::List>::Joining { replica_ts: Group::of(1).zero() };
+    let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
+    assert!(plain.decode::<first::List>(&bytes).is_ok(), "programs without types take part");
+    let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode::<first::List>(&bytes)
+    else {
+        panic!("it is accepted");
+    };
+    let text = Obstacle::OtherTypes { theirs: found, ours: own }.to_string();
+    assert!(both.iter().all(|name| text.contains(name)), "{text}");
+
+    let (front_end, serial) = (FrontEndId(5), Serial::default());
+    let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+    let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
+    let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
+    let read = ours.decode::<first::List>(&bytes).unwrap().1;
+    assert_eq!(read, Packet::OtherVersion { id, types });
+    let reason = Refusal::OtherVersion { client: types, replica: own };
+    let text = ClientError::Refused(reason).to_string();
+    assert!(both.iter().all(|name| text.contains(name)), "{text}");
+}
