@@ -6,7 +6,7 @@
 
 use crate::user::{UserOp, UserValue};
 use chinwag::{
-    AppliedUpdate, Order, Service,
+    AppliedUpdate, Order, Service, Timestamp,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
         Shown, Store, StoreOp, StoreQuery,
@@ -21,6 +21,9 @@ pub type Tag = u8;
 /// Operations that a model may have: as many as a set of tags has bits.
 pub const TAGS_MAX: usize = 32;
 
+/// The tag of a leader's empty update. No client waits for it, so it counts as a member of every set.
+const FENCE: Tag = Tag::MAX;
+
 /// A set of tags.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tags(pub u32);
@@ -33,7 +36,7 @@ impl Tags {
 
     /// With one more.
     pub fn with(self, tag: Tag) -> Self {
-        Self(self.0 | 1 << tag)
+        if tag == FENCE { self } else { Self(self.0 | 1 << tag) }
     }
 
     /// Returns the union.
@@ -43,7 +46,7 @@ impl Tags {
 
     /// Is it a member?
     pub fn has(self, tag: Tag) -> bool {
-        self.0 >> tag & 1 == 1
+        tag == FENCE || self.0 >> tag & 1 == 1
     }
 
     /// Is all of it in the other?
@@ -68,6 +71,9 @@ impl fmt::Debug for Tags {
 
 /// Returns the printed name of a tag: `a`, `b`, ..
 pub fn name(tag: Tag) -> String {
+    if tag == FENCE {
+        return "fence".into();
+    }
     let letter = char::from(b'a' + tag % 26);
     if tag < 26 { letter.into() } else { format!("{letter}{}", tag / 26) }
 }
@@ -86,6 +92,8 @@ pub struct Op {
 pub enum Operations {
     /// Those of a model of this crate.
     Of(fn(Tag) -> Op),
+    /// Those of a bank account: see [`Serves::Bank`](crate::model::Serves::Bank).
+    Bank(&'static str),
     /// Those of a user's model, again from the first one if there are more tags.
     User(&'static [UserOp]),
 }
@@ -95,6 +103,14 @@ impl Operations {
     pub fn get(self, tag: Tag) -> Op {
         match self {
             Self::Of(op) => op(tag),
+            Self::Bank(letters) => {
+                let op = match letters.as_bytes()[usize::from(tag) % letters.len()] {
+                    b'd' => BankOp::Deposit(10),
+                    b'w' => BankOp::Withdraw(10),
+                    _ => BankOp::Interest(100),
+                };
+                Op { tag, act: Act::Bank(op) }
+            }
             Self::User(all) => Op { tag, act: Act::User(all[usize::from(tag) % all.len()]) },
         }
     }
@@ -117,8 +133,10 @@ pub enum Act {
     Bank(BankOp),
     /// Bank account without forced withdrawals.
     NaiveBank(NaiveOp),
-    /// Transcript: an operation with a place in the total order.
+    /// A forced operation that changes no value.
     Ordered,
+    /// An immediate operation that changes no value.
+    Immediate,
     /// A service that a user wrote.
     User(UserOp),
 }
@@ -169,7 +187,7 @@ impl Service for Application {
     type Answer = Answer;
 
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
-        self.order.push(update.op.tag);
+        self.order.extend(Some(update.op.tag).filter(|tag| *tag != FENCE));
         self.value.apply(update);
     }
 
@@ -191,11 +209,26 @@ impl Service for Application {
         }
     }
 
+    fn settled(&mut self, everywhere: &Timestamp) {
+        if let Value::User(value) = &mut self.value {
+            value.settled(everywhere);
+        }
+    }
+
+    fn fence() -> Option<Op> {
+        Some(Op { tag: FENCE, act: Act::Ordered })
+    }
+
+    fn declined(op: &Op) -> Option<Op> {
+        Some(Op { tag: op.tag, act: Act::Ordered })
+    }
+
     fn order(op: &Op) -> Order {
         match &op.act {
             Act::Bank(op) => BankAccount::order(op),
             Act::User(op) => op.order(),
             Act::Ordered => Order::Forced,
+            Act::Immediate => Order::Immediate,
             _ => Order::Causal,
         }
     }
@@ -234,7 +267,7 @@ impl Value {
     /// The value of the service that this operation belongs to, if none has run yet.
     fn fresh(act: &Act) -> Self {
         match act {
-            Act::Note | Act::Ordered => Value::Order,
+            Act::Note | Act::Ordered | Act::Immediate => Value::Order,
             Act::Count(_) => Value::Count(Counter::default()),
             Act::Set(_) => Value::Set(OrSet::default()),
             Act::Register(_) => Value::Registers(Store::default()),
@@ -250,7 +283,7 @@ impl Value {
             *self = Self::fresh(&update.op.act);
         }
         match (self, &update.op.act) {
-            (Value::Order, Act::Note | Act::Ordered) => {}
+            (Value::Order, Act::Note) | (_, Act::Ordered | Act::Immediate) => {}
             (Value::Count(value), Act::Count(op)) => value.apply(with(op, update)),
             (Value::Set(value), Act::Set(op)) => value.apply(with(op, update)),
             (Value::Registers(value), Act::Register(op)) => value.apply(with(op, update)),
@@ -285,7 +318,7 @@ impl Value {
     pub fn violated(&self) -> Option<&'static str> {
         match self {
             Value::User(value) => value.violated(),
-            Value::Bank(value) if value.answer(&()) < 0 => Some("the balance is below zero"),
+            Value::Bank(value) if value.answer(&()) < 0 => Some("no balance is ever negative"),
             _ => None,
         }
     }
@@ -305,7 +338,7 @@ impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&name(self.tag))?;
         match &self.act {
-            Act::Note | Act::Ordered => Ok(()),
+            Act::Note | Act::Ordered | Act::Immediate => Ok(()),
             Act::Count(n) => write!(f, "({n:+})"),
             Act::Set(op) => write!(f, "({op:?})"),
             Act::Register(op) => write!(f, "({op:?})"),

@@ -7,8 +7,9 @@ use crate::{
     view::Setting,
 };
 use chinwag::{
-    FrontEnd, FrontEndId, Group, Limits, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
-    services::{BankOp, NaiveOp, OrSetOp, Post, StoreOp},
+    FrontEnd, FrontEndId, Group, Limits, Order, ReplicaId, ReplicaManager, Routing, Rules,
+    Timestamp,
+    services::{NaiveOp, OrSetOp, Post, StoreOp},
 };
 
 /// Which services the models are about.
@@ -24,10 +25,9 @@ pub enum Serves {
     Registers,
     /// The first update of the model is a post, the others answer it.
     Board,
-    /// The first update pays in 10, and each other one tries to take out 10.
-    Bank,
-    /// The second update adds 100 % interest, and the others pay in 10.
-    Interest,
+    /// A letter for each update, repeated as necessary: `d` deposits 10, `w` withdraws 10, and `i` adds
+    /// 100 % interest.
+    Bank(&'static str),
     /// The first pays in 10, the second tries to take out 10, the third 5. Withdrawals are causal.
     NaiveBank,
     /// A service that a user wrote, with the operations of all updates.
@@ -37,7 +37,10 @@ pub enum Serves {
 impl Serves {
     /// Whether the service has ordered updates.
     pub fn has_order(self) -> bool {
-        matches!(self, Self::Bank | Self::Interest)
+        match self {
+            Self::User(all) => all.iter().any(|op| op.order() != Order::Causal),
+            _ => matches!(self, Self::Bank(_)),
+        }
     }
 }
 
@@ -383,14 +386,7 @@ pub(crate) fn operation(serves: Serves) -> Operations {
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, act: Act::Post(post) }
         },
-        Serves::Interest => |tag| {
-            let op = if tag == 1 { BankOp::Interest(100) } else { BankOp::Deposit(10) };
-            Op { tag, act: Act::Bank(op) }
-        },
-        Serves::Bank => |tag| {
-            let op = if tag == 0 { BankOp::Deposit(10) } else { BankOp::Withdraw(10) };
-            Op { tag, act: Act::Bank(op) }
-        },
+        Serves::Bank(letters) => return Operations::Bank(letters),
         Serves::NaiveBank => |tag| {
             let amount = 10 / u64::from(tag.max(1));
             let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };

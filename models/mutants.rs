@@ -233,13 +233,44 @@ pub const MUTANTS: &[Mutant] = mutants! {
         { knows_at_start: |discarded, held, newcomer| if newcomer { held.clone() } else { discarded.clone() } } => dies("replace-two", "a log record is discarded only after every replica has it");
 
     // ---- ordered updates ----
-    "leaves out what the leader knew", "the client's dependencies are enough",
-        { ordered_prev: |_, prev| prev.clone() } => dies("bank", "values have the properties of their service");
+    "ignores accepted proposals", "a new leader starts with its own log",
+        { is_open: |_, _| false } => dies("bank-session", "ordered updates run in the same order everywhere");
+    "completes the oldest proposal", "it came first",
+        { is_newer: |ballot, other| ballot < other } => dies("bank-leaders", "ordered updates run in the same order everywhere");
+    "votes without the dependencies", "gossip will bring them",
+        { may_vote: |_, _| true } => dies("bank", "an ordered update survives the loss of a replica");
+    "records before the vote", "a majority has elected this leader",
+        { is_chosen: |_| true } => dies("bank-session", "ordered updates run in the same order everywhere");
+    "omits the leader's dependencies", "the client's dependencies are enough",
+        { ordered_prev: |_, prev| prev.clone() } => dies("bank", "no balance is ever negative");
+    "decides each update alone", "the value shows all earlier decisions",
+        { earlier_decisions: |_| 0 } => dies("bank", "values have the properties of their service");
+    "orders a request twice", "a forwarded request is new",
+        { has_position: |_| false } => dies("bank-loss", "an ordered update has one outcome");
+    "replies before the vote", "the majority will agree",
+        {} on Optimistic => dies("bank-restart", "an ordered update survives the loss of a replica");
+    "drops the position from the session", "the entries of the replicas are enough",
+        { observe: |ts, reply| ts.merge(&reply.with(ReplicaId::SEQUENCER, 0)) } => dies("bank-session", "monotonic writes");
+    "leads on after a crash", "nobody has replaced it",
+        { next_round: |view, me| if view.leader == me { view.round.max(1) } else { view.round + 1 } } => dies("bank-restart", "ordered updates run in the same order everywhere");
     "counts one vote as a majority", "the leader knows best",
-        { is_majority: |_, _| true } => dies("bank", "ordered updates have one order");
+        { is_majority: |_, _| true } => dies("bank", "ordered updates run in the same order everywhere");
+    "records chosen updates by identifier", "the deduplication table knows them",
+        { records_chosen: |_, _, known| !known.executed && !known.waiting } => dies("bank-session", "an update is applied at most once");
+    "skips acknowledged positions", "the client has finished this update",
+        { records_chosen: |position, ordered, known| position > ordered && !known.finished } => dies("bank-session", "ordered updates run in the same order everywhere");
 
+    // ---- immediate updates ----
+    "waits for a majority of barriers", "a majority is enough for the vote",
+        { is_barrier_complete: |raised, others| 2 * raised >= others } => dies("interest-three", "an immediate update has one place among all updates");
     "ignores its barrier", "an update is an update",
         { behind_barrier: |ordered, _| ordered } => dies("bank-interest", "an immediate update has one place among all updates");
+    "loses its barrier in a crash", "the leader will ask again",
+        {} on NoBarrier => dies("interest-crash", "an immediate update has one place among all updates");
+    "proposes before it has caught up", "all barriers are raised",
+        { has_caught_up: |_, _| true } => dies("bank-interest", "an immediate update has one place among all updates");
+    "reuses an earlier barrier", "it is raised already",
+        { raises_barrier: |_, barrier| barrier == 0 } => dies("interest-twice", "an immediate update has one place among all updates");
 
     // ---- the driver and the disk ----
     "sends before it is durable", "the disk is slow",

@@ -9,7 +9,7 @@ use crate::{
     model::{Model, Net, PLAIN, Serves},
     party::FOREVER,
 };
-use chinwag::{AppliedUpdate, Order, Request, Service};
+use chinwag::{AppliedUpdate, Order, Request, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -45,6 +45,7 @@ trait Subject: Send + Sync {
     fn apply(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8>;
     fn merge_duplicate(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8>;
     fn resize_timestamps(&self, value: &[u8], entries: usize) -> Vec<u8>;
+    fn settled(&self, value: &[u8], everywhere: &Timestamp) -> Vec<u8>;
     fn show(&self, value: &[u8]) -> String;
     fn violated(&self, value: &[u8]) -> Option<&str>;
     fn order(&self, place: u16) -> Order;
@@ -126,6 +127,10 @@ impl<S: Service> Subject for Described<S> {
         self.changed(value, |value| value.resize_timestamps(entries))
     }
 
+    fn settled(&self, value: &[u8], everywhere: &Timestamp) -> Vec<u8> {
+        self.changed(value, |value| value.settled(everywhere))
+    }
+
     fn show(&self, value: &[u8]) -> String {
         let value = self.read(value);
         let answers = self.queries.iter().map(|query| format!("{:?}", value.answer(query)));
@@ -194,6 +199,11 @@ impl UserValue {
         self.bytes = subject(self.model).resize_timestamps(&self.bytes, entries);
     }
 
+    /// Passes on the updates that every replica has applied.
+    pub fn settled(&mut self, everywhere: &Timestamp) {
+        self.bytes = subject(self.model).settled(&self.bytes, everywhere);
+    }
+
     /// Returns the answers to the queries of the model.
     pub fn show(&self) -> String {
         subject(self.model).show(&self.bytes)
@@ -234,6 +244,14 @@ pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static 
         return Err(format!(
             "model {name:?} has {} updates; use at most {TAGS_MAX}, because each one multiplies the states",
             operations.len()
+        ));
+    }
+    if S::fence().is_none()
+        && let Some(op) = operations.iter().find(|op| S::order(op) == Order::Immediate)
+    {
+        return Err(format!(
+            "{op:?} is immediate, so the service must implement `Service::fence`. Without it, one \
+             unreachable replica would block all updates"
         ));
     }
     let mut queries = Vec::new();
@@ -299,15 +317,18 @@ pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> 
         return wrong("at least one client must send an update");
     }
     let scripts: Vec<&'static str> = scripts.into_iter().map(|script| &*script.leak()).collect();
-    let operations = register(described)?;
+    let serves = Serves::User(register(described)?);
+    // Each crash of a leader starts a new view, so the search ends only if crashes are limited.
+    let (each, views) = if serves.has_order() && crashes { (1, 2) } else { (FOREVER, 1) };
     let model = Model {
         name,
         purpose: "a model of this service",
         updatable: replicas,
         scripts: scripts.leak(),
-        crashes: if crashes { vec![FOREVER; replicas.into()].leak() } else { &[] },
+        crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
         net: if losses { Net::Lossy } else { Net::Once },
-        serves: Serves::User(operations),
+        serves,
+        views,
         // The steps of the protocol are judged by the models of this crate.
         duties: false,
         ..PLAIN

@@ -12,6 +12,7 @@ const NARROW: Limits = Limits {
     gossip_records: 1,
     ordered_batch: 1,
     answer_records: 1,
+    ..Limits::STANDARD
 };
 
 /// Blocked updates beyond the limit, and logs on both sides that need several messages.

@@ -1,13 +1,13 @@
 //! The models with ordered updates.
 
-use crate::model::{Expected, Links, Model, PLAIN, Serves};
+use crate::model::{Asks, Expected, Links, Model, Net, PLAIN, Serves};
 
 /// A deposit and two withdrawals.
 pub const BANK: Model = Model {
     name: "bank",
     purpose: "a bank account whose withdrawals have one order",
     scripts: &["uu", "u"],
-    serves: Serves::Bank,
+    serves: Serves::Bank("dww"),
     pinned: (1_148_497, 35),
     ..PLAIN
 };
@@ -40,9 +40,95 @@ pub const INTEREST: Model = Model {
     name: "bank-interest",
     purpose: "interest, which has one place among all updates",
     scripts: &["u", "uu"],
-    serves: Serves::Interest,
+    serves: Serves::Bank("did"),
     pinned: (34_125, 29),
     ..BANK
+};
+
+/// The second leader completes a withdrawal that its client has already acknowledged.
+pub const SESSION: Model = Model {
+    name: "bank-session",
+    purpose: "a client withdraws and deposits at different replicas while the leader changes",
+    scripts: &["uu", "u"],
+    serves: Serves::Bank("wdw"),
+    asks: Asks::Route(&[&[0, 1], &[1]]),
+    views: 2,
+    eager: true,
+    pinned: (1, 1),
+    ..PLAIN
+};
+
+/// The second leader hears of two different proposals.
+pub const LEADERS: Model = Model {
+    name: "bank-leaders",
+    purpose: "three replicas, three withdrawals and a second leader",
+    scripts: &["ut1u", "wu"],
+    serves: Serves::Bank("w"),
+    asks: Asks::Home(&[0, 2]),
+    eager: true,
+    pinned: (1, 1),
+    ..THREE
+};
+
+/// A proposal from before the crash arrives after it.
+pub const RESTART: Model = Model {
+    name: "bank-restart",
+    purpose: "a leader that restarts between two withdrawals",
+    scripts: &["u", "u"],
+    serves: Serves::Bank("w"),
+    asks: Asks::Home(&[0, 0]),
+    crashes: &[1],
+    pinned: (1, 1),
+    ..PLAIN
+};
+
+/// The leader repeats its messages, and gets a request from the client and from the other replica.
+pub const LOSS: Model = Model {
+    name: "bank-loss",
+    purpose: "a deposit and a repeated withdrawal while messages are lost",
+    scripts: &["uu"],
+    asks: Asks::Home(&[0]),
+    retries: 1,
+    net: Net::Lossy,
+    pinned: (1, 1),
+    ..BANK
+};
+
+/// The barrier must survive a crash, and another leader must use its position.
+pub const INTEREST_CRASH: Model = Model {
+    name: "interest-crash",
+    purpose: "interest and a deposit while replicas crash and the leader changes",
+    scripts: &["u", "u"],
+    asks: Asks::Home(&[1, 0]),
+    views: 2,
+    crashes: &[1, 1],
+    pinned: (1, 1),
+    ..INTEREST
+};
+
+/// A majority of barriers is not enough.
+pub const INTEREST_THREE: Model = Model {
+    name: "interest-three",
+    purpose: "interest and a deposit at three replicas",
+    updatable: 3,
+    scripts: &["u", "u"],
+    asks: Asks::Home(&[2, 0]),
+    links: Links::Only(&[(2, 0)]),
+    eager: true,
+    pinned: (1, 1),
+    ..INTEREST
+};
+
+/// All three orders together, with two barriers.
+pub const INTEREST_TWICE: Model = Model {
+    name: "interest-twice",
+    purpose: "a withdrawal between two payments of interest, and a deposit",
+    scripts: &["uuu", "u"],
+    serves: Serves::Bank("iwid"),
+    asks: Asks::Home(&[0, 1]),
+    eager: true,
+    pinned: (1, 1),
+    ..PLAIN
 };
 
 /// The counterexample of the tutorial.

@@ -8,7 +8,7 @@ use std::ops::Range;
 pub const NODES_MAX: usize = 16;
 
 /// The bit of [`Verdict::violated`] that is the engine's own: "gossip terminates".
-pub const SILENCE: u32 = 63;
+pub const SILENCE: u32 = 127;
 
 /// A system of communicating nodes: their behaviour and their properties.
 ///
@@ -188,7 +188,7 @@ pub struct Envelope<M> {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Verdict {
     /// Bit i is set when the always-property with bit i is false. Bit [`SILENCE`] is the engine's own.
-    pub violated: u64,
+    pub violated: u128,
     /// Bit i is set when the witness with bit i is true.
     pub seen: u64,
 }
@@ -199,7 +199,7 @@ impl Verdict {
 
     /// This verdict, with a property violated unless `holds`.
     pub fn always(mut self, bit: u32, holds: bool) -> Self {
-        self.violated |= u64::from(!holds) << bit;
+        self.violated |= u128::from(!holds) << bit;
         self
     }
 
@@ -222,7 +222,8 @@ pub struct PropertyInfo {
     pub name: &'static str,
     /// The expectation.
     pub expectation: Expectation,
-    /// The bit, 0 to 62, of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`.
+    /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64, or for
+    /// `Finally` below [`SILENCE`].
     pub bit: u32,
 }
 
@@ -231,7 +232,7 @@ impl PropertyInfo {
     pub fn is_found_by(&self, verdict: Verdict) -> bool {
         let bits = match self.expectation {
             Expectation::Always | Expectation::Finally => verdict.violated,
-            Expectation::Sometimes => verdict.seen,
+            Expectation::Sometimes => verdict.seen.into(),
         };
         bits >> self.bit & 1 == 1
     }

@@ -4,7 +4,9 @@
 
 use super::arena::{Arena, Interner, Stamped};
 use super::options::{Network, Rules};
-use super::system::{Destination, Envelope, NODES_MAX, Outcome, System, Verdict};
+use super::system::{
+    Destination, Envelope, Expectation, NODES_MAX, Outcome, SILENCE, System, Verdict,
+};
 use ahash::RandomState;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -113,7 +115,9 @@ impl<S: System> Tables<S> {
         let nodes = system.nodes();
         assert!((1..=NODES_MAX).contains(&nodes), "a system has 1 to {NODES_MAX} nodes");
         for property in system.properties() {
-            assert!(property.bit < super::SILENCE, "{}: bits are 0 to 62", property.name);
+            let end =
+                if property.expectation == Expectation::Finally { SILENCE } else { u64::BITS };
+            assert!(property.bit < end, "{}: its bit must be below {end}", property.name);
         }
         Tables {
             system,

@@ -7,7 +7,7 @@ use super::{
 use crate::application::Application;
 use chinwag::{
     Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState, Message, Order,
-    RecordKey, Replica, ReplicaManager, RequestId, Service, Timestamp,
+    RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sequencing, Service, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,6 +65,20 @@ pub struct ManagerLocal {
 }
 
 impl ManagerLocal {
+    /// Compares a reply to an ordered update with the log. Returns the violated bits of [`broken`].
+    pub fn judge_outcome(&self, sent: &Message<Application>) -> u32 {
+        let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
+        match self
+            .received
+            .values()
+            .find(|r| r.origin == ReplicaId::SEQUENCER && r.update.id == *id)
+        {
+            Some(r) if (Some(&r.update.op), &r.ts) != (decided.as_ref(), ts) => broken::OUTCOME,
+            None if decided.is_some() => broken::UNCHOSEN,
+            Some(_) | None => 0,
+        }
+    }
+
     /// Brings the ghosts up to date after a step from `before` that journalled these changes.
     pub fn observe<'a>(
         &mut self,
@@ -135,6 +149,9 @@ impl Manager {
         node.handle(&mut next.state, input.clone(), &mut fx);
         if let Disk::Drops(asked) = self.disk {
             asked.drop_from(&input, &mut fx);
+        }
+        if self.disk == Disk::Optimistic {
+            reply_to_proposals(&mut fx.sends);
         }
         let (before, after) = (&local.state, &next.state);
         if self.duties {
@@ -225,6 +242,7 @@ impl Manager {
             let dropped = match (self.disk, change) {
                 (Disk::Lying, Change::Log { records, .. }) => records.len() == 1,
                 (Disk::Forgetful, Change::Log { records, .. }) => records.iter().any(from_gossip),
+                (Disk::NoBarrier, Change::RaiseBarrier { .. }) => true,
                 _ => false,
             };
             match self.disk {
@@ -262,6 +280,7 @@ impl Manager {
         let mut found = 0;
         let durable = next.disk.replica_ts();
         for (_, message) in sends {
+            found |= next.judge_outcome(message);
             match message {
                 Message::UpdateReply { id, ts, .. } => {
                     let mut records = next.received.values().filter(|r| r.update.id == *id);
@@ -308,6 +327,16 @@ impl Manager {
             }
             _ => true,
         }
+    }
+}
+
+fn reply_to_proposals(sends: &mut Vec<Sent>) {
+    for (_, message) in sends.clone() {
+        let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
+        sends.extend(proposal.records.iter().map(|r| {
+            let (id, ts, decided) = (r.update.id, r.ts.clone(), Some(r.update.op.clone()));
+            (Destination::FrontEnd(id.front_end), Message::UpdateReply { id, ts, decided })
+        }));
     }
 }
 

@@ -140,6 +140,10 @@ pub mod broken {
     pub const REPLIED: u32 = 1 << 27;
     /// Not exactly the identifiers were forgotten that a discarded record acknowledges.
     pub const FORGOT: u32 = 1 << 29;
+    /// A reply reports another decision or position than the record of its ordered update.
+    pub const OUTCOME: u32 = 1 << 30;
+    /// A reply reports an ordered update that is not chosen yet.
+    pub const UNCHOSEN: u32 = 1 << 31;
 }
 
 /// An effect of a handler, except the journal.
@@ -189,6 +193,10 @@ pub enum Disk {
     Lying,
     /// A handler does not write updates from gossip to the journal.
     Forgetful,
+    /// A handler does not write its barrier to the journal.
+    NoBarrier,
+    /// The leader replies to ordered updates as soon as it proposes them.
+    Optimistic,
     /// Something that a handler asks of its driver is never done.
     Drops(Asked),
 }

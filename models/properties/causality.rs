@@ -1,11 +1,7 @@
 //! Properties of applied updates: which, in which order, and how often.
 
-use crate::{
-    application::{Application, Tag, Tags},
-    party::{Cause, ManagerLocal},
-    view::{Record, View},
-};
-use chinwag::{Order, ReplicaId, Service, Timestamp};
+use crate::{application::Tags, party::Cause, view::View};
+use chinwag::Timestamp;
 
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
 pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
@@ -48,47 +44,7 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
     })
 }
 
-/// Each position of the total order has one update, with one decision, and replicas apply them in this order.
-pub fn ordered_updates_agree(view: &View<'_>) -> bool {
-    let alike = |a: &ManagerLocal, b: &ManagerLocal| {
-        let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
-        ordered(a).all(same)
-    };
-    let in_order = |m: &ManagerLocal| {
-        let positions =
-            ordered(m).map(|r| m.order().iter().position(|tag| *tag == r.update.op.tag));
-        let places: Vec<_> = positions.map_while(|place| place).collect();
-        places.is_sorted()
-    };
-    view.manager_pairs().all(|((_, a), (_, b))| alike(a, b) && in_order(a) && in_order(b))
-}
-
-/// The same updates run before an immediate one on every replica.
-pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
-    let before = |m: &ManagerLocal, tag: Tag| {
-        let place = m.order().iter().position(|other| *other == tag)?;
-        Some(Tags::from_iter(m.order()[..place].iter().copied()))
-    };
-    view.manager_pairs().all(|((_, a), (_, b))| {
-        immediate(a).all(|tag| {
-            let places = before(a, tag).zip(before(b, tag));
-            places.is_none_or(|(in_a, in_b)| in_a == in_b)
-        })
-    })
-}
-
-/// The immediate updates that a replica has received.
-pub(super) fn immediate(manager: &ManagerLocal) -> impl Iterator<Item = Tag> {
-    let is_immediate = |r: &&Record| Application::order(&r.update.op) == Order::Immediate;
-    ordered(manager).filter(is_immediate).map(|r| r.update.op.tag)
-}
-
-/// The ordered updates that a replica has received, by position.
-pub(super) fn ordered(manager: &ManagerLocal) -> impl Iterator<Item = &Record> {
-    manager.records().filter(|record| record.origin == ReplicaId::SEQUENCER)
-}
-
-/// The same, judged by the actions of the clients and without timestamps.
+/// Causal order, judged by the actions of the clients and without timestamps.
 pub fn execution_respects_what_clients_saw(view: &View<'_>) -> bool {
     ran_after(view, |cause| cause.own.or(cause.read).or(cause.told))
 }

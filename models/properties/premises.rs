@@ -37,7 +37,12 @@ const PREMISES: &[(Premise, &[&str])] = &[
     ),
     (
         Premise::Seen("an ordered update is applied at two replicas"),
-        &["ordered updates have one order"],
+        &[
+            "ordered updates run in the same order everywhere",
+            "an ordered update has one outcome",
+            "an ordered update survives the loss of a replica",
+            "no balance is ever negative",
+        ],
     ),
     (
         Premise::Seen("an immediate update is applied at two replicas"),

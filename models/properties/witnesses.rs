@@ -1,6 +1,6 @@
 //! Situations that must occur, because properties would otherwise be trivially true.
 
-use super::causality::{immediate, ordered};
+use super::ordered::{immediate, ordered};
 use crate::{
     application::Tags,
     party::{Cause, ManagerLocal},

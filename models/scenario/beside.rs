@@ -60,12 +60,12 @@ pub fn step<B: Beside>(
     let now = hosts.pass_time();
     let output = match input {
         Input::Message(from, message) => arrive(hosts, now, id, *from, message)?,
-        Input::Timer(Timer::Gossip { to }) => {
+        Input::Timer(timer @ (Timer::Gossip { .. } | Timer::Order)) => {
             let host = hosts.host(id);
-            host.gossip(now, *to).map_err(told("gossip"))?;
+            host.expire(now, *timer).map_err(told("a timer"))?;
             host.commit(now).map_err(told("the journal"))?
         }
-        Input::Timer(Timer::Retry { .. } | Timer::Order) | Input::Request(_) => Output::default(),
+        Input::Timer(Timer::Retry { .. }) | Input::Request(_) => Output::default(),
     };
     let sent = sent(hosts, id, output)?;
     if !is_allowed(id, &sent, sends, state) {

@@ -24,6 +24,8 @@ pub enum Command {
     Ring,
     /// Managers gossip along such links only, and this is one.
     Link(u16, u16),
+    /// Replicas send gossip only when a peer asks for it.
+    NoLinks,
     /// `G`.
     Batch(u32),
     /// The service.
@@ -75,6 +77,8 @@ pub enum Command {
         /// Does it arrive before the next command?
         whole: bool,
     },
+    /// The timer of the vote on ordered updates fires at this replica.
+    Vote(u16),
     /// Messages under way arrive.
     Deliver(Pick),
     /// Messages under way are lost.
@@ -213,9 +217,11 @@ impl Command {
             ["fragments"] => Self::Fragments,
             ["pulls"] => Self::Pulls,
             ["ring"] => Self::Ring,
+            ["no", "links"] => Self::NoLinks,
             ["link", from, "->", to] => Self::Link(number(from)?, number(to)?),
             ["batch", n] => Self::Batch(number(n)?.into()),
             ["service", "of", ref model @ ..] => Self::Service(service_of(&model.join(" "))?),
+            ["service", "bank", letters] => Self::Service(bank(letters)?),
             ["service", name] => Self::Service(service(name)?),
             ["bug", ref name @ ..] => Self::Bug(name.join(" ")),
             ["claim", ref sentence @ ..] => Self::Claim(sentence.join(" ")),
@@ -230,6 +236,7 @@ impl Command {
             ["drop", "all"] => Self::DropAll,
             ["deliver", ref rest @ ..] => Self::Deliver(pick(rest)?),
             ["drop", ref rest @ ..] => Self::Drop(pick(rest)?),
+            ["vote", n] => Self::Vote(number(n)?),
             ["stop", n] => Self::Halt(number(n)?),
             ["start", n] => Self::Start(number(n)?),
             ["crash", n] => Self::Crash(number(n)?),
@@ -275,7 +282,7 @@ fn service(name: &str) -> Result<Serves, String> {
         "set" => Serves::Set,
         "registers" => Serves::Registers,
         "board" => Serves::Board,
-        "bank" => Serves::Bank,
+        "bank" => Serves::Bank("dww"),
         "bank-naive" => Serves::NaiveBank,
         _ => {
             return Err(
@@ -283,6 +290,13 @@ fn service(name: &str) -> Result<Serves, String> {
             );
         }
     })
+}
+
+fn bank(letters: &str) -> Result<Serves, String> {
+    match letters.chars().find(|letter| !"dwi".contains(*letter)) {
+        Some(other) => Err(format!("{other:?} is not d (deposit), w (withdrawal) or i (interest)")),
+        None => Ok(Serves::Bank(letters.to_owned().leak())),
+    }
 }
 
 /// Finds the service of a user by the model that has its updates.
@@ -346,7 +360,7 @@ fn pick(words: &[&str]) -> Result<Pick, String> {
         return Err("say which: `deliver update c1 -> 0`, `deliver newest gossip 0 -> 1`".into());
     };
     let known = Kind::ALL.into_iter().find(|known| known.word() == kind);
-    let kind = known.ok_or("there are update, query, reply, gossip, pull, tell")?;
+    let kind = known.ok_or("there are update, query, reply, gossip, pull, tell, vote")?;
     Ok(Pick { kind, from: from.into(), to: to.into(), which, again })
 }
 

@@ -49,6 +49,7 @@ pub const SCENARIOS: &[Named] = scenarios!(
     "c21_numbers_are_not_used_again"
     "c21b_the_past_stays"
     "c21c_told_while_waiting"
+    "c22_leader_is_lost_after_its_reply"
     "c23_read_only"
     "c24_held_back_queries"
     "c24b_pull"

@@ -60,8 +60,6 @@ pub fn is_sayable(model: &Model) -> bool {
     model.gone.is_empty()
         && model.restarts == 0
         && model.limits == Limits::STANDARD
-        // The vote on ordered updates has no commands of its own.
-        && !model.serves.has_order()
         && model.scripts.iter().all(waits)
 }
 
@@ -100,6 +98,7 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     also(model.serves != Serves::Transcript, format!("service {}", service(model)));
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
+        also(links.is_empty(), "no links".into());
         links.iter().for_each(|(from, to)| also(true, format!("link {from} -> {to}")));
     }
     also(model.batch > 0, format!("batch {}", model.batch));
@@ -136,7 +135,7 @@ fn service(model: &Model) -> String {
         Serves::Set => "set",
         Serves::Registers => "registers",
         Serves::Board => "board",
-        Serves::Bank | Serves::Interest => "bank",
+        Serves::Bank(letters) => return format!("bank {letters}"),
         Serves::NaiveBank => "bank-naive",
         Serves::User(_) => return format!("of {}", model.name),
     };

@@ -58,7 +58,10 @@ impl<F: Follower> Run<F> {
             Command::Fragments => stage.set_up(|s| s.fragments = true),
             Command::Pulls => stage.set_up(|s| s.model.pulls = true),
             Command::Ring => stage.set_up(Stage::set_ring),
-            Command::Link(from, to) => stage.set_up(|s| s.links.push((*from, *to))),
+            Command::Link(from, to) => {
+                stage.set_up(|s| s.links.get_or_insert_default().push((*from, *to)))
+            }
+            Command::NoLinks => stage.set_up(|s| s.links = Some(Vec::new())),
             Command::Batch(n) => stage.set_up(|s| s.model.batch = *n),
             Command::Service(serves) => stage.set_up(|s| s.serve(*serves)),
             Command::Bug(name) => stage.break_by(name),
@@ -72,6 +75,7 @@ impl<F: Follower> Run<F> {
             Command::Retry { client, number, via } => self.retry(client, *number, *via, out),
             Command::Restart(client) => self.restart_client(client),
             Command::Gossip { from, to, whole } => self.gossip(*from, *to, *whole, out),
+            Command::Vote(n) => self.vote(*n, out),
             Command::Deliver(pick) => self.deliver(pick, out),
             Command::Drop(pick) => self.lose(pick, out),
             Command::DeliverAll => stage.deliver_all(out),
@@ -214,6 +218,20 @@ impl<F: Follower> Run<F> {
             stage.take(packet);
             stage.arrive(packet, out)?;
         }
+        Ok(())
+    }
+
+    fn vote(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), Stop> {
+        let stage = &mut self.stage;
+        stage.begin()?;
+        let node = stage.node(&manager.to_string())?;
+        stage.has_its_own(node)?;
+        if stage.halted[node] {
+            out.push(format!("{} is down", stage.node_name(node)));
+            return Ok(());
+        }
+        let sent = stage.step(node, Input::Timer(Timer::Order))?;
+        out.extend(sent.iter().map(|packet| show::message_line(stage, packet)));
         Ok(())
     }
 

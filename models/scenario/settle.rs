@@ -64,6 +64,7 @@ impl<F: Follower> Stage<F> {
                     let peers = speaker.group.members().filter(is_peer);
                     let due_to = |to: &ReplicaId| speaker.has_reason(&local.state, *to);
                     due.extend(peers.filter(due_to).map(|to| (node, Timer::Gossip { to })));
+                    due.extend(speaker.awaits_order(&local.state).then_some((node, Timer::Order)));
                 }
                 (_, Local::Client(_)) if patiently => {}
                 (_, Local::Client(local)) if local.in_vain >= TRIES_IN_VAIN => {}

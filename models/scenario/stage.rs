@@ -35,7 +35,7 @@ pub(super) struct Stage<F> {
     pub model: Model,
     pub fragments: bool,
     /// Along which managers gossip, if not along all.
-    pub links: Vec<(u16, u16)>,
+    pub links: Option<Vec<(u16, u16)>>,
     pub parties: Vec<Party>,
     pub locals: Vec<Local>,
     /// The party of the last step, and its previous state.
@@ -64,7 +64,7 @@ impl<F: Follower> Stage<F> {
         Self {
             model,
             fragments: false,
-            links: Vec::new(),
+            links: None,
             parties: Vec::new(),
             locals: Vec::new(),
             previous: None,
@@ -92,8 +92,8 @@ impl<F: Follower> Stage<F> {
         self.parties = self.model.parties(self.by.rules, self.by.disk);
         for party in &mut self.parties {
             let Party::Manager(manager) = party else { continue };
-            if !self.links.is_empty() {
-                let own = self.links.iter().filter(|(from, _)| *from == manager.node.id.0);
+            if let Some(links) = &self.links {
+                let own = links.iter().filter(|(from, _)| *from == manager.node.id.0);
                 manager.node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
             }
             self.follower.begin(&manager.node).map_err(Stop::Differs)?;
@@ -290,7 +290,7 @@ impl<F: Follower> Stage<F> {
 
     pub(super) fn setting(&self) -> Setting {
         // In a partition not all end up equal, and that is not asked.
-        let whole = self.links.is_empty();
+        let whole = self.links.is_none();
         Setting { asked: self.asked, whole, ..self.model.setting() }
     }
 
@@ -305,7 +305,9 @@ impl<F: Follower> Stage<F> {
 
     /// `c1#0`.
     pub fn request_name(&self, id: chinwag::RequestId) -> String {
-        format!("{}{:?}", self.clients[id.front_end.0 as usize], id.serial)
+        // No client has sent the empty updates of a leader.
+        let client = self.clients.get(id.front_end.0 as usize).map_or("leader", String::as_str);
+        format!("{client}{:?}", id.serial)
     }
 
     /// Sets one thing up, before anyone is there.

@@ -168,6 +168,8 @@ pub(super) fn promises(bits: u32) -> Vec<&'static str> {
         (broken::UNSOUND, "has a state that no replica can have"),
         (broken::REPLIED, "did not give a request the reply that it was due"),
         (broken::FORGOT, "forgot other identifiers than a discarded record acknowledges"),
+        (broken::OUTCOME, "told a client another outcome than its log has"),
+        (broken::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }

@@ -3,6 +3,7 @@
 //! Each property with a detailed explanation has one function here. The others are explained by their name.
 
 mod ends;
+mod ordered;
 mod shape;
 mod stamps;
 
@@ -37,7 +38,17 @@ pub fn culprits(
         "an update is applied at most once" => twice(view),
         "no update is mistaken for another" => lost_updates(view),
         "replicas with equal updates give equal answers" => different_answers(view),
-        "values have the properties of their service" => own_properties(view),
+        "values have the properties of their service" | "no balance is ever negative" => {
+            own_properties(view)
+        }
+        "ordered updates run in the same order everywhere"
+        | "an ordered update has one outcome" => {
+            [ordered::positions(view), shape::newly_broken(was, view)].concat()
+        }
+        "an ordered update survives the loss of a replica" => {
+            [ordered::votes(view), shape::newly_broken(was, view)].concat()
+        }
+        "an immediate update has one place among all updates" => ordered::places(view),
         "the value contains exactly the updates that its timestamp covers" => {
             stamps::value_and_ts(view)
         }

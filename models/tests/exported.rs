@@ -90,9 +90,6 @@ fn the_counterexample_of_every_seeded_bug_is_a_scenario_that_violates_the_same()
     for mutant in MUTANTS {
         let Fate::Dies { model, by } = mutant.fate else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
-        if model.serves.has_order() {
-            continue; // No scenario has ordered updates.
-        }
         let tables = tables(model, Some(mutant));
         let system = tables.system();
         let silence = silence();

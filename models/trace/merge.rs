@@ -197,6 +197,7 @@ impl<'a, S: Service> Merge<'a, S> {
         self.made.merge(&step.after.replica_ts);
         let judged = self.judge.step(&self.players, node, &fx.journal);
         let asked = self.shadow.as_mut().map_or(Ok(()), |shadow| {
+            shadow.follow_proposal(node, &fx.sends);
             shadow.step(node, &step.input);
             shadow.judge()
         });

@@ -12,8 +12,8 @@ use crate::{
     view::{Setting, View},
 };
 use chinwag::{
-    Gossip, Group, Input, LogRecord, Message, Order, ReplicaManager, RequestId, Service, Update,
-    runtime::TraceInput,
+    Destination, Gossip, Group, Input, LogRecord, Message, Order, ReplicaId, ReplicaManager,
+    RequestId, Sequencing, Service, Update, runtime::TraceInput,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,6 +21,8 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct Shadow {
     setting: Setting,
     tags: BTreeMap<RequestId, Tag>,
+    /// The order that each client asked for. A decided operation can have another one.
+    orders: BTreeMap<RequestId, Order>,
     managers: Vec<Manager>,
     locals: Vec<Local>,
     /// The party of the last step, and its previous state.
@@ -69,7 +71,7 @@ impl Shadow {
         };
         let managers: Vec<_> = nodes.map(manager).collect();
         let locals = managers.iter().map(|manager| Local::Manager(manager.start())).collect();
-        Self { setting, tags, managers, locals, previous: None }
+        Self { setting, tags, orders: BTreeMap::new(), managers, locals, previous: None }
     }
 
     /// A client is malicious. Properties for honest clients are no longer judged.
@@ -77,8 +79,27 @@ impl Shadow {
         self.setting.honest = false;
     }
 
-    /// The same step.
+    /// Limits the next proposal to the length of the recorded one, because the real operations have other
+    /// sizes.
+    pub fn follow_proposal<S: Service>(
+        &mut self,
+        node: usize,
+        sends: &[(Destination, Message<S>)],
+    ) {
+        let limits = &mut self.managers[node].node.limits;
+        for (_, message) in sends {
+            if let Message::Sequencing(Sequencing::Propose(proposal)) = message {
+                (limits.ordered_batch, limits.ordered_batch_bytes) =
+                    (proposal.records.len(), usize::MAX);
+            }
+        }
+    }
+
+    /// Takes a recorded step.
     pub fn step<S: Service>(&mut self, node: usize, input: &TraceInput<Witnessed<S>>) {
+        if let TraceInput::Message { message: Message::Update(update), .. } = input {
+            self.orders.insert(update.id, S::order(&update.op));
+        }
         let manager = &self.managers[node];
         let local = local(&self.locals[node]);
         let next = match input {
@@ -176,8 +197,15 @@ impl Shadow {
 
     /// The operation of this crate's application for one of the recorded service.
     fn op<S: Service>(&self, id: RequestId, op: &<Witnessed<S> as Service>::Op) -> Op {
-        let is_ordered = Witnessed::<S>::order(op) != Order::Causal;
-        Op { tag: self.tags[&id], act: if is_ordered { Act::Ordered } else { Act::Note } }
+        let Some(&tag) = self.tags.get(&id) else {
+            return Application::fence().expect("the application has a fence");
+        };
+        let act = match self.orders.get(&id).copied().unwrap_or_default() {
+            Order::Causal => Act::Note,
+            Order::Immediate if S::declined(op).as_ref() != Some(op) => Act::Immediate,
+            Order::Immediate | Order::Forced => Act::Ordered,
+        };
+        Op { tag, act }
     }
 }
 
@@ -193,7 +221,8 @@ fn updates_of<S: Service>(input: &TraceInput<S>) -> Vec<RequestId> {
     match input {
         TraceInput::Message { message: Message::Update(update), .. } => vec![update.id],
         TraceInput::Message { message: Message::Gossip(gossip), .. } => {
-            gossip.log.iter().map(|record| record.update.id).collect()
+            let causal = gossip.log.iter().filter(|record| record.origin != ReplicaId::SEQUENCER);
+            causal.map(|record| record.update.id).collect()
         }
         _ => Vec::new(),
     }

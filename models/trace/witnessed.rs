@@ -1,7 +1,7 @@
 //! A service that also remembers in which order its updates ran. It is written and read as the service is, so
 //! digests and messages are the same with it.
 
-use chinwag::{AppliedUpdate, Order, RequestId, Service};
+use chinwag::{AppliedUpdate, Order, RequestId, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A value with the order of execution beside it.
@@ -39,6 +39,18 @@ impl<S: Service> Service for Witnessed<S> {
 
     fn decide(&self, so_far: &[S::Op], op: &S::Op) -> S::Op {
         self.value.decide(so_far, op)
+    }
+
+    fn fence() -> Option<S::Op> {
+        S::fence()
+    }
+
+    fn declined(op: &S::Op) -> Option<S::Op> {
+        S::declined(op)
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.value.settled(everywhere);
     }
 
     fn refusal(decided: &S::Op) -> Option<String> {

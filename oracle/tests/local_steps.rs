@@ -55,7 +55,7 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
 
 /// The proofs do not cover immediate updates.
 fn has_immediate(model: &Model) -> bool {
-    model.serves == Serves::Interest
+    matches!(model.serves, Serves::Bank(letters) if letters.contains('i'))
 }
 
 /// Returns the selected models, the largest first.

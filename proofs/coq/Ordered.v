@@ -542,7 +542,7 @@ Qed.
 Lemma on_order_timer_good : does (on_order_timer SEQ decide batch_max C m).
 Proof.
   unfold on_order_timer. destruct (role _) as [|l|n [p|] l] eqn:R; eauto.
-  - destruct (existsb _ _); eauto. now apply (start_view_good _ s0).
+  - destruct (orb _ (existsb _ _)); eauto. now apply (start_view_good _ s0).
   - apply (lead_good _ ordering_good _ s0). now apply sim_say.
   - exists s0. apply sim_say; auto. simpl. pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ (sim_inv _ _ Z0) i)) as L.
     rewrite (Z_seat _ _ _ _ Z0) in L. unfold leads_well in L. rewrite R in L. destruct p.

@@ -247,7 +247,8 @@ Definition on_order_timer (m : orderer) : owork :=
   match role a with
   | Follower =>
       let waits x := vleb nR (q_prev (fst (snd x))) (vts (rm_of w)) && negb (known (rm_of w) (fst x)) in
-      if existsb waits (wanted_ w) then start_view w else w
+      let unrecorded := match accepted a with Some (_, p) => held SEQ (rm_of w) <? final p | None => false end in
+      if unrecorded || existsb waits (wanted_ w) then start_view w else w
   | Candidate l =>
       let silent := filter (fun k => negb (existsb (Nat.eqb k) (map fst l))) (others w) in
       lead_if_joined record_chosen (say silent (NewView (joined a)) w)

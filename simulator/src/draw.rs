@@ -5,6 +5,7 @@ use crate::{
     fault::{Fault, KINDS, Kind, LATER},
     random::Random,
     scenario::{CLIENTS_MAX, Errand, REPLICAS_MAX, Scenario, Setting, Task},
+    users,
 };
 use chinwag::runtime::Level;
 use chinwag_models::model::Serves;
@@ -15,8 +16,33 @@ const SMALL_MS: u64 = 12_000;
 /// Duration of faults and requests in a run of thousands of updates.
 const LARGE_MS: u64 = 60_000;
 
+/// A bank account with deposits and withdrawals.
+pub const BANK: Serves = Serves::Bank("dwdww");
+
+/// A bank account that also pays interest.
+pub const INTEREST: Serves = Serves::Bank("dwdiwww");
+
 /// Returns the scenario of a seed.
 pub fn scenario(seed: u64, large: bool) -> Scenario {
+    let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
+    of_service(seed, large, is_bank)
+}
+
+/// Returns a scenario with ordered updates, in which leaders lose power during and between their votes.
+pub fn with_crashing_leaders(seed: u64, large: bool) -> Scenario {
+    let mut scenario = of_service(seed, large, true);
+    let mut random = Random::of(&[seed, 0x1ead]);
+    let Scenario { errands, faults, set, serves, .. } = &mut scenario;
+    for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
+        let at_ms = random.one(errands).at_ms + random.between(1, 6 * set.delay_ms);
+        let (much, for_ms) = (random.below(5), random.one(&[10, 300, 1_000, 3_000]));
+        faults.push(Fault { at_ms, kind: Kind::CrashLeader, who: 0, much, for_ms });
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    scenario
+}
+
+fn of_service(seed: u64, large: bool, is_bank: bool) -> Scenario {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
@@ -48,10 +74,13 @@ pub fn scenario(seed: u64, large: bool) -> Scenario {
         1 => Level::Memory,
         _ => Level::Fsync,
     };
-    let (serves, level) = match Random::of(&[seed, set.large, 0xba4c]).chance(150) {
-        true => (Serves::Bank, Level::Fsync),
-        false => (random.one(&serves), level),
+    let serves = match is_bank {
+        true if !large && seed.is_multiple_of(3) => INTEREST,
+        true => BANK,
+        false => random.one(&serves),
     };
+    let serves = users::operations(seed).unwrap_or(serves);
+    let level = if serves.has_order() { Level::Fsync } else { level };
     // Short intervals between updates put several of them into one gossip message.
     let busy = if set.fragment > 0 { length / 6 } else { length };
     let errands = errands(&mut random, &set, busy);
@@ -59,7 +88,7 @@ pub fn scenario(seed: u64, large: bool) -> Scenario {
     faults.extend(severed(seed, &set, length));
     faults.extend(later(seed, &set, level));
     faults.extend(replaced(seed, &set, level));
-    if serves == Serves::Bank {
+    if serves.has_order() {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
         let ends_vote = [Kind::Sever, Kind::Restore, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));

@@ -63,12 +63,14 @@ pub enum Kind {
     /// until it learns of its replacement. Half of `much`, if not zero, is the step of the disk at which
     /// power is lost while each one records it.
     Replace,
+    /// As [`Kind::Crash`], but for the replica that leads the vote on ordered updates at this moment.
+    CrashLeader,
 }
 
 /// Kinds that were added later. They are drawn after all others, so that the other faults of a seed do not
 /// change.
-pub const LATER: [Kind; 5] =
-    [Kind::Return, Kind::CrashStart, Kind::Boast, Kind::Renew, Kind::Replace];
+pub const LATER: [Kind; 6] =
+    [Kind::Return, Kind::CrashStart, Kind::Boast, Kind::Renew, Kind::Replace, Kind::CrashLeader];
 
 /// All kinds, by name.
 pub const KINDS: &[(Kind, &str)] = &[
@@ -96,6 +98,7 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Boast, "boast"),
     (Kind::Renew, "renew"),
     (Kind::Replace, "replace"),
+    (Kind::CrashLeader, "crash-leader"),
 ];
 
 impl Kind {

@@ -139,6 +139,9 @@ impl Judge for Few {
         // Without a sync, the replica may send only what was synced earlier.
         let durable = self.told[me].clone();
         next.broken |= self.judge_step(&self.locals[me], &step, &durable);
+        for (_, message) in &notes.sent {
+            next.broken |= next.judge_outcome(message);
+        }
         let snapshots = &mut self.snapshots[me];
         let before = &self.locals[me];
         let same = step.written.is_empty()

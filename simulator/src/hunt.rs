@@ -99,7 +99,7 @@ fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
 /// the result does not depend on the threads and their order.
 pub fn seeds(
     (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
-    large: bool,
+    draw: impl Fn(u64) -> Scenario + Sync,
     (slip, threads): (Option<Slip>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
@@ -126,7 +126,7 @@ pub fn seeds(
                         lock(&sum).not_run += 1;
                         continue;
                     }
-                    let scenario = Scenario::of_seed(seed, large);
+                    let scenario = draw(seed);
                     let outcome = run(&scenario, slip, false);
                     if stops_at_first && matches!(outcome.end, End::Broken(_)) {
                         over.store(true, Ordering::Relaxed);
@@ -164,11 +164,11 @@ pub struct Hunted {
 pub fn hunt(
     (name, slip, equivalent): (&'static str, Slip, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
-    large: bool,
+    draw: impl Fn(u64) -> Scenario,
 ) -> Hunted {
     let mut hunted = Hunted { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {
-        let outcome = run(&Scenario::of_seed(seed, large), Some(slip), false);
+        let outcome = run(&draw(seed), Some(slip), false);
         hunted.runs += 1;
         hunted.virtual_ms += outcome.virtual_ms;
         if let End::Broken(what) = outcome.end {

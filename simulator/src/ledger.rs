@@ -2,12 +2,11 @@
 //! updates.
 
 use chinwag::{
-    AppliedUpdate, FrontEndId, RequestId, Service,
-    services::BankOp,
+    AppliedUpdate, FrontEndId, Order, RequestId, Service, Timestamp,
     services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
-    application::{Act, Application, Op, name},
+    application::{Act, Application, Op, Operations, name},
     model::Serves,
 };
 use serde::{Deserialize, Serialize};
@@ -90,6 +89,9 @@ pub struct Ledger {
     pub value: Application,
 }
 
+/// The tag of a leader's empty update.
+const FENCE: u32 = u32::MAX;
+
 impl Service for Ledger {
     type Op = Entry;
     type Query = ();
@@ -97,7 +99,7 @@ impl Service for Ledger {
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
         let AppliedUpdate { op: Entry { tag, op }, id, prev, ts } = update;
-        self.ran.push(*tag);
+        self.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
         self.value.apply(AppliedUpdate { op, id, prev, ts });
         self.value.order.clear();
     }
@@ -109,6 +111,27 @@ impl Service for Ledger {
 
     fn resize_timestamps(&mut self, entries: usize) {
         self.value.resize_timestamps(entries);
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.value.settled(everywhere);
+    }
+
+    fn order(entry: &Entry) -> Order {
+        Application::order(&entry.op)
+    }
+
+    fn decide(&self, so_far: &[Entry], entry: &Entry) -> Entry {
+        let so_far: Vec<_> = so_far.iter().map(|entry| entry.op.clone()).collect();
+        Entry { tag: entry.tag, op: self.value.decide(&so_far, &entry.op) }
+    }
+
+    fn fence() -> Option<Entry> {
+        Some(Entry { tag: FENCE, op: Application::fence()? })
+    }
+
+    fn declined(entry: &Entry) -> Option<Entry> {
+        Some(Entry { tag: entry.tag, op: Application::declined(&entry.op)? })
     }
 
     fn answer(&self, (): &()) -> Tags {
@@ -125,8 +148,7 @@ pub fn entry(serves: Serves, tag: u32) -> Entry {
     let word = |tag: u32| format!("{}{}", name((tag % 26) as u8), tag % 50);
     let act = match serves {
         Serves::Transcript | Serves::NaiveBank => Act::Note,
-        Serves::Bank if tag.is_multiple_of(3) => Act::Bank(BankOp::Deposit(5)),
-        Serves::Bank | Serves::Interest => Act::Bank(BankOp::Withdraw(3)),
+        Serves::Bank(letters) => Operations::Bank(letters).get(tag as u8).act,
         Serves::Counter => Act::Count(i64::from(tag) + 1),
         Serves::Set if tag % 3 == 2 => Act::Set(OrSetOp::Remove(word(tag - 1))),
         Serves::Set => Act::Set(OrSetOp::Add(word(tag))),

@@ -3,7 +3,7 @@
 //! The program only passes its options on. `simulate --help` lists the exit codes.
 
 use crate::{
-    End, Outcome, SCENARIO_BEGINS, Scenario,
+    End, Outcome, SCENARIO_BEGINS, Scenario, draw,
     hunt::{self, Hunted, Sum},
     recorded, run, shrink,
     slips::{self, Slip},
@@ -62,6 +62,9 @@ struct Cli {
     /// Run thousands of updates, judged by sums. Otherwise up to 32, judged by every property.
     #[arg(long)]
     large: bool,
+    /// Use ordered updates in every run, and cut the power of their leaders again and again.
+    #[arg(long, conflicts_with = "scenario")]
+    kill_leaders: bool,
     /// Threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -86,6 +89,13 @@ struct Cli {
     /// Do not reduce a failing run.
     #[arg(long)]
     no_shrink: bool,
+}
+
+impl Cli {
+    fn draw(&self, seed: u64) -> Scenario {
+        let draw = if self.kill_leaders { draw::with_crashing_leaders } else { draw::scenario };
+        draw(seed, self.large)
+    }
 }
 
 /// Runs the program `simulate`, and returns the exit code of the process.
@@ -154,18 +164,24 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     }
     println!("seed {first}, {} in all", cli.seeds);
     if cli.seeds == 1 && cli.json.is_none() {
-        return one(&Scenario::of_seed(first, cli.large), slip, cli);
+        return one(&cli.draw(first), slip, cli);
     }
     let shard = cli.shard.unwrap_or(Shard::WHOLE);
     let (begun, limit) = (Instant::now(), cli.timeout.map(Duration::from_secs));
-    let sum = hunt::seeds((seeds, shard), cli.large, (slip, cli.threads), limit, slip.is_some());
+    let sum = hunt::seeds(
+        (seeds, shard),
+        |seed| cli.draw(seed),
+        (slip, cli.threads),
+        limit,
+        slip.is_some(),
+    );
     report(&sum, begun.elapsed());
     if let Some(path) = &cli.json {
         write_json(path, &sum, first, cli)?;
     }
     if let Some((seed, _)) = sum.broken.first() {
         println!("\nthe first failing seed, {seed}:");
-        one(&Scenario::of_seed(*seed, cli.large), slip, cli)?;
+        one(&cli.draw(*seed), slip, cli)?;
         return Ok(1);
     }
     Ok(if sum.not_run > 0 { 3 } else { 0 })
@@ -265,13 +281,14 @@ fn write_json(path: &Path, sum: &Sum, first: u64, cli: &Cli) -> Result<(), Failu
         _ => 3,
     };
     let size = if cli.large { ", large" } else { "" };
+    let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
     let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
     let broken =
         sum.broken.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
     let version = env!("CARGO_PKG_VERSION");
     let told = json!({
         "format": "chinwag-simulate/1",
-        "work": format!("simulate {version}: {} seeds from {first}{size}{bug}", cli.seeds),
+        "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
         "shard": cli.shard.unwrap_or(Shard::WHOLE).to_string(),
         "exit": exit,
         "runs": sum.runs,
@@ -317,7 +334,7 @@ fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
         for _ in 0..cli.threads.max(1) {
             scope.spawn(|| {
                 while let Some(mutant) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let hunted = hunt::hunt(*mutant, seeds.clone(), cli.large);
+                    let hunted = hunt::hunt(*mutant, seeds.clone(), |seed| cli.draw(seed));
                     if let Ok(mut found) = found.lock() {
                         line(&hunted);
                         found.push(hunted);

@@ -122,7 +122,8 @@ const SERVICES: &[(Serves, &str)] = &[
     (Serves::Set, "set"),
     (Serves::Registers, "registers"),
     (Serves::Board, "board"),
-    (Serves::Bank, "bank"),
+    (draw::BANK, "bank"),
+    (draw::INTEREST, "interest"),
 ];
 
 const LEVELS: &[(Level, &str)] =
@@ -131,8 +132,7 @@ const LEVELS: &[(Level, &str)] =
 impl Scenario {
     /// Returns the scenario of this seed, with thousands of updates or with a few.
     pub fn of_seed(seed: u64, large: bool) -> Self {
-        let scenario = draw::scenario(seed, large);
-        Self { serves: users::operations(seed).unwrap_or(scenario.serves), ..scenario }
+        draw::scenario(seed, large)
     }
 
     /// Returns the number of updates that the clients send.

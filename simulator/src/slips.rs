@@ -148,20 +148,21 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
     // `check` judges bugs that are visible in a single step. The simulator judges only the consequences of
     // steps.
     let shows = |m: &&Mutant| !matches!(m.fate, Fate::Dies { by, .. } if is_of_a_step(by));
-    let of_the_catalogue = MUTANTS.iter().filter(shows).map(|mutant| {
+    let of_the_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
         let slip = match mutant.disk {
             Disk::Honest => Slip::Rules(mutant),
             Disk::Hasty => Slip::Storage(StorageSlip::WritesLater),
             Disk::Lying => Slip::Storage(StorageSlip::NeverSyncs),
             Disk::Forgetful => Slip::Storage(StorageSlip::ForgetsGossip),
-            Disk::Drops(_) => unreachable!("these are found out in single steps"),
+            // Only the replicas of the models can have these.
+            Disk::Drops(_) | Disk::NoBarrier | Disk::Optimistic => return None,
         };
         let why = match mutant.fate {
             Fate::Equivalent(why) => Some(why),
             _ if mutant.name == "drops queries that must wait" => Some("every client asks again"),
             Fate::Dies { .. } => None,
         };
-        (mutant.name, slip, why)
+        Some((mutant.name, slip, why))
     });
     of_the_catalogue.chain(OWN.iter().copied()).collect()
 }

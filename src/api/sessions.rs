@@ -8,12 +8,12 @@ use crate::problem::Problem;
 use axum::http::StatusCode;
 use chinwag::{
     FrontEndId, RequestId, Serial, Service,
-    runtime::{AsyncClient, Config, udp},
+    runtime::{AsyncClient, ClientError, Config, Latest, udp},
 };
 use std::{
     ops::{Deref, DerefMut},
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -31,6 +31,14 @@ pub struct Sessions<S: Service> {
     config: Config,
     idle: Mutex<Vec<Own<S>>>,
     turns: Arc<Semaphore>,
+    /// The last round trip for queries, and that for updates. Its session holds the lock until it ends.
+    rounds: [tokio::sync::Mutex<Option<Round>>; 2],
+}
+
+/// A request to all replicas for their timestamps.
+struct Round {
+    begun: Instant,
+    result: Result<Latest, ClientError>,
 }
 
 struct Own<S: Service> {
@@ -47,7 +55,8 @@ pub struct Session<S: Service> {
 
 impl<S: Service> Sessions<S> {
     pub fn new(config: Config) -> Self {
-        Self { config, idle: Mutex::default(), turns: Arc::new(Semaphore::new(SESSIONS_MAX)) }
+        let turns = Arc::new(Semaphore::new(SESSIONS_MAX));
+Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
     }
 
     /// The name of the cluster.
@@ -75,6 +84,23 @@ impl<S: Service> Sessions<S> {
         own.client.restart(id.unwrap_or(own.next));
         own.next.serial.number += 1;
         Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn })
+    }
+
+    /// Lets a session that has seen nothing build on the updates that the replicas hold now.
+    ///
+    /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
+    pub async fn catch_up(&self, session: &mut Session<S>, for_update: bool) -> Result<(), ClientError> {
+        let arrived = Instant::now();
+        let mut last = self.rounds[usize::from(for_update)].lock().await;
+        let round = match &mut *last {
+            Some(round) if round.begun > arrived => round,
+            old => {
+                let begun = Instant::now();
+                old.insert(Round { begun, result: session.find_latest(for_update).await })
+            }
+        };
+        session.adopt(round.result.as_ref().map_err(ClientError::clone)?);
+        Ok(())
     }
 
     async fn connect(&self) -> std::io::Result<Own<S>> {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::slips::ClientSlip;
-use chinwag::{RequestId, Serial, Update};
+use chinwag::{Phase, RequestId, Serial, Update};
 
 impl<J: Judge> Cluster<J> {
     pub(super) fn fault(&mut self, fault: Fault) {
@@ -28,7 +28,11 @@ impl<J: Judge> Cluster<J> {
             *self.counts.faults.entry(kind).or_default() += 1;
             return self.network.sever((who, much as u16));
         }
-        let id = ReplicaId(who);
+        let victim = if kind == Kind::CrashLeader { self.leader() } else { Some(ReplicaId(who)) };
+        let Some(id @ ReplicaId(who)) = victim else {
+            self.counts.skipped += 1;
+            return;
+        };
         // An operator who restores a disk watches this replica, and its peers that know its lost updates.
         let is_up = self.nodes[id.index()].host.is_some();
         let watched = self.nodes.iter().any(|node| node.suspect.is_some());
@@ -41,8 +45,8 @@ impl<J: Judge> Cluster<J> {
         let node = &mut self.nodes[id.index()];
         node.down_ms = for_ms;
         match kind {
-            Kind::Crash if much == 0 => self.lose_power(id),
-            Kind::Crash => {
+            Kind::Crash | Kind::CrashLeader if much == 0 => self.lose_power(id),
+            Kind::Crash | Kind::CrashLeader => {
                 node.may_stop = true;
                 let Some(disk) = node.disk() else { return };
                 disk.disk.fails_at = Some(disk.disk.steps() + much);
@@ -87,6 +91,13 @@ impl<J: Judge> Cluster<J> {
             Kind::Restore | Kind::Wipe => self.swap_disk(id, kind),
             Kind::Sever | Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew => {}
         }
+    }
+
+    /// Returns the running replica that leads the highest view, or tries to.
+    fn leader(&self) -> Option<ReplicaId> {
+        let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
+        let leading = states.filter(|state| state.sequencer.phase != Phase::Follower);
+        Some(leading.map(|state| state.replica.votes().view).max()?.leader)
     }
 
     fn befall_client(&mut self, fault: Fault) {

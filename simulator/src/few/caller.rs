@@ -9,7 +9,7 @@ use crate::{
 use chinwag::{
     FrontEnd, FrontEndId, Request, Routing,
     runtime::ClientSetup,
-    services::{BankOp, OrSetOp, Post, StoreOp},
+    services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
     application::{Act, Application, Op, Operations, REGISTER, TAGS_MAX, Tag, Tags, name},
@@ -189,10 +189,7 @@ pub(super) fn operation(serves: Serves) -> Operations {
     Operations::Of(match serves {
         Serves::User(all) => return Operations::User(all),
         Serves::Transcript | Serves::NaiveBank => |tag| Op { tag, act: Act::Note },
-        Serves::Bank | Serves::Interest => |tag| {
-            let op = if tag % 3 == 0 { BankOp::Deposit(5) } else { BankOp::Withdraw(3) };
-            Op { tag, act: Act::Bank(op) }
-        },
+        Serves::Bank(letters) => return Operations::Bank(letters),
         Serves::Counter => |tag| Op { tag, act: Act::Count(1 << tag) },
         Serves::Set => |tag| {
             let element = name(tag % 3);

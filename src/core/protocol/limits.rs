@@ -1,8 +1,8 @@
 //! How much a party keeps or sends at once: one value, so that a model can start near a limit.
 
 use super::{
-    BARRIER_TRIES_MAX, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, IN_FLIGHT_MAX, ORDERED_BATCH_MAX,
-    PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
+    BARRIER_TRIES_MAX, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, IN_FLIGHT_MAX, ORDERED_BATCH_BYTES_MAX,
+    ORDERED_BATCH_MAX, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
 };
 
 /// The limits of a replica manager or front end. Deployed ones use [`Limits::STANDARD`].
@@ -20,6 +20,8 @@ pub struct Limits {
     pub answer_records: usize,
     /// Ordered updates in one proposal.
     pub ordered_batch: usize,
+    /// Bytes in a proposal with several updates.
+    pub ordered_batch_bytes: usize,
     /// How often other replicas are asked to raise their barriers, before an immediate update is refused.
     pub barrier_tries: u8,
 }
@@ -33,6 +35,7 @@ impl Limits {
         gossip_records: GOSSIP_LOG_MAX,
         answer_records: GOSSIP_ANSWER_MAX,
         ordered_batch: ORDERED_BATCH_MAX,
+        ordered_batch_bytes: ORDERED_BATCH_BYTES_MAX,
         barrier_tries: BARRIER_TRIES_MAX,
     };
 }

@@ -217,6 +217,7 @@ impl<S: Service> Replica<S> {
             }
         }
         self.discarded.merge(upto);
+        self.value.settled(&self.discarded);
     }
 
     /// Removes identifiers from the deduplication table that no replica will ever record again.

@@ -278,6 +278,18 @@ rules! {
     /// Any two majorities have a replica in common.
     fn is_majority(votes: usize, voters: usize) -> bool { 2 * votes > voters }
 
+    /// The updates of a proposal enter the leader's log only after a majority has accepted them.
+    fn is_chosen(has_majority: bool) -> bool { has_majority }
+
+    /// A chosen update enters the log if its position is new, even if its identifier is finished.
+    fn records_chosen(position: u64, ordered: u64, known: Known) -> bool { position > ordered }
+
+    /// The service decides an update with the knowledge of all earlier ones in the same proposal.
+    fn earlier_decisions(count: usize) -> usize { count }
+
+    /// A replica starts a higher view even if it led the last one, because a restart takes its proposals.
+    fn next_round(view: View, me: ReplicaId) -> u64 { view.round + 1 }
+
     /// A new leader completes the accepted proposal with the highest ballot.
     fn is_newer(ballot: Ballot, other: Ballot) -> bool { ballot > other }
 
@@ -288,6 +300,9 @@ rules! {
     fn may_accept(ballot: Ballot, view: View, last: Option<Ballot>) -> bool {
         ballot.view >= view && last.is_none_or(|last| ballot > last)
     }
+
+    /// Each immediate update needs a barrier at its own position.
+    fn raises_barrier(position: u64, barrier: u64) -> bool { position > barrier }
 
     /// A causal update runs after the ordered update for which its replica had raised the barrier.
     fn behind_barrier(ordered: u64, barrier: u64) -> u64 { ordered.max(barrier) }

@@ -33,6 +33,9 @@ use std::{
 /// Maximum number of ordered updates in one proposal. More requests share the next one.
 pub const ORDERED_BATCH_MAX: usize = 64;
 
+/// Maximum size of a proposal with several updates, in bytes. Such a proposal fits into one datagram.
+pub const ORDERED_BATCH_BYTES_MAX: usize = 1_080;
+
 /// How often the leader asks the other replicas to raise their barriers, before it refuses an immediate
 /// update.
 pub const BARRIER_TRIES_MAX: u8 = 20;
@@ -100,6 +103,11 @@ impl<S: Service> LogRecord<S> {
 }
 
 impl<S: Service> Update<S> {
+    /// Returns the size of the encoded update in bytes, or zero if the operation cannot be encoded.
+    pub(crate) fn bytes(&self) -> usize {
+        postcard::experimental::serialized_size(self).unwrap_or(0)
+    }
+
     /// Returns the update for another service, with this operation.
     pub fn with_op<T: Service>(&self, op: T::Op) -> Update<T> {
         let Self { id, acknowledged, prev, op: _ } = self;
@@ -141,6 +149,15 @@ impl<S: Service> Votes<S> {
     /// Returns whether causal updates wait for an ordered update that has no position yet.
     pub fn is_barrier_open(&self, ordered: u64) -> bool {
         self.barrier > ordered
+    }
+
+    /// Returns whether the accepted proposal or the barrier has a position after `ordered`.
+    ///
+    /// If the leader fails now, another replica must take over even without a request: a client may already
+    /// depend on the proposal, and causal updates wait behind the barrier.
+    pub fn are_unfinished(&self, ordered: u64) -> bool {
+        let is_open = |accepted: &Arc<Proposal<S>>| accepted.last() > ordered;
+        self.is_barrier_open(ordered) || self.accepted.as_ref().is_some_and(is_open)
     }
 }
 

@@ -163,6 +163,16 @@ pub trait Service: Datum + Default {
         let _ = entries;
     }
 
+    /// Reports that every replica has applied each update whose timestamp `everywhere` covers, so that the
+    /// service can drop tombstones. A read-only replica does not wait for other read-only replicas.
+    ///
+    /// Replicas call this method at different times, so it must change no answer, now or later. A client
+    /// that has not seen a settled update can still send a concurrent one. The model checker and the
+    /// simulator find a tombstone that is dropped although such an update needs it.
+    fn settled(&mut self, everywhere: &Timestamp) {
+        let _ = everywhere;
+    }
+
     /// Returns the order that an operation needs. It must depend on the operation only.
     fn order(op: &Self::Op) -> Order {
         let _ = op;
@@ -192,6 +202,14 @@ pub trait Service: Datum + Default {
     /// [immediate](Order::Immediate) update that cannot be applied.
     fn fence() -> Option<Self::Op> {
         None
+    }
+
+    /// Returns the operation that replaces an immediate one if a replica does not answer. Only the models
+    /// implement it, because they must know the replaced operation.
+    #[doc(hidden)]
+    fn declined(op: &Self::Op) -> Option<Self::Op> {
+        let _ = op;
+        Self::fence()
     }
 
     /// Answers a query.

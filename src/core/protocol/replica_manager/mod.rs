@@ -111,7 +111,7 @@ impl ReplicaManager {
     /// still known. A lower start value is safe and only costs repeated gossip.
     pub fn start<S: Service>(&self, saved: Replica<S>, fx: &mut Effects<S>) -> ManagerState<S> {
         fx.start_timers.extend(self.peers().map(|to| Timer::Gossip { to }));
-        if saved.votes().is_barrier_open(saved.replica_ts().ordered()) {
+        if saved.votes().are_unfinished(saved.replica_ts().ordered()) {
             fx.start_timers.push(Timer::Order);
         }
         let members = usize::from(self.group.replicas);
@@ -242,7 +242,7 @@ impl ReplicaManager {
 
     /// Requests the first missing record of a request from the replica that made it, or from the leader of
     /// ordered updates. If that replica is unreachable, gossip from others brings the record later.
-    pub(super) fn pull_for<S: Service>(
+    pub(crate) fn pull_for<S: Service>(
         &self,
         state: &ManagerState<S>,
         prev: &Timestamp,

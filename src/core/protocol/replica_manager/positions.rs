@@ -16,22 +16,25 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let Phase::Leader { proposal: None, barrier, .. } = &state.sequencer.phase else { return };
+        let Phase::Leader { proposal: None, barrier, .. } = &mut state.sequencer.phase else {
+            return;
+        };
         // The service decides by the value, which must reflect all earlier ordered updates.
         let ordered = replica.replica_ts().ordered();
         if replica.value_ts().ordered() != ordered {
             return;
         }
-        let prepared = barrier.as_ref().filter(|barrier| barrier.position == ordered + 1);
-        if let Some(barrier) = prepared {
-            let (fence, tries) = (S::fence(), self.limits.barrier_tries);
-            let refused = fence.filter(|_| barrier.tries >= tries);
-            let request = state.sequencer.requests.get(&barrier.id);
-            if let Some(request) = request
-                && (refused.is_some() || self.is_prepared(state, barrier))
+        // The preparation ends if another leader has used the position, or if the client has given up.
+        let requests = &state.sequencer.requests;
+        barrier.take_if(|old| old.position != ordered + 1 || !requests.contains_key(&old.id));
+        if let Some(barrier) = barrier.clone() {
+            let update = &requests[&barrier.id].update;
+            if self.is_prepared(state, &barrier) {
+                self.propose_updates(state, vec![update.clone()], None, fx);
+            } else if barrier.tries >= self.limits.barrier_tries
+                && let Some(declined) = S::declined(&update.op)
             {
-                let update = request.update.clone();
-                self.propose_updates(state, vec![update], refused, fx);
+                self.propose_updates(state, vec![update.clone()], Some(declined), fx);
             }
             return;
         }
@@ -77,7 +80,8 @@ impl ReplicaManager {
         iter::once(first).chain(others).take(self.limits.ordered_batch).cloned().collect()
     }
 
-    /// Gives positions to these updates and proposes them. The service decides them, if `decided` does not.
+    /// Proposes the first update, and as many further ones as fit. The service decides them, if `decided`
+    /// does not.
     fn propose_updates<S: Service>(
         &self,
         state: &mut ManagerState<S>,
@@ -86,15 +90,21 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let (mut records, mut so_far) = (Vec::new(), Vec::new());
+        let (mut records, mut so_far, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
-            let decide = || replica.value().decide(&so_far, &update.op);
+            let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
+            let decide = || replica.value().decide(earlier, &update.op);
             let op = decided.clone().unwrap_or_else(decide);
             so_far.push(op.clone());
             let prev = self.rules.ordered_prev(replica.value_ts(), &update.prev);
             let prev = prev.with(ReplicaId::SEQUENCER, position - 1);
             let ts = prev.with(ReplicaId::SEQUENCER, position);
             let update = Update { prev, op, ..update };
+            // Within a proposal, a record is at most one byte longer than its update.
+            bytes += update.bytes() + 1;
+            if bytes > self.limits.ordered_batch_bytes && !records.is_empty() {
+                break;
+            }
             records.push(Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update }));
         }
         let view = replica.votes().view;
@@ -126,7 +136,7 @@ impl ReplicaManager {
         position: u64,
         fx: &mut Effects<S>,
     ) {
-        if position > state.replica.votes().barrier {
+        if self.rules.raises_barrier(position, state.replica.votes().barrier) {
             self.commit(state, Change::RaiseBarrier { position }, fx);
         }
     }
@@ -188,7 +198,7 @@ impl ReplicaManager {
         let Phase::Leader { barrier: Some(barrier), .. } = &mut state.sequencer.phase else {
             return;
         };
-        barrier.tries = barrier.tries.saturating_add(1);
+        barrier.tries = barrier.tries.saturating_add(1).min(self.limits.barrier_tries);
         let (position, raised_by) = (barrier.position, barrier.raised_by.clone());
         self.to_voters(Sequencing::RaiseBarrier { position }, fx);
         for (peer, reported) in raised_by {
@@ -210,7 +220,7 @@ impl ReplicaManager {
         ts: &Timestamp,
     ) -> bool {
         S::order(&update.op) != Order::Immediate
-            || S::fence().is_some_and(|fence| replica.decided(update.id) == Some(&fence))
+            || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(&op))
             || self.peers().all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
     }
 

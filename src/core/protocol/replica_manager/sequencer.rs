@@ -15,7 +15,7 @@ impl ReplicaManager {
     }
 
     /// Whether this many votes of other replicas, and that of this one, are a majority.
-    fn is_chosen(&self, others: usize) -> bool {
+    fn is_majority(&self, others: usize) -> bool {
         self.rules.is_majority(others + 1, self.voters().count() + 1)
     }
 
@@ -115,7 +115,8 @@ impl ReplicaManager {
 
     /// Tries to become the leader.
     fn start_view<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
-        let view = View { round: state.replica.votes().view.round + 1, leader: self.id };
+        let round = self.rules.next_round(state.replica.votes().view, self.id);
+        let view = View { round, leader: self.id };
         self.commit(state, Change::Join { view }, fx);
         let accepted = state.replica.votes().accepted.clone();
         state.sequencer.phase = Phase::Candidate { joined: [(self.id, accepted)].into() };
@@ -159,6 +160,7 @@ impl ReplicaManager {
         leader: ReplicaId,
         fx: &mut Effects<S>,
     ) {
+        let was_at_work = state.sequencer.phase != Phase::Follower && self.awaits_order(state);
         let Sequencer { phase, offered, requests } = &mut state.sequencer;
         (*phase, *offered) = (Phase::Follower, None);
         requests.retain(|_, request| request.replies);
@@ -166,7 +168,9 @@ impl ReplicaManager {
             send(leader, Sequencing::Forward(request.update.clone()), fx);
         }
         // The new leader gets its full time. Otherwise, replicas could replace each other without end.
-        if !requests.is_empty() {
+        let is_blocked =
+            state.replica.votes().is_barrier_open(state.replica.replica_ts().ordered());
+        if was_at_work || is_blocked || !requests.is_empty() {
             fx.start_timers.push(Timer::Order);
         }
     }
@@ -176,7 +180,7 @@ impl ReplicaManager {
     /// An earlier leader may have told a client that this proposal is chosen.
     fn lead_if_joined<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let Phase::Candidate { joined } = &state.sequencer.phase else { return };
-        if !self.is_chosen(joined.len() - 1) {
+        if !self.is_majority(joined.len() - 1) {
             return;
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
@@ -262,6 +266,7 @@ impl ReplicaManager {
         }
         state.sequencer.offered = None;
         self.commit(state, Change::Accept { proposal }, fx);
+        fx.start_timers.push(Timer::Order);
         send(ballot.view.leader, Sequencing::Accepted { ballot }, fx);
     }
 
@@ -269,7 +274,7 @@ impl ReplicaManager {
         let Phase::Leader { proposal, accepted_by, .. } = &mut state.sequencer.phase else {
             return;
         };
-        if !self.is_chosen(accepted_by.len()) {
+        if !self.rules.is_chosen(self.is_majority(accepted_by.len())) {
             return;
         }
         let Some(proposal) = proposal.take() else { return };
@@ -284,7 +289,10 @@ impl ReplicaManager {
     fn record_chosen<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let replica_ts = state.replica.replica_ts();
         let accepted = state.replica.votes().accepted.iter().flat_map(|last| &last.records);
-        let new = accepted.filter(|record| record.key().seq > replica_ts.ordered());
+        let new = accepted.filter(|record| {
+            let known = state.replica.known(record.update.id);
+            self.rules.records_chosen(record.key().seq, replica_ts.ordered(), known)
+        });
         let records: Vec<_> = new.cloned().collect();
         if let Some(last) = records.last() {
             let replica_ts = replica_ts.with(ReplicaId::SEQUENCER, last.key().seq);
@@ -305,7 +313,7 @@ impl ReplicaManager {
         let replica = &state.replica;
         let before = state.sequencer.requests.len();
         state.sequencer.requests.retain(|id, request| {
-            if !self.rules.has_position(replica.known(*id)) {
+            if !self.rules.is_duplicate(replica.known(*id)) {
                 return true;
             }
             let ts = replica.timestamp_of(*id).filter(|_| request.replies);
@@ -332,8 +340,8 @@ impl ReplicaManager {
         match &state.sequencer.phase {
             Phase::Follower => {
                 let ordered = state.replica.replica_ts().ordered();
-                let is_open = state.replica.votes().is_barrier_open(ordered);
-                is_open || !state.sequencer.requests.is_empty()
+                state.replica.votes().are_unfinished(ordered)
+                    || !state.sequencer.requests.is_empty()
             }
             Phase::Candidate { .. } => true,
             Phase::Leader { proposal, barrier, .. } => proposal.is_some() || barrier.is_some(),
@@ -351,7 +359,7 @@ impl ReplicaManager {
                     replica.value_ts().covers(&update.prev)
                         && !self.rules.has_position(replica.known(update.id))
                 };
-                let is_open = replica.votes().is_barrier_open(replica.replica_ts().ordered());
+                let is_open = replica.votes().are_unfinished(replica.replica_ts().ordered());
                 if is_open || state.sequencer.requests.values().any(can_have_position) {
                     return self.start_view(state, fx);
                 }

@@ -11,7 +11,7 @@ use crate::runtime::{
     net::socket::{as_seen_from, canonical, is_transient},
     net::udp::{self, Name, SystemClock},
 };
-use crate::{Event, Request, RequestId, Service, Timestamp};
+use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -32,6 +32,13 @@ pub struct AsyncClient<S: Service> {
     transport: Channel<Socket>,
     clock: SystemClock,
     lookups: Lookups,
+}
+
+/// The updates that the reachable replicas held at one moment, and a replica that had applied them.
+#[derive(Clone, Debug)]
+pub struct Latest {
+    seen: Timestamp,
+    replica: Option<ReplicaId>,
 }
 
 /// Never waits by itself.
@@ -101,8 +108,23 @@ impl<S: Service> AsyncClient<S> {
     /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
     /// it. Costs one round trip. Errors: no replica answered.
     pub async fn catch_up(&mut self) -> Result<(), ClientError> {
-        let start = self.core.prepare_query(self.clock.now());
-        self.finish(start).await.map(drop)
+self.find_latest(false).await.map(drop)
+    }
+
+    /// Does the round trip of [`AsyncClient::catch_up`] for the next query or update, and returns its result
+    /// for other sessions. Errors: no replica answered.
+    pub async fn find_latest(&mut self, for_update: bool) -> Result<Latest, ClientError> {
+        self.take_mail();
+        let mut start = self.core.prepare_query(self.clock.now());
+        start.is_update = for_update;
+        self.finish(start).await?;
+        Ok(Latest { seen: self.core.state.ts.clone(), replica: self.core.first_choice })
+    }
+
+    /// Catches up without a round trip, by the result of another session of the same cluster.
+    pub fn adopt(&mut self, latest: &Latest) {
+        self.core.state.ts.merge(&latest.seen);
+        self.core.first_choice = latest.replica;
     }
 
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that

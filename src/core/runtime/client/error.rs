@@ -5,7 +5,7 @@ use crate::{Refusal, RequestId};
 use std::{borrow::Cow, fmt};
 
 /// Why a request did not succeed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum ClientError {
     /// Nothing was sent: the request is too large.
     TooLarge(EncodeError),

@@ -23,7 +23,7 @@ pub(in crate::runtime) struct CatchUp {
     ask_at: Duration,
     /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
     target: Option<Timestamp>,
-    is_update: bool,
+    pub is_update: bool,
     done: bool,
 }
 

@@ -3,7 +3,7 @@
 mod store;
 
 use crate::{
-    AppliedUpdate, Migrations, Model, Order, Service,
+    AppliedUpdate, Migrations, Model, Order, Service, Timestamp,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Store, StoreOp,
         StoreQuery,
@@ -115,6 +115,7 @@ impl<S: Service> fmt::Debug for AsJson<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the method of the service")]
 impl<S: Service> Service for AsJson<S> {
     const VERSION: u32 = S::VERSION;
     type Op = S::Op;
@@ -155,6 +156,18 @@ impl<S: Service> Service for AsJson<S> {
 
     fn fence() -> Option<S::Op> {
         S::fence()
+    }
+
+    fn declined(op: &S::Op) -> Option<S::Op> {
+        S::declined(op)
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.0.settled(everywhere);
+    }
+
+    fn concerns(op: &S::Op, query: &S::Query) -> Option<bool> {
+        S::concerns(op, query)
     }
 
     fn migrations() -> Migrations<Self> {

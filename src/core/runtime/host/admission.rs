@@ -5,7 +5,8 @@
 
 use super::{Host, HostError};
 use crate::{
-    Destination, Effects, Message, Refusal, RequestId, Sender, Service,
+    Destination, Effects, Message, Order, Phase, Proposal, Refusal, RequestId, Sender, Sequencing,
+    Service, Update,
     runtime::{CHANGE_BYTES_EXTRA, DropReason, Observer, StepInput, Storage, StorageError},
 };
 use std::time::Duration;
@@ -153,18 +154,53 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         bytes: usize,
     ) -> Result<bool, HostError> {
         match message {
-            Message::Gossip(_) => {
-                let needed = self.room.reserved + bytes + CHANGE_BYTES_EXTRA;
-                let storage = &mut self.storage;
-                let has_room = self.room.for_gossip.reserve(now, || storage.reserve(needed))?;
-                self.room.reserved = if has_room { needed } else { self.room.reserved };
-                Ok(has_room)
+            Message::Gossip(gossip) => {
+                let records = gossip.log.iter().map(|record| record_bytes_max(&record.update));
+                self.reserve_for_step(now, records.sum())
             }
+            Message::Sequencing(
+                Sequencing::Propose(proposal) | Sequencing::Joined { accepted: Some(proposal), .. },
+            ) => self.reserve_for_step(now, proposal_bytes_max(proposal)),
+            Message::Sequencing(_) => self.reserve_for_step(now, bytes),
             Message::Update(update) => {
+                let bytes = match S::order(&update.op) {
+                    Order::Causal => bytes,
+                    Order::Forced | Order::Immediate => 2 * bytes + self.vote_bytes_max(),
+                };
                 Ok(self.reserve_for_update(now, bytes)? || self.is_duplicate(update.id))
             }
-            _ => Ok(true),
+            Message::Query { .. }
+            | Message::Pull { .. }
+            | Message::Tell { .. }
+            | Message::UpdateReply { .. }
+            | Message::QueryReply { .. }
+            | Message::Refused { .. } => Ok(true),
         }
+    }
+
+    /// Returns whether the journal has space for a step of gossip or of the vote that brings these bytes.
+    pub(super) fn reserve_for_step(
+        &mut self,
+        now: Duration,
+        bytes: usize,
+    ) -> Result<bool, HostError> {
+        let needed = self.room.reserved + bytes + self.vote_bytes_max() + CHANGE_BYTES_EXTRA;
+        let storage = &mut self.storage;
+        let has_room = self.room.for_gossip.reserve(now, || storage.reserve(needed))?;
+        self.room.reserved = if has_room { needed } else { self.room.reserved };
+        Ok(has_room)
+    }
+
+    /// Returns the space for the open proposals, because a short message can complete them.
+    fn vote_bytes_max(&self) -> usize {
+        let (replica, sequencer) = (&self.state.replica, &self.state.sequencer);
+        let own = match &sequencer.phase {
+            Phase::Leader { proposal, .. } => proposal,
+            Phase::Follower | Phase::Candidate { .. } => &None,
+        };
+        let all = [own, &sequencer.offered, &replica.votes().accepted].into_iter().flatten();
+        let open = all.filter(|proposal| proposal.last() > replica.replica_ts().ordered());
+        open.map(|proposal| proposal_bytes_max(proposal)).sum()
     }
 
     /// Does the replica know the update already? Then it adds nothing to the journal.
@@ -180,7 +216,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(has_room)
     }
 
-    /// No space is left: updates are refused, and gossip is as good as lost on the way.
+    /// No space is left: updates are refused, and other messages count as lost.
     pub(super) fn turn_away(
         &mut self,
         from: Sender,
@@ -196,4 +232,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.drop(DropReason::NoSpace)
     }
+}
+
+/// Returns the space for a record in the journal. Datagrams have a shorter form, so their size is no bound.
+fn record_bytes_max<S: Service>(update: &Update<S>) -> usize {
+    const ORIGIN_NUMBER_AND_BARRIER: usize = 3 + 10 + 10;
+    update.bytes() + ORIGIN_NUMBER_AND_BARRIER
+}
+
+/// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
+fn proposal_bytes_max<S: Service>(proposal: &Proposal<S>) -> usize {
+    proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum()
 }

@@ -15,12 +15,6 @@ pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 /// How often a leader asks again for missing votes.
 pub const VOTE_RETRY_EVERY: Duration = Duration::from_millis(50);
 
-/// Ordered updates in one proposal of a deployed replica.
-///
-/// A proposal must fit into one datagram. A longer one could never be sent, and no later ordered update would
-/// get a position.
-pub const ORDERED_BATCH: usize = 1;
-
 /// The settings of a host.
 #[derive(Clone, Debug)]
 pub struct HostConfig {

@@ -161,10 +161,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// Sends gossip to a peer before its timer expires, if there is a reason. [`Host::commit`] releases the
-    /// message.
-    pub fn gossip(&mut self, now: Duration, to: ReplicaId) -> Result<(), HostError> {
-        self.step(now, None, NodeInput::Timer(Timer::Gossip { to }))
+    /// Fires a timer before it expires. [`Host::commit`] releases the messages.
+    pub fn expire(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
+        self.step(now, None, NodeInput::Timer(timer))
     }
 
     fn datagram(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) -> Result<(), HostError> {
@@ -193,8 +192,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 return self.drop(why);
             }
             self.contacts.heard(peer, from, now);
-        }
-        if let Sender::Replica(peer) = sender {
             self.pacing.heard(peer);
         }
         match packet {
@@ -315,7 +312,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let is_silent = !self.may_take_updates(now);
         for timer in due {
             self.timers.remove(&timer);
-            let rests = matches!(timer, Timer::Gossip { to } if self.pacing.rests(to, now));
+            let rests = match timer {
+                Timer::Gossip { to } => self.pacing.rests(to, now),
+                Timer::Order | Timer::Retry { .. } => !self.reserve_for_step(now, 0)?,
+            };
             match is_silent || rests {
                 true => drop(self.timers.insert(timer, now + self.config.gossip_every)),
                 false => self.step(now, None, NodeInput::Timer(timer))?,

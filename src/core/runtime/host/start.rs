@@ -1,9 +1,6 @@
 //! The start of a host: recovery, and the questions to its peers.
 
-use super::{
-    Host, HostConfig, ORDERED_BATCH, QUERY_PATIENCE, admission::Room, commit::recover_with_feed,
-    pacing,
-};
+use super::{Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_with_feed, pacing};
 use crate::{
     Destination, Effects, Message, RecordKey, ReplicaId, RequestId, Service, Timestamp,
     runtime::{
@@ -26,7 +23,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         now: Duration,
     ) -> Result<Self, HostError> {
         config.codec = config.codec.of_service::<S>();
-        config.node.limits.ordered_batch = ORDERED_BATCH;
         let saved = storage.load()?;
         observer.recovered(&saved);
         let image_bytes = saved.image.as_ref().map_or(0, Vec::len);

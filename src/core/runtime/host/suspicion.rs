@@ -4,7 +4,6 @@
 use super::{Host, HostError, QUERY_PATIENCE};
 use crate::{
     Destination, Effects, Message, Refusal, RequestId, Sender, Service,
-    rules::first_beyond,
     runtime::{DropReason, Observer, StepInput, Storage, UnknownPast},
 };
 use std::time::Duration;
@@ -82,13 +81,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         reason: Refusal,
     ) -> Result<(), HostError> {
         let Message::Update(update) = message else { return Ok(()) };
-        let (id, replica) = (update.id, &self.state.replica);
+        let id = update.id;
         let refused = Message::Refused { id, reason };
         self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
-        if let Some(missing) = first_beyond(&update.prev, replica.replica_ts()) {
-            let pull = Message::Pull { replica_ts: replica.replica_ts().clone() };
-            self.queued.sends.push((Destination::Replica(missing.origin), pull));
-        }
+        self.config.node.pull_for(&self.state, &update.prev, &mut self.queued);
         self.drop(match reason {
             Refusal::LogFull => DropReason::LogFull,
             _ => DropReason::UnknownPast,

@@ -5,7 +5,7 @@
 
 use crate::{
     Change, Destination, Group, ManagerState, Message, ReplicaId, ReplicaManager, RequestId,
-    Sender, Service, Timer, Timestamp, runtime::ORDERED_BATCH,
+    Sender, Service, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -99,7 +99,6 @@ impl TraceHeader {
         let mut node = ReplicaManager::new(ReplicaId(self.node), self.group());
         node.partners.clone_from(&self.partners);
         (node.batch, node.pulls, node.relays) = (self.batch, self.pulls, self.relays);
-        node.limits.ordered_batch = ORDERED_BATCH;
         node
     }
 }

@@ -1,0 +1,73 @@
+//! Properties of forced and immediate updates.
+
+use super::duties::kept;
+use crate::{
+    application::{Application, Tag, Tags, Value},
+    party::{ManagerLocal, broken},
+    view::{Record, View},
+};
+use chinwag::{Order, ReplicaId, Service};
+
+/// Each update has one position and one decision, and every reply to its client reports them.
+pub fn one_outcome(view: &View<'_>) -> bool {
+    let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
+    kept(view, broken::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
+}
+
+/// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
+pub fn survive_a_loss(view: &View<'_>) -> bool {
+    kept(view, broken::UNCHOSEN) && view.managers.iter().all(|(_, m)| unfounded_vote(m).is_none())
+}
+
+/// Returns the update that a replica has accepted without holding its dependencies.
+pub fn unfounded_vote(manager: &ManagerLocal) -> Option<&Record> {
+    let replica = &manager.state.replica;
+    let first = replica.votes().accepted.as_ref()?.records.first()?;
+    (!replica.replica_ts().covers(&first.update.prev)).then_some(first)
+}
+
+/// At every replica, the granted withdrawals never exceed the deposits and their interest.
+pub fn no_overdraft(view: &View<'_>) -> bool {
+    let mut values = view.managers.iter().map(|(_, m)| &m.state.replica.value().value);
+    !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
+}
+
+/// Each position of the total order has one update, with one decision, and replicas apply them in this order.
+pub fn same_order(view: &View<'_>) -> bool {
+    let alike = |a: &ManagerLocal, b: &ManagerLocal| {
+        let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
+        ordered(a).all(same)
+    };
+    let in_order = |m: &ManagerLocal| {
+        let positions =
+            ordered(m).map(|r| m.order().iter().position(|tag| *tag == r.update.op.tag));
+        let places: Vec<_> = positions.flatten().collect();
+        places.is_sorted()
+    };
+    view.manager_pairs().all(|((_, a), (_, b))| alike(a, b) && in_order(a) && in_order(b))
+}
+
+/// The same updates run before an immediate one on every replica.
+pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
+    let before = |m: &ManagerLocal, tag: Tag| {
+        let place = m.order().iter().position(|other| *other == tag)?;
+        Some(Tags::from_iter(m.order()[..place].iter().copied()))
+    };
+    view.manager_pairs().all(|((_, a), (_, b))| {
+        immediate(a).all(|tag| {
+            let places = before(a, tag).zip(before(b, tag));
+            places.is_none_or(|(in_a, in_b)| in_a == in_b)
+        })
+    })
+}
+
+/// The immediate updates that a replica has received.
+pub fn immediate(manager: &ManagerLocal) -> impl Iterator<Item = Tag> {
+    let is_immediate = |r: &&Record| Application::order(&r.update.op) == Order::Immediate;
+    ordered(manager).filter(is_immediate).map(|r| r.update.op.tag)
+}
+
+/// The ordered updates that a replica has received, by position.
+pub fn ordered(manager: &ManagerLocal) -> impl Iterator<Item = &Record> {
+    manager.records().filter(|record| record.origin == ReplicaId::SEQUENCER)
+}

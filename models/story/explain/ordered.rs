@@ -1,0 +1,44 @@
+//! Explains violations of the properties of ordered updates.
+
+use crate::{
+    application::{name, names},
+    properties::ordered::{immediate, ordered, unfounded_vote},
+    view::View,
+};
+
+/// Lists the total order of each replica.
+pub fn positions(view: &View<'_>) -> Vec<String> {
+    let lines = view.managers.iter().filter_map(|(id, m)| {
+        let all = ordered(m).map(|r| format!("{:?} at {:?}", r.update.op, r.ts));
+        let all = all.collect::<Vec<_>>().join(", then ");
+        (!all.is_empty()).then(|| format!("{id:?} has ordered {all}."))
+    });
+    lines.collect()
+}
+
+/// Lists the votes for updates with missing dependencies.
+pub fn votes(view: &View<'_>) -> Vec<String> {
+    let lines = view.managers.iter().filter_map(|(id, m)| {
+        let (update, held) = (&unfounded_vote(m)?.update, m.state.replica.replica_ts());
+        Some(format!(
+            "{id:?} voted for {:?}, which depends on {:?}, but holds only {held:?}.",
+            update.op, update.prev
+        ))
+    });
+    lines.collect()
+}
+
+/// Lists the updates that each replica applied before each immediate one.
+pub fn places(view: &View<'_>) -> Vec<String> {
+    let lines = view.managers.iter().flat_map(|(id, m)| {
+        immediate(m).filter_map(move |tag| {
+            let before = &m.order()[..m.order().iter().position(|other| *other == tag)?];
+            Some(format!(
+                "{id:?} applied {} before the immediate update {}.",
+                names(before),
+                name(tag)
+            ))
+        })
+    });
+    lines.collect()
+}
