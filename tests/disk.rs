@@ -154,6 +154,7 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
 /// The expected numbers are the steps of the script, the judged disks, and the steps with only a sample of
 /// disks.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn power_loss_at_any_step_keeps_what_was_synced_and_invents_nothing() {
     let mut whole = FaultyDisk::default();
     assert_eq!(run(&mut whole, &SCRIPT).synced, 8);

@@ -1,8 +1,6 @@
-//! The meaning of an acknowledgement at each durability level, full and failing disks, and lost state.
+//! The meaning of an acknowledgement at each durability level, and full and failing disks.
 #![cfg(feature = "runtime")]
 
-#[path = "durability/copies.rs"]
-mod copies;
 #[path = "durability/poison.rs"]
 mod poison;
 #[path = "durability/socket.rs"]
@@ -10,7 +8,7 @@ mod socket;
 #[path = "durability/space.rs"]
 mod space;
 
-use crate::hosts::{self, Cluster, MS, MemoryHost, address, open, request};
+use crate::hosts::{self, MS, address, open, request};
 use chinwag::{
     Group, Message, ReplicaId, Sender, Timestamp,
     runtime::{
@@ -22,8 +20,7 @@ use chinwag::{
 use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Group = Cluster::GROUP;
-const GRACE: Duration = Duration::from_millis(300);
+const GROUP: Group = Group::of(2).and_read_only(1);
 
 type OnDisk = FileStorage<FaultyDisk>;
 type DiskHost = Host<Counter, OnDisk, Counters>;
@@ -172,187 +169,4 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
         let failed = send(&mut host, MS, &update(number));
         assert!(matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. }))));
     }
-}
-
-impl Cluster {
-    fn has_stopped(&self, id: u16) -> bool {
-        self.hosts[usize::from(id)].is_none()
-    }
-
-    /// Sends an update to this replica. Returns whether the replica accepts it.
-    fn update(&mut self, id: u16) -> bool {
-        self.network.clear();
-        self.input(id, Input::Datagram { from: address(9), bytes: &update(self.next) });
-        let replied = self.network.drain(..).any(|(_, to, _)| to == address(9));
-        self.next += u64::from(replied);
-        replied
-    }
-}
-
-/// If a replica with an old copy of its data sent gossip, its peers would accept that gossip forever (C18).
-#[test]
-fn one_that_may_have_an_old_copy_does_not_gossip_yet() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.rounds(2);
-    cluster.cut = [true; 3];
-    assert!(cluster.update(0), "and nobody hears of it");
-    cluster.restart(0, cluster.storage(0));
-    let gossips = |cluster: &mut Cluster| {
-        cluster.tick();
-        let sent = cluster.network.drain(..).filter(|(from, ..)| *from == 0);
-        let mut packets = sent.map(|(.., bytes)| codec().decode(&bytes).unwrap().1);
-        packets.any(|packet| claimed(&packet).is_some())
-    };
-    // No peer reports a loss, because none knows which updates rm0 must hold. So rm0 gossips after a waiting
-    // time.
-    assert_eq!([(); 4].map(|()| gossips(&mut cluster)), [false, false, true, true]);
-}
-
-#[test]
-fn at_the_very_first_start_updates_wait_for_every_peer() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.cut[2] = true;
-    cluster.rounds(20);
-    assert!(!cluster.update(0), "rm2 may know more of rm0 than rm0 does");
-    cluster.cut[2] = false;
-    cluster.rounds(2);
-    assert!(cluster.update(0));
-}
-
-#[test]
-fn a_wiped_directory_takes_no_update_and_is_found_out_however_late_its_peers_come() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.rounds(4);
-    assert!(cluster.update(0));
-    cluster.rounds(4);
-    cluster.restart(0, MemoryStorage::default());
-    cluster.cut[0] = true;
-    cluster.rounds(50);
-    assert!(!cluster.update(0) && !cluster.has_stopped(0));
-    cluster.cut[0] = false;
-    cluster.rounds(2);
-    assert!(cluster.has_stopped(0));
-}
-
-/// A read-only replica makes no updates that it could forget, but its peers no longer keep the records that
-/// it needs.
-#[test]
-fn wiped_read_only_replica_is_detected() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.rounds(4);
-    assert!(cluster.update(0));
-    cluster.rounds(6);
-    cluster.restart(2, MemoryStorage::default());
-    cluster.rounds(2);
-    assert!(cluster.has_stopped(2));
-}
-
-#[test]
-fn replica_restarts_with_intact_data_without_its_peers() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.rounds(4);
-    assert!(cluster.update(0));
-    cluster.cut = [true; 3];
-    let storage = cluster.storage(0);
-    cluster.restart(0, storage);
-    assert!(!cluster.update(0), "its peers had no time to answer");
-    cluster.rounds(4);
-    assert!(cluster.update(0));
-}
-
-#[derive(Clone, Debug)]
-enum Step {
-    Update(u16),
-    Round,
-    Cut(u16, bool),
-    Restart(u16),
-    Copy(u16),
-    PutBack(u16),
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    let id = || 0..3u16;
-    prop_oneof![
-        5 => (0..2u16).prop_map(Step::Update),
-        5 => Just(Step::Round),
-        1 => (id(), any::<bool>()).prop_map(|(id, cut)| Step::Cut(id, cut)),
-        1 => id().prop_map(Step::Restart),
-        1 => id().prop_map(Step::Copy),
-        1 => id().prop_map(Step::PutBack),
-    ]
-}
-
-proptest! {
-    /// Old copies of data directories are restored at any time. A replica stops if it has lost an update of
-    /// its own that a peer knows, or data on which a peer relies. The other replicas converge.
-    #[test]
-    fn an_old_copy_that_is_put_back_is_found_out(steps in vec(step(), 0..80)) {
-        let mut cluster = Cluster::new(GRACE);
-        cluster.rounds(4);
-        let mut copies: Vec<_> = (0..3).map(|id| cluster.storage(id)).collect();
-        for step in steps {
-            match step {
-                Step::Update(id) => drop(cluster.update(id)),
-                Step::Round => cluster.rounds(1),
-                Step::Cut(id, cut) => cluster.cut[usize::from(id)] = cut,
-                Step::Copy(id) if !cluster.has_stopped(id) => {
-                    copies[usize::from(id)] = cluster.storage(id);
-                }
-                Step::Restart(id) if !cluster.has_stopped(id) => {
-                    let storage = cluster.storage(id);
-                    cluster.restart(id, storage);
-                }
-                Step::PutBack(id) if !cluster.has_stopped(id) => {
-                    put_back(&mut cluster, id, copies[usize::from(id)].clone());
-                }
-                _ => {}
-            }
-        }
-        cluster.cut = [false; 3];
-        cluster.rounds(8);
-        let values: Vec<_> = cluster.hosts.iter().flatten()
-            .map(|host| (host.state().replica.replica_ts(), host.state().replica.value())).collect();
-        if values.len() == 3 {
-            prop_assert!(values.windows(2).all(|pair| pair[0] == pair[1]), "{values:?}");
-        }
-    }
-}
-
-/// The peers are reachable, so the replica learns their state before the waiting time ends. It may recover
-/// the updates of other replicas from them, but not its own.
-fn put_back(cluster: &mut Cluster, id: u16, copy: MemoryStorage) {
-    let me = ReplicaId(id);
-    let peers = (0..3).filter(|peer| *peer != id);
-    let peers = peers.filter_map(|peer| cluster.hosts[usize::from(peer)].as_ref());
-    let known = peers.map(|host| host.state().known_by_peer[me.index()].clone());
-    let known: Vec<_> = known.collect();
-    cluster.cut = [false; 3];
-    cluster.restart(id, copy);
-    let held = |host: &MemoryHost| host.state().replica.replica_ts().clone();
-    let before = held(cluster.host(id));
-    cluster.rounds(1);
-    let Some(after) = cluster.hosts[usize::from(id)].as_ref().map(held) else { return };
-    for known in known {
-        assert!(after.covers(&known), "{known:?} is known of what holds {after:?}");
-        let own = |ts: &Timestamp| if id < GROUP.updatable { ts.get(me) } else { 0 };
-        assert!(own(&before) >= own(&known), "{known:?} is known of what had {before:?}");
-    }
-}
-
-/// This holds also if the peer lost the gossip of the replica.
-#[test]
-fn restarted_peer_still_knows_the_updates_of_others() {
-    let mut cluster = Cluster::new(GRACE);
-    cluster.rounds(4);
-    assert!(cluster.update(0));
-    cluster.cut[2] = true;
-    cluster.rounds(4);
-    let storage = cluster.storage(1);
-    cluster.restart(1, storage);
-    let packet = Packet::<Counter>::Joining { replica_ts: GROUP.zero() };
-    let bytes = codec().encode(Sender::Replica(ReplicaId(0)), &packet).unwrap();
-    let host = cluster.hosts[1].as_mut().unwrap();
-    let newest = Some(request(1));
-    let known = Packet::Known { replica_ts: Timestamp::from_iter([1, 0]), newest };
-    assert!(send(host, cluster.now, &bytes).unwrap().contains(&(address(0), known)));
 }

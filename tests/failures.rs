@@ -105,6 +105,7 @@ fn is_client(end: End) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn both_sides_of_a_partition_serve_and_agree_when_it_is_over() {
     let (_, cluster) = survives(false, |cluster, progress| {
         settle_clients(cluster, progress);
@@ -121,6 +122,7 @@ fn both_sides_of_a_partition_serve_and_agree_when_it_is_over() {
 /// First, rm0 receives the messages of the others, but they do not receive its messages. Then the other way
 /// round.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_link_that_carries_one_way_only_deceives_nobody() {
     let (_, cluster) = survives(false, |cluster, progress| {
         settle_clients(cluster, progress);
@@ -146,6 +148,7 @@ fn a_link_that_carries_one_way_only_deceives_nobody() {
 
 /// A paused replica continues with all datagrams that waited in its socket.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_replica_manager_that_is_paused_goes_on_and_makes_no_storm() {
     let (_, cluster) = survives(false, |cluster, progress| {
         for id in 0..REPLICAS {
@@ -220,6 +223,7 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
 /// The disk of one replica is a small separate file system. If the test may not mount one, it prints a
 /// message.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_replica_manager_whose_disk_is_full_refuses_updates_and_the_others_go_on() {
     let seed = seed();
     let mut cluster = Cluster::new(seed, false);
@@ -331,6 +335,7 @@ fn goes_on(cluster: &Cluster, progress: &Progress) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_flood_of_garbage_is_counted_and_stops_neither_timers_nor_clients() {
     let (_, cluster) = survives(true, |cluster, progress| {
         let dropped = || cluster.status(0).map_or(0, |status| status.dropped);
@@ -352,6 +357,7 @@ fn a_flood_of_garbage_is_counted_and_stops_neither_timers_nor_clients() {
 
 /// More datagrams than the replica can process: the excess is lost, and clients repeat their requests.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_flood_of_valid_queries_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
         let answered = || cluster.status(0).map_or(0, |status| status.queries);

@@ -63,6 +63,7 @@ fn run_from(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_invariant_is_inductive() {
     for invariant in INVARIANTS {
         match run(invariant, &STANDARD) {
@@ -74,6 +75,7 @@ fn every_invariant_is_inductive() {
 
 /// Begins with different states each time.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_invariant_is_inductive_from_states_never_tried_before() {
     let fresh = || RandomState::new().build_hasher().finish();
     let named = std::env::var(SEED_VARIABLE).map(|seed| seed.parse().expect("a number"));

@@ -1,12 +1,12 @@
 //! Storage: acknowledged data survives power loss, and damaged data is detected.
 #![cfg(feature = "runtime")]
 
-use crate::hosts::{self, Cluster, Datagram, address};
+use crate::hosts::{self, address};
 use chinwag::{
-    FrontEndId, Group, Replica, ReplicaId, RequestId, Serial, Timestamp,
+    FrontEndId, Group, ReplicaId, RequestId, Serial, Timestamp,
     runtime::{
-        ClusterId, Counters, Disk, FaultyDisk, FileStorage, GOSSIP_RECORDS_MAX, Host, HostError,
-        Identity, Input, MemoryStorage, Saved, Storage, StorageError,
+        ClusterId, Counters, Disk, FaultyDisk, FileStorage, Host, HostError, Identity, Input,
+        MemoryStorage, Saved, Storage, StorageError,
     },
     services::Counter,
 };
@@ -209,7 +209,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 
 // ---- storage with a host ----
 
-const GROUP: Group = Cluster::GROUP;
+const GROUP: Group = Group::of(2).and_read_only(1);
 
 fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
     let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
@@ -283,110 +283,4 @@ fn replies_wait_for_the_common_append() {
 
     assert_eq!(output.datagrams.len(), 5);
     assert_eq!(host.into_storage().load().unwrap().batches.len(), 1);
-}
-
-/// An event in a small cluster.
-#[derive(Clone, Debug)]
-enum Step {
-    Update { at: u16, amount: i64 },
-    Deliver(usize),
-    Lose(usize),
-    Gossip,
-    Checkpoint(u16),
-    Restart(u16),
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        4 => (0..2u16, -5..5i64).prop_map(|(at, amount)| Step::Update { at, amount }),
-        8 => any::<usize>().prop_map(Step::Deliver),
-        1 => any::<usize>().prop_map(Step::Lose),
-        3 => Just(Step::Gossip),
-        1 => (0..3u16).prop_map(Step::Checkpoint),
-        1 => (0..3u16).prop_map(Step::Restart),
-    ]
-}
-
-impl Cluster {
-    fn take(&mut self, step: Step) {
-        match step {
-            Step::Update { at, amount } => {
-                let prev = self.host(at).state().replica.value_ts().clone();
-                self.network.push_back((9, address(at), update(self.next, prev, amount)));
-                self.next += 1;
-            }
-            Step::Deliver(which) => {
-                if let Some(datagram) = self.pick(which) {
-                    self.deliver(datagram);
-                }
-            }
-            Step::Lose(which) => drop(self.pick(which)),
-            Step::Gossip => self.tick(),
-            Step::Checkpoint(id) => {
-                self.hosts[usize::from(id)].as_mut().unwrap().checkpoint().unwrap();
-            }
-            Step::Restart(id) => self.restart(id, self.storage(id)),
-        }
-    }
-
-    fn pick(&mut self, which: usize) -> Option<Datagram> {
-        let length = self.network.len().max(1);
-        self.network.remove(which % length)
-    }
-
-    fn saved(&self, id: u16) -> Replica<Counter> {
-        open_host(id, self.storage(id)).state().replica.clone()
-    }
-
-    fn held(&self, id: u16) -> &Timestamp {
-        self.host(id).state().replica.replica_ts()
-    }
-}
-
-/// The peer lacks more records than fit into one gossip message, and a restart has reset the timestamp table.
-/// The fragments must still deliver all records.
-#[test]
-fn a_peer_that_was_away_for_long_catches_up_in_steps() {
-    let mut cluster = Cluster::new(Duration::ZERO);
-    let count = 2 * GOSSIP_RECORDS_MAX as u64 + 1;
-    for number in 1..=count {
-        let bytes = update_of(FrontEndId(number), number, GROUP.zero(), 1);
-        cluster.deliver((9, address(0), bytes));
-    }
-    cluster.network.clear();
-
-    let all = Timestamp::from_iter([count, 0]);
-    let catches_up = |cluster: &mut Cluster, who: u16| {
-        (1..100).any(|_| {
-            cluster.rounds(1);
-            *cluster.held(who) == all
-        })
-    };
-    cluster.cut[2] = true;
-    assert!(catches_up(&mut cluster, 1), "rm1 never caught up");
-    cluster.take(Step::Restart(0));
-    cluster.rounds(4);
-    let known = &cluster.host(0).state().known_by_peer[1];
-    assert_eq!(*known, all, "rm0 never learned again what rm1 holds");
-    cluster.cut[2] = false;
-    assert!(catches_up(&mut cluster, 2), "rm2 never caught up");
-    cluster.rounds(4);
-    assert_eq!(cluster.host(0).state().replica.log().len(), 0, "the log is never discarded");
-}
-
-proptest! {
-    #[test]
-    fn replaying_the_journal_is_saving_everything(steps in vec(step(), 0..60)) {
-        let mut cluster = Cluster::new(Duration::ZERO);
-        for step in steps {
-            cluster.take(step);
-            for id in 0..3 {
-                prop_assert_eq!(&cluster.saved(id), &cluster.host(id).state().replica);
-            }
-        }
-
-        cluster.rounds(6);
-        let values: Vec<_> = (0..3).map(|id| cluster.host(id).state().replica.value()).collect();
-        prop_assert!(values.windows(2).all(|pair| pair[0] == pair[1]), "{values:?}");
-    }
 }

@@ -95,3 +95,13 @@ fn a_pull_that_claims_updates_that_were_never_made_changes_nothing() {
     assert_eq!(*host.state(), before);
     assert_eq!(host.observer().dropped[&DropReason::Impossible], 1);
 }
+
+#[test]
+fn refusal_for_a_missing_ordered_update_does_not_panic() {
+    let mut host = host();
+    host.set_unknown_past(UnknownPast::Refuse);
+    let (sender, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
+    let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
+
+    assert!(is_refused(&give(&mut host, sender, Message::Update(update))));
+}

@@ -1,74 +1,169 @@
-//! Ordered updates of real replicas, which are killed while clients deposit and withdraw.
+//! Ordered updates of real replicas, whose leader is killed again and again.
 
 use crate::processes::{Cluster, PATIENCE, wait_until};
 use chinwag::{
-    ReplicaId,
-    runtime::{ClientError, Route},
+    ReplicaId, Service,
+    runtime::{ClientError, Route, udp::UdpClient},
     services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
 };
-use std::{
-    sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
-    thread,
-    time::Duration,
-};
+use chinwag_history::{Outcome, Question, Recorder, judge};
+use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
+use std::{sync::Mutex, thread, time::Duration};
 
-/// The operations of the clients. Each client repeats one of them.
-const CLIENTS: [BankOp; 5] = [
-    BankOp::Deposit(5),
-    BankOp::Withdraw(3),
-    BankOp::Withdraw(3),
-    BankOp::Withdraw(4),
-    BankOp::Withdraw(4),
-];
+const KILLS: usize = if cfg!(debug_assertions) { 4 } else { 100 };
+const CLIENTS: usize = 3;
 
-/// The number of times that a replica is killed.
-const KILLS: usize = 9;
+/// The ordered updates of each client for each kill.
+const TURNS: usize = 12;
+
+/// The specification: one number without replication, and the count of its operations.
+#[derive(Clone, Copy, Debug, Default)]
+struct Number {
+    value: u32,
+    position: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    Withdraw(u32),
+    IncreaseFrom(u32),
+}
+
+impl SequentialSpec for Number {
+    type Op = Op;
+    /// Whether the operation is granted, and its position.
+    type Ret = (bool, u64);
+
+    fn invoke(&mut self, op: &Op) -> Self::Ret {
+        let next = match *op {
+            Op::Withdraw(amount) => self.value.checked_sub(amount),
+            Op::IncreaseFrom(expected) => (self.value == expected).then_some(expected + 1),
+        };
+        (self.value, self.position) = (next.unwrap_or(self.value), self.position + 1);
+        (next.is_some(), self.position)
+    }
+}
+
+struct Load<S: Service> {
+    cluster: Cluster,
+    clients: [UdpClient<S>; CLIENTS],
+    expected: Number,
+    granted: u64,
+}
+
+impl<S: Service> Load<S> {
+    fn on(cluster: Cluster) -> Self {
+        let clients = [(); CLIENTS].map(|()| cluster.client(PATIENCE));
+        Self { cluster, clients, expected: Number::default(), granted: 0 }
+    }
+
+    /// Kills the leader while all clients send the updates of `next`. Each update must get a reply, and the
+    /// history must be linearizable.
+    fn round(
+        &mut self,
+        round: usize,
+        next: impl Fn(usize, &mut UdpClient<S>) -> (Op, S::Op) + Sync,
+    ) {
+        let history = Mutex::new(LinearizabilityTester::new(self.expected));
+        let cluster = Mutex::new(&mut self.cluster);
+        let work = |number: usize, client: &mut UdpClient<S>| {
+            for turn in 0..TURNS {
+                if (number, turn) == (round % CLIENTS, 1 + round % 4) {
+                    kill_leader(&mut cluster.lock().unwrap(), round);
+                }
+                let (op, update) = next(number, client);
+                history.lock().unwrap().on_invoke(number, op).unwrap();
+                let result = client.update(update);
+                assert!(matches!(result, Ok(_) | Err(ClientError::Declined(_))), "{result:?}");
+                let reply = (result.is_ok(), client.seen().ordered());
+                history.lock().unwrap().on_return(number, reply).unwrap();
+            }
+        };
+        thread::scope(|scope| {
+            for (number, client) in self.clients.iter_mut().enumerate() {
+                scope.spawn(move || work(number, client));
+            }
+        });
+        let history = history.into_inner().unwrap();
+        let Some(order) = history.serialized_history() else {
+            panic!("not linearizable: {history:?}")
+        };
+        self.granted += order.iter().filter(|(op, _)| self.expected.invoke(op).0).count() as u64;
+    }
+
+    fn report(&self) {
+        let (all, granted) = (self.expected.position, self.granted);
+        println!("{}: {KILLS} leaders killed, {all} ordered updates, {granted} granted", S::name());
+        assert!(0 < granted && granted < all);
+    }
+}
+
+/// Sends SIGKILL to the leader, and restarts it: at once, or after the others had time to replace it.
+fn kill_leader(cluster: &mut Cluster, round: usize) {
+    let mut leader = None;
+    wait_until("a replica leads", || {
+        leader = (0..3).find(|id| cluster.status::<Store>(*id).is_some_and(|status| status.leads));
+        leader.is_some()
+    });
+    cluster.kill(leader.unwrap());
+    thread::sleep(Duration::from_millis(if round % 4 == 1 { 700 } else { 0 }));
+    cluster.run(leader.unwrap(), false);
+}
 
 #[test]
-fn no_account_is_overdrawn_while_leaders_are_killed() {
-    let mut cluster = Cluster::start::<BankAccount>(3, 0);
-    let is_over = AtomicBool::new(false);
-    let [balance, unclear] = [0; 2].map(AtomicI64::new);
-    thread::scope(|scope| {
-        for op in CLIENTS {
-            let mut client = cluster.client::<BankAccount>(PATIENCE);
-            let (is_over, balance, unclear) = (&is_over, &balance, &unclear);
-            scope.spawn(move || {
-                let change = match op {
-                    BankOp::Deposit(amount) => i64::from(amount),
-                    BankOp::Withdraw(amount) => -i64::from(amount),
-                    BankOp::Refused(_) | BankOp::Interest(_) => 0,
-                };
-                while !is_over.load(SeqCst) {
-                    match client.update(op.clone()) {
-                        Ok(_) => balance.fetch_add(change, SeqCst),
-                        Err(ClientError::Declined(_)) => 0,
-                        Err(_) => unclear.fetch_add(change.abs(), SeqCst),
-                    };
-                }
-            });
-        }
-        for id in (0..3).cycle().take(KILLS) {
-            thread::sleep(Duration::from_millis(200));
-            cluster.kill(id);
-            cluster.run(id, false);
-        }
-        is_over.store(true, SeqCst);
-    });
+fn withdrawals_are_linearizable_while_leaders_are_killed() {
+    let mut load = Load::<BankAccount>::on(Cluster::start::<BankAccount>(3, 0));
+    for round in 0..KILLS {
+        load.clients[0].update(BankOp::Deposit(100)).unwrap();
+        load.expected.value += 100;
+        let token = load.clients[0].token();
+        load.clients.iter_mut().for_each(|client| client.merge_token(&token).unwrap());
 
-    let (expected, unclear) = (balance.load(SeqCst), unclear.load(SeqCst));
-    let mut client = cluster.client::<BankAccount>(PATIENCE);
-    let all = client.update(BankOp::Withdraw(u32::MAX));
-    assert!(matches!(all, Err(ClientError::Declined(_))), "{all:?}");
-    for id in 0..3 {
-        client.set_route(Route::Only(ReplicaId(id)));
-        wait_until("the replica has every update", || {
-            client.query(()).is_ok_and(|balance| {
-                assert!(balance >= 0, "rm{id} is overdrawn: {balance}");
-                (balance - expected).abs() <= unclear
-            })
+        load.round(round, |number, client| {
+            assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
+            let amount = 3 + number as u32;
+            (Op::Withdraw(amount), BankOp::Withdraw(amount))
         });
     }
+
+    load.cluster.wait_until_all_agree::<BankAccount>();
+    assert_eq!(load.cluster.answers::<BankAccount>(&()), [i64::from(load.expected.value); 3]);
+    load.report();
+}
+
+/// Between two ordered updates, each client writes its own key and reads those of the others.
+#[test]
+fn causal_history_is_consistent_while_leaders_are_killed() {
+    let mut load = Load::<Store>::on(Cluster::start::<Store>(3, 0));
+    let history = Mutex::new(Recorder::new());
+    let get = |client: &mut UdpClient<Store>, key: &str| {
+        let answer = client.query(StoreQuery::Get(key.into())).unwrap();
+        answer.texts().first().map(|text| text.to_string())
+    };
+
+    for round in 0..KILLS {
+        load.round(round, |number, client| {
+            let (me, value) = (number.to_string(), format!("{:?}", client.seen()));
+            client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
+            history.lock().unwrap().begin(&me, Outcome::Committed, 0).write(&me, &value);
+            for key in (0..CLIENTS).map(|other| other.to_string()) {
+                let found = get(client, &key);
+                history
+                    .lock()
+                    .unwrap()
+                    .begin(&me, Outcome::Committed, 0)
+                    .read(&key, found.as_deref());
+            }
+            let expected = get(client, "count");
+            let count = expected.as_ref().map_or(0, |text| text.parse().unwrap());
+            let (key, value) = ("count".into(), Some((count + 1).to_string()));
+            (Op::IncreaseFrom(count), StoreOp::CompareAndSet { key, expected, value })
+        });
+    }
+
+    let judgement = judge(&history.into_inner().unwrap().finish().unwrap(), &Question::ALL);
+    assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
+    load.report();
 }
 
 #[test]

@@ -215,6 +215,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
     fn every_schedule_keeps_the_invariants_and_ends_in_agreement(
         setting in setting(),
         happenings in proptest::collection::vec(happening(), 0..160),

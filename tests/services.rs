@@ -144,6 +144,7 @@ impl Service for Nested {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn data_types_keep_the_law_when_they_are_nested() {
     Law::<Nested>::new()
         .operations(|nested| {

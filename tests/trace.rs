@@ -258,6 +258,7 @@ fn places(trace: &Small) -> Vec<(usize, usize)> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn altered_trace_is_rejected() {
     let whole = small();
     let summary = accepted(trace::check(&whole).unwrap());

@@ -26,20 +26,23 @@ fn datagram() -> impl Strategy<Value = Vec<u8>> {
 /// A datagram with some bytes changed, cut off or added.
 fn damaged() -> impl Strategy<Value = Vec<u8>> {
     let damage = (vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), any::<u16>());
-    (datagram(), damage, vec(any::<u8>(), 0..4)).prop_map(|(mut bytes, (flips, cut), extra)| {
-        for (at, byte) in flips {
-            let at = at.index(bytes.len());
-            // Most of the damage is after the magic number, version and cluster, because the decoder rejects
-            // errors there at once.
-            let at = if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
-            bytes[at] = byte;
-        }
-        if cut % 4 == 0 {
-            bytes.truncate(usize::from(cut) % (bytes.len() + 1));
-        }
-        bytes.extend(extra);
-        bytes
-    })
+    (datagram().boxed(), damage, vec(any::<u8>(), 0..4)).prop_map(
+        |(mut bytes, (flips, cut), extra)| {
+            for (at, byte) in flips {
+                let at = at.index(bytes.len());
+                // Most of the damage is after the magic number, version and cluster, because the decoder rejects
+                // errors there at once.
+                let at =
+                    if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
+                bytes[at] = byte;
+            }
+            if cut % 4 == 0 {
+                bytes.truncate(usize::from(cut) % (bytes.len() + 1));
+            }
+            bytes.extend(extra);
+            bytes
+        },
+    )
 }
 
 fn host() -> Host<Store, MemoryStorage, Counters> {

@@ -61,6 +61,7 @@ fn counted(report: &Report) -> Counted {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_packed_search_agrees_with_the_naive_one_with_any_number_of_threads() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
@@ -75,6 +76,7 @@ fn the_packed_search_agrees_with_the_naive_one_with_any_number_of_threads() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_interned_model_agrees_under_both_checkers_of_stateright() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
@@ -144,6 +146,7 @@ fn the_interned_model_s_own_properties_are_those_of_the_system() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn reductions_change_counts_but_no_verdict() {
     for (toy, plain) in systems() {
         let options = Options { liveness: true, ..options(2) };
@@ -170,6 +173,7 @@ fn reductions_change_counts_but_no_verdict() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shortest_trace_is_as_long_as_the_search_says_and_can_be_replayed() {
     for (toy, plain) in systems() {
         for rules in [plain, Rules { drop_dead: true, eager: true, ..plain }] {
@@ -348,6 +352,7 @@ fn a_message_that_is_called_dead_and_has_an_effect_is_found() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn progress_is_told_and_memory_is_accounted_for() {
     let toy = Toy { crashes: 2, retries: true, answers: true, ..Toy::new(2, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Set));

@@ -26,7 +26,8 @@ impl<F: Follower> Stage<F> {
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*read_only > 0, format!("{read_only} read-only"));
         also(*links == Links::Ring, "gossip round a ring".into());
-        let links: Vec<_> = self.links.iter().flatten().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
+        let links: Vec<_> =
+            self.links.iter().flatten().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
         also(!links.is_empty(), format!("gossip only from {}", links.join(", ")));
         also(*batch > 0, format!("gossip after {batch} updates"));
         also(*pulls, "managers ask for what they miss".into());

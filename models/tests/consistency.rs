@@ -212,6 +212,7 @@ fn a_thread_that_does_two_things_at_once_is_an_error() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_history_that_is_too_large_is_undecided() -> Result<(), String> {
     let mut tester = CausalConsistencyTester::new(Register('0'));
     for _ in 0..OPERATIONS_MAX {

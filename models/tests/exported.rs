@@ -85,6 +85,7 @@ fn nothing_in(complaints: &[String]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_counterexample_of_every_seeded_bug_is_a_scenario_that_violates_the_same() {
     let (mut complaints, mut refused, mut exported) = (Vec::new(), Vec::new(), 0);
     for mutant in MUTANTS {
@@ -167,6 +168,7 @@ fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> 
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_walk_through_any_model_is_a_scenario_that_passes_the_same_states() {
     let mut complaints = Vec::new();
     for model in CATALOGUE.iter().filter(|model| is_sayable(model)) {

@@ -42,6 +42,7 @@ fn judged(model: &Model, name: &str) -> (usize, usize) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn all_that_clients_see_is_causal() {
     for model in TOLD {
         let (all, refuted) = judged(model, "no bug");
@@ -52,6 +53,7 @@ fn all_that_clients_see_is_causal() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn what_breaks_a_session_is_refuted() {
     for (name, model) in [
         ("does not wait for timestamps", "roams"),

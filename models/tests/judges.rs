@@ -9,6 +9,7 @@ use chinwag_models::{
 use small::{SMALL, bug, explore};
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn judging_nodes_and_pairs_is_judging_the_whole() {
     let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank-naive"];
     for model in SMALL.iter().filter(|model| names.contains(&model.name)) {

@@ -41,6 +41,7 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
 const WITHOUT_MONOTONICITY: &[&str] = &["overwrites with update replies"];
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn nobody_misses_what_is_dead_or_moot() {
     let mut compared = 0;
     for (model, bug) in SMALL.iter().flat_map(|m| some_bugs().map(move |b| (m, b))) {
@@ -58,6 +59,7 @@ fn nobody_misses_what_is_dead_or_moot() {
 /// Where a client waits as long as it takes, no request gets lost and no manager forgets, it makes no
 /// difference when a reply comes: nothing else can happen to its client before.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn nobody_misses_late_replies_where_nobody_loses_patience() {
     let mut compared = 0;
     let patient =

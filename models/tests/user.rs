@@ -1,6 +1,6 @@
 //! Models of services that users write.
 
-use chinwag::{AppliedUpdate, Model, Request, RequestId, Service, model};
+use chinwag::{AppliedUpdate, Model, Request, RequestId, Service, Timestamp, model};
 use chinwag_models::{
     engine::{self, End, Options, Report, System as _, Tables, Target, search},
     mutants,
@@ -125,4 +125,48 @@ fn models_that_cannot_be_searched_are_refused_with_the_reason() {
     assert!(why(model("reads").client([Request::Query(())])).contains("must send an update"));
     assert!(why(model("many").client(vec![add(); 33])).contains("use at most 32"));
     assert!(why(model("large").replicas(9).client([add()])).contains("use 1 to 5 replicas"));
+}
+
+/// A subscription that can be cancelled forever. When the cancellation is settled, it drops the timestamp,
+/// and with `FORGETS` also the fact.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Member<const FORGETS: bool> {
+    is_active: bool,
+    is_cancelled: bool,
+    cancelled_at: Option<Timestamp>,
+}
+
+impl<const FORGETS: bool> Service for Member<FORGETS> {
+    /// Whether the update cancels.
+    type Op = bool;
+    type Query = ();
+    type Answer = bool;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
+        if *update.op {
+            (self.is_cancelled, self.cancelled_at) = (true, Some(update.ts.clone()));
+        }
+        self.is_active = !self.is_cancelled;
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        if self.cancelled_at.take_if(|ts| everywhere.covers(ts)).is_some() {
+            self.is_cancelled = !FORGETS;
+        }
+    }
+
+    fn answer(&self, (): &()) -> bool {
+        self.is_active
+    }
+}
+
+#[test]
+fn tombstone_that_is_dropped_too_early_is_found() {
+    fn found<const FORGETS: bool>() -> Vec<&'static str> {
+        let cancels = model::<Member<FORGETS>>("late").client([Request::Update(true)]);
+        violated(&searched(cancels.client([Request::Update(false), Request::Query(())]), None))
+    }
+
+    assert_eq!(found::<true>(), ["replicas with equal updates give equal answers"]);
+    assert!(found::<false>().is_empty());
 }

@@ -276,6 +276,7 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_negative_control_has_a_case_or_a_reason() {
     let (mut shown, mut not) = (0, 0);
     for (name, shows) in CONTROLS.iter().chain(SOLVERS) {

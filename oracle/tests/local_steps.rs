@@ -66,6 +66,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
@@ -138,6 +139,7 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_observable_seeded_bug_of_a_replica_is_found() {
     let oracle = oracle();
     let of_immediate = |mutant: &Mutant| match mutant.fate {

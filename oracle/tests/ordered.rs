@@ -318,6 +318,7 @@ fn oracle() -> Oracle {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_with_forced_updates_equal_the_proved_ones() {
     let (counts, difference) = play(&oracle(), &STANDARD, Config::default().cases.max(256));
     println!("{counts:?}");
@@ -351,6 +352,7 @@ fn broken_votes_differ_from_the_proved_steps() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn broken_proved_votes_differ_from_the_steps() {
     for (bug, change) in [
         ("asks nobody for ordered updates", changes::Change::Body("source", "o")),

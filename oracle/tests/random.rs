@@ -212,21 +212,25 @@ fn agrees<S: Numbered>(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_chosen_uniformly_equal_the_proved_ones() {
     agrees::<Calls>(4, clusters(), uniform(), 25_000);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_chosen_by_kind_equal_the_proved_ones() {
     agrees::<Calls>(4, clusters(), by_kind(), 20_000);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_short_runs_equal_the_proved_ones() {
     agrees::<Store>(1, clusters(), runs(), 20_000);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_three_replicas_in_short_runs_equal_the_proved_ones() {
     agrees::<Calls>(1, three(), runs(), 20_000);
 }
@@ -248,6 +252,7 @@ fn rules_of(name: &str) -> &'static Rules {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_seeded_bugs() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     for bug in [
@@ -269,6 +274,7 @@ fn each_strategy_finds_seeded_bugs() {
 
 /// The value of [`Calls`] shows the order of execution, so each strategy finds this bug.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_execution_in_key_order() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let naive = rules_of("executes in key order");
@@ -287,6 +293,7 @@ static LOW_16_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<16>(ts, p
 static LOW_32_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<32>(ts, prev), ..STANDARD };
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_narrow_comparisons() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     for (bits, rules) in [(8, &LOW_8_BITS), (16, &LOW_16_BITS), (32, &LOW_32_BITS)] {

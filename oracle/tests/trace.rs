@@ -81,6 +81,7 @@ fn a_recorded_run_is_accepted() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn run_with_a_missing_or_exchanged_event_is_rejected() {
     let oracle = oracle();
     let mut trace = recorded(&oracle);

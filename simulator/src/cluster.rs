@@ -69,6 +69,8 @@ pub struct Cluster<J: Judge> {
     vanished: Vec<bool>,
     /// Clients outside of the scenario, by address, and the datagrams that they have not taken yet.
     pub guests: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
+    /// Whether a test has exchanged a disk itself. It then also judges which replicas stop.
+    has_foreign_disk: bool,
     judge: J,
     dice: Random,
     /// A hash of all events.
@@ -121,6 +123,7 @@ impl<J: Judge> Cluster<J> {
             vanished: vec![false; clients.len()],
             clients,
             guests: BTreeMap::new(),
+            has_foreign_disk: false,
             judge,
             dice: Random::of(&[scenario.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,

@@ -3,7 +3,9 @@
 mod support;
 
 mod client;
+mod ordered;
 mod program;
+mod recovery;
 mod replacing;
 mod scenarios;
 mod simulation;

@@ -25,6 +25,7 @@ fn seeds_that_do_not_exist_are_rejected() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn failing_run_is_printed_as_a_failing_scenario() {
     let bug = "answers too early";
     let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);

@@ -49,6 +49,7 @@ fn replaced_replica_with_an_empty_disk_stops() {
 /// Power loss at each step of the disk while each member records the replacement. The new replica still gets
 /// its copy.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn power_loss_during_a_replacement_loses_nothing() {
     let mut cut = 0;
     for step in 1..=32 {
@@ -104,6 +105,7 @@ fn sessions_go_on_in_other_processes() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_replacement_is_made_small() {
     let name = "does not count the new one";
     let (small, _) = shrink(&Scenario::of_seed(47, false), Some(slip(name)));

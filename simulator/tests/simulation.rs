@@ -11,6 +11,7 @@ use std::path::Path;
 use support::{broken, slip};
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_depends_on_its_seed_alone() {
     for (seed, large) in [(3, false), (4, false), (1, true)] {
         let scenario = Scenario::of_seed(seed, large);
@@ -24,6 +25,7 @@ fn a_run_depends_on_its_seed_alone() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
     for seed in 0..32 {
@@ -35,6 +37,7 @@ fn a_corpus_of_seeds_is_sound() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_of_thousands_of_updates_is_sound() {
     let scenario = Scenario::of_seed(2, true);
     assert!(scenario.updates() > 1_200, "{}", scenario.updates());
@@ -43,6 +46,7 @@ fn a_run_of_thousands_of_updates_is_sound() {
 
 /// Finds each bug with one seed. `simulate --mutants` searches for all of them.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn seeded_bugs_of_every_layer_are_found() {
     let found: [(&str, u64, &str); FOUND] = FINDS;
     for (name, seed, by) in found {
@@ -98,6 +102,7 @@ const LATER: [(Kind, &str, u64, &str); 5] = [
 ];
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_later_fault_finds_a_bug_of_its_own() {
     for (kind, name, seed, by) in LATER {
         let what = broken(&Scenario::of_seed(seed, false), name);
@@ -115,6 +120,7 @@ fn each_later_fault_finds_a_bug_of_its_own() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_run_is_made_small() {
     let scenario = Scenario::of_seed(1, false);
     let (small, _) = shrink(&scenario, Some(slip("makes a single pass")));
@@ -225,6 +231,7 @@ fn replica_with_lost_state_refuses_to_serve() {
 const RECORDED: [u64; 2] = [2, 13];
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn recording_of_a_simulation_is_an_execution_of_the_model() {
     for seed in RECORDED {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
@@ -304,6 +311,7 @@ fn traces_of_two_runs_are_reported() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn byte_order_mark_before_a_trace_is_ignored() {
     let marked = changed("marked", |_, text| format!("\u{feff}{text}"));
     let verdict = trace::check_directory::<ReadyMade>(&marked).expect("it is a trace");
@@ -325,6 +333,7 @@ fn power_loss_during_recovery_loses_nothing() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn false_dependencies_of_clients_are_rejected() {
     let scenario = counter_of_three(
         "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\

@@ -112,8 +112,8 @@ async fn change<S: Syntax>(
     let seen = Seen::of(headers, &mut session, api.cluster())?;
     let is_ordered = S::order(&op) != Order::Causal;
     if seen.is_nothing() {
-api.catch_up(&mut session, true).await?;
-}
+        api.catch_up(&mut session, Some(S::order(&op))).await?;
+    }
     let done = session.update(op).await?;
     let mut response = json!({ "id": done.id });
     if is_ordered {
@@ -136,7 +136,7 @@ async fn ask<S: Syntax>(
         session.synchronize().await?;
     } else if seen.is_nothing() {
         // Otherwise, a query directly after an update could miss it.
-        api.catch_up(&mut session, false).await?;
+        api.catch_up(&mut session, None).await?;
     }
     let answer = session.query(query).await?;
     Ok((answer, seen.after(&session)))

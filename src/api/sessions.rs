@@ -7,7 +7,7 @@
 use crate::problem::Problem;
 use axum::http::StatusCode;
 use chinwag::{
-    FrontEndId, RequestId, Serial, Service,
+    FrontEndId, Order, RequestId, Serial, Service,
     runtime::{AsyncClient, ClientError, Config, Latest, udp},
 };
 use std::{
@@ -31,8 +31,8 @@ pub struct Sessions<S: Service> {
     config: Config,
     idle: Mutex<Vec<Own<S>>>,
     turns: Arc<Semaphore>,
-    /// The last round trip for queries, and that for updates. Its session holds the lock until it ends.
-    rounds: [tokio::sync::Mutex<Option<Round>>; 2],
+    /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
+    rounds: [tokio::sync::Mutex<Option<Round>>; 4],
 }
 
 /// A request to all replicas for their timestamps.
@@ -56,7 +56,7 @@ pub struct Session<S: Service> {
 impl<S: Service> Sessions<S> {
     pub fn new(config: Config) -> Self {
         let turns = Arc::new(Semaphore::new(SESSIONS_MAX));
-Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
+        Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
     }
 
     /// The name of the cluster.
@@ -89,14 +89,18 @@ Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
     /// Lets a session that has seen nothing build on the updates that the replicas hold now.
     ///
     /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
-    pub async fn catch_up(&self, session: &mut Session<S>, for_update: bool) -> Result<(), ClientError> {
+    pub async fn catch_up(
+        &self,
+        session: &mut Session<S>,
+        order: Option<Order>,
+    ) -> Result<(), ClientError> {
         let arrived = Instant::now();
-        let mut last = self.rounds[usize::from(for_update)].lock().await;
+        let mut last = self.rounds[order.map_or(0, |order| 1 + order as usize)].lock().await;
         let round = match &mut *last {
             Some(round) if round.begun > arrived => round,
             old => {
                 let begun = Instant::now();
-                old.insert(Round { begun, result: session.find_latest(for_update).await })
+                old.insert(Round { begun, result: session.find_latest(order).await })
             }
         };
         session.adopt(round.result.as_ref().map_err(ClientError::clone)?);

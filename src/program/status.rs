@@ -50,7 +50,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
             Some(s) => println!(
                 "{replica:?} {address} received {:?} applied {:?} on all replicas {:?} \
                  log {} blocked updates {} blocked queries {} known requests {} ignored datagrams {} \
-                 acknowledges at {}{}{}{}{}{}{}",
+                 acknowledges at {}{}{}{}{}{}{}{}",
                 s.replica_ts,
                 s.value_ts,
                 s.discarded,
@@ -60,6 +60,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
                 s.executed,
                 s.dropped,
                 acknowledges(s),
+                if s.leads { " LEADER" } else { "" },
                 if s.joining { " JOINING" } else { "" },
                 if s.full { " DISK FULL" } else { "" },
                 if s.log_full { " LOG FULL" } else { "" },

@@ -271,6 +271,7 @@ mod tests {
     fn row(place: usize, lag: Vec<u32>) -> Row {
         let zero = Timestamp::zero(2);
         let status = Status {
+            leads: false,
             replica_ts: zero.clone(),
             value_ts: zero.clone(),
             discarded: zero,

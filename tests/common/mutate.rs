@@ -127,6 +127,7 @@ fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
 
 fn status(ts: &Timestamp) -> Status {
     Status {
+        leads: false,
         replica_ts: ts.clone(),
         value_ts: ts.clone(),
         discarded: ts.clone(),

@@ -156,6 +156,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             [log, pending, waiting, executed, dropped, other_versions],
         )| {
             Packet::Status(Status {
+                leads: joining,
                 replica_ts,
                 value_ts,
                 discarded,
@@ -202,7 +203,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
     ];
-    prop_oneof![5 => message.prop_map(Packet::Message), 1 => status, 1 => start, 1 => copy]
+    prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => start, 1 => copy]
+        .boxed()
 }
 
 pub fn copy_part() -> impl Strategy<Value = CopyPart> {

@@ -199,7 +199,7 @@ impl Cluster {
     }
 
     pub fn status(&self, id: u16) -> Option<Status> {
-        self.client().status(ReplicaId(id), Duration::from_millis(500))
+        self.client().status(ReplicaId(id), Duration::from_secs(5))
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty. Returns their

@@ -35,6 +35,7 @@ fn copy_of_a_live_directory_is_sound_in_any_order_of_its_files() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn damaged_checkpoint_is_repaired_from_its_second_copy() {
     let (directory, _) = directory_with(&[b"one"]);
     let (mut storage, _) = open(directory.path()).unwrap();

@@ -323,6 +323,7 @@ fn run_replacing(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn ordered_updates_have_one_order_and_one_outcome() {
     for replicas in [1, 2, 3, 5] {
         let told = (0..150).map(|seed| run(seed, replicas, &STANDARD));
@@ -334,6 +335,7 @@ fn ordered_updates_have_one_order_and_one_outcome() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn without_any_of_its_rules_the_vote_fails() {
     static BUGS: &[(&str, Rules)] = &[
         ("an update gets a second position", Rules { has_position: |_| false, ..STANDARD }),
@@ -363,6 +365,7 @@ fn without_any_of_its_rules_the_vote_fails() {
 
 /// The replaced replica can have accepted a chosen proposal that only one other replica has accepted.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_replacement_replica_takes_over_the_votes_of_all_members() {
     for replicas in [2, 3, 5] {
         let run = |seed| run_replacing(seed, replicas, &STANDARD, Replaces::WithVotesOfAll);

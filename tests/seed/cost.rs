@@ -46,6 +46,7 @@ fn an_update_costs_two_messages_and_its_share_of_gossip() {
 /// fire at the same moment, each replica repeats its gossip to all others once, R(R-1) messages, and then
 /// each replica but one of each pair gives a receipt: (R-1)(2R-1) in all.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn gossip_after_a_load_does_not_depend_on_its_size() {
     for (replicas, settling) in [(2, 3), (3, 10), (5, 36), (10, 171)] {
         for batch in [1, 5, 10] {

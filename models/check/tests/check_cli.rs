@@ -185,6 +185,7 @@ fn help_lists_the_accepted_options_only() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn mutants_write_their_counterexamples_when_asked() {
     let dir = directory("mutants-traces");
     // That is enough for some of them.

@@ -29,6 +29,7 @@ fn assert_well_formed(page: &str) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-page");
     let dir_name = dir.to_string_lossy();
@@ -66,6 +67,7 @@ fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_page_of_a_verification_with_a_seeded_bug_shows_how_it_is_found_out() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-with-a-bug");
     let dir_name = dir.to_string_lossy();

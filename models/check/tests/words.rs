@@ -53,6 +53,7 @@ fn the_promise_of_silence_is_listed_with_the_others() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_promise_of_silence_is_in_the_table_of_the_report() {
     let dir = directory("words-report");
     check(&["--only", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
@@ -62,6 +63,7 @@ fn the_promise_of_silence_is_in_the_table_of_the_report() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_report_links_to_the_page_of_the_seeded_bugs_if_it_is_there() {
     let dir = directory("words-link");
     let page = || {

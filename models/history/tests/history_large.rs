@@ -54,6 +54,7 @@ fn exact(plan: &Plan, level: Level) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_checker_and_the_exact_one_agree_on_what_simple_stores_do() {
     let (mut all, mut found) = (0, [0; 3]);
     for seed in 1..=400 {
@@ -78,6 +79,7 @@ fn the_checker_and_the_exact_one_agree_on_what_simple_stores_do() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_store_keeps_what_it_promises_over_ten_thousand_operations() {
     let (stale, initial) = (["WriteCORead"; 3], ["WriteCOInitRead"; 3]);
     let (fine, diverges) = (["-"; 3], ["-", "-", "CyclicCF"]);
@@ -94,6 +96,7 @@ fn a_store_keeps_what_it_promises_over_ten_thousand_operations() {
 /// Bugs, how far their steps are apart, the verdicts, and of the first violation how many operations its
 /// cycle has and how many it takes to show.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn one_seeded_bug_in_ten_thousand_operations_is_found_and_shown_with_its_own_operations() {
     for (bug, apart, expected, size) in [
         (STALE_INITIAL, 900, ["WriteCOInitRead"; 3], (2, 6)),

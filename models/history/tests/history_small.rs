@@ -89,6 +89,7 @@ fn counts(all: &[Small]) -> [usize; 4] {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_checker_is_the_definition_on_all_histories_of_up_to_five_operations() {
     #[rustfmt::skip]
     let shapes: [(&[u8], [usize; 4]); 12] = [
@@ -111,6 +112,7 @@ fn the_checker_is_the_definition_on_all_histories_of_up_to_five_operations() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_checker_is_the_definition_on_all_histories_of_six_operations_in_equal_sessions() {
     let shapes: [(&[u8], [usize; 4]); 2] = [
         (&[0, 0, 0, 1, 1, 1], [24194, 8299, 8178, 8015]),
@@ -122,6 +124,7 @@ fn the_checker_is_the_definition_on_all_histories_of_six_operations_in_equal_ses
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_checker_is_the_definition_on_all_histories_of_three_transactions_of_two_accesses() {
     for (sessions, expected) in [
         ([0, 0, 0], [24194, 2048, 2048, 2048]),

@@ -201,6 +201,7 @@ fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_judge_finds_out_rules_that_are_wrong_by_each_of_its_promises() {
     let found = MUTANTS.iter().filter_map(|m| Some((m.name, objection(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
@@ -220,6 +221,7 @@ fn the_judge_finds_out_rules_that_are_wrong_by_each_of_its_promises() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shadow_accepts_the_protocol() {
     assert_eq!(objection(&chinwag::rules::STANDARD, SHADOWED, Run::with_shadow), None);
 }
@@ -227,6 +229,7 @@ fn the_shadow_accepts_the_protocol() {
 /// These runs have no client observations, read-only replicas, crashes or final state. The models and the
 /// simulator cover these.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shadow_finds_out_rules_that_are_wrong_by_many_properties() {
     for (name, promise) in FOUND {
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name).expect(name);

@@ -10,6 +10,11 @@ impl<J: Judge> Cluster<J> {
         self.tell(|| format!("rm{} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
         match (error, node.suspect) {
+            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, _)
+                if self.has_foreign_disk =>
+            {
+                self.nodes[id.index()].host = None;
+            }
             (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, Some(suspect)) => {
                 self.refused(id, suspect);
             }
@@ -59,6 +64,14 @@ impl<J: Judge> Cluster<J> {
         if let Some(disk) = node.disk.take() {
             self.start(id, disk, None);
         }
+    }
+
+    /// Restarts a replica on this disk, or on an empty one. From now on, a replica that detects lost data
+    /// stops, and the run continues.
+    pub fn restart_on(&mut self, id: ReplicaId, disk: Option<SimDisk>) {
+        self.has_foreign_disk = true;
+        let first = disk.is_none().then_some(u64::MAX);
+        self.start(id, disk.unwrap_or_default(), first);
     }
 
     /// Starts a host on this disk.

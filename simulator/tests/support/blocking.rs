@@ -1,13 +1,14 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
 use chinwag::{
-    Message, Service,
-    runtime::{Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Transport},
+    Message, ReplicaId, Service,
+    runtime::{Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Route, Transport},
 };
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
     Scenario,
     cluster::{Cluster, clients::Seat},
+    disk::SimDisk,
     driver::Driver,
     judge::{Caller, Judge},
     node::{Common, SimHost},
@@ -45,10 +46,16 @@ impl<S: Service> Clone for Shared<S> {
 impl<S: Service> Shared<S> {
     /// Replicas that have started and know each other.
     pub fn new(replicas: u16) -> Self {
-        let count = u64::from(replicas);
+        let shared = Self::starting(replicas, replicas);
+        shared.pass(Duration::from_secs(1));
+        shared
+    }
+
+    /// Replicas that have sent nothing yet. The first ones take updates.
+    pub fn starting(replicas: u16, updatable: u16) -> Self {
         let set = Setting {
-            replicas: count,
-            updatable: count,
+            replicas: replicas.into(),
+            updatable: updatable.into(),
             acknowledged_by: 1,
             delay_ms: 1,
             ..Setting::default()
@@ -57,9 +64,46 @@ impl<S: Service> Shared<S> {
         let scenario = Scenario { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
         let cluster = Cluster::new(&scenario, None, false, None);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
-        let shared = Self(Rc::new(RefCell::new(World { cluster, sent })));
-        shared.pass(Duration::from_secs(1));
-        shared
+        Self(Rc::new(RefCell::new(World { cluster, sent })))
+    }
+
+    /// Repairs all links, and then separates these replicas from their peers. Clients still reach them.
+    pub fn isolate(&self, replicas: &[u16]) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        cluster.network.join();
+        for peer in 0..cluster.nodes.len() as u16 {
+            replicas.iter().for_each(|replica| cluster.network.sever((*replica, peer)));
+        }
+    }
+
+    /// Returns a copy of the disk of a replica.
+    pub fn disk(&self, replica: u16) -> SimDisk {
+        self.host(replica).storage_mut().file.disk().clone()
+    }
+
+    /// Restarts a replica on this disk, or on an empty one.
+    pub fn restart_on(&self, replica: u16, disk: Option<SimDisk>) {
+        self.0.borrow_mut().cluster.restart_on(ReplicaId(replica), disk);
+    }
+
+    pub fn restart(&self, replica: u16) {
+        self.restart_on(replica, Some(self.disk(replica)));
+    }
+
+    pub fn has_stopped(&self, replica: u16) -> bool {
+        self.0.borrow().cluster.nodes[usize::from(replica)].host.is_none()
+    }
+
+    /// A client that uses this replica only.
+    pub fn client_of(&self, replica: u16, give_up_after: Duration) -> TestClient<S> {
+        let mut client = self.client(replica, give_up_after, RequestPolicy::default());
+        client.set_route(Route::Only(ReplicaId(replica)));
+        client
+    }
+
+    /// From now on, one replica receives nothing from the other one.
+    pub fn cut(&self, from: u16, to: u16) {
+        self.0.borrow_mut().cluster.network.cut((from, to), u64::MAX);
     }
 
     /// Repairs all links. From now on, datagrams between clients and each replica take this long.
@@ -111,7 +155,7 @@ impl<S: Service> Shared<S> {
     pub fn host(&self, replica: u16) -> RefMut<'_, SimHost<S>> {
         RefMut::map(self.0.borrow_mut(), |world| {
             let node = &mut world.cluster.nodes[usize::from(replica)];
-            node.host.as_mut().expect("no test stops a replica")
+            node.host.as_mut().expect("the replica runs")
         })
     }
 

@@ -82,6 +82,7 @@ fn a_history_that_cannot_be_read_exits_2_and_names_the_line() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_history_beyond_a_limit_exits_3_and_says_which() {
     use chinwag_history::MEMORY_TRANSACTIONS_MAX;
     let dir = directory("history-large");

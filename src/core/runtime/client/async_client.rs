@@ -11,7 +11,7 @@ use crate::runtime::{
     net::socket::{as_seen_from, canonical, is_transient},
     net::udp::{self, Name, SystemClock},
 };
-use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
+use crate::{Event, Order, ReplicaId, Request, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -108,15 +108,15 @@ impl<S: Service> AsyncClient<S> {
     /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
     /// it. Costs one round trip. Errors: no replica answered.
     pub async fn catch_up(&mut self) -> Result<(), ClientError> {
-self.find_latest(false).await.map(drop)
+        self.find_latest(None).await.map(drop)
     }
 
-    /// Does the round trip of [`AsyncClient::catch_up`] for the next query or update, and returns its result
-    /// for other sessions. Errors: no replica answered.
-    pub async fn find_latest(&mut self, for_update: bool) -> Result<Latest, ClientError> {
+    /// Does the round trip of [`AsyncClient::catch_up`] for an update of this order, or with `None` for a
+    /// query. Other sessions can adopt the result. Errors: no replica answered.
+    pub async fn find_latest(&mut self, order: Option<Order>) -> Result<Latest, ClientError> {
         self.take_mail();
         let mut start = self.core.prepare_query(self.clock.now());
-        start.is_update = for_update;
+        start.order = order;
         self.finish(start).await?;
         Ok(Latest { seen: self.core.state.ts.clone(), replica: self.core.first_choice })
     }

@@ -6,7 +6,7 @@
 
 use super::Session;
 use crate::{
-    ReplicaId, Service, Timestamp,
+    Order, ReplicaId, Service, Timestamp,
     runtime::{ClientError, Route, Status},
 };
 use std::time::Duration;
@@ -23,7 +23,8 @@ pub(in crate::runtime) struct CatchUp {
     ask_at: Duration,
     /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
     target: Option<Timestamp>,
-    pub is_update: bool,
+    /// The order of the update, or `None` for a query.
+    pub order: Option<Order>,
     done: bool,
 }
 
@@ -41,7 +42,7 @@ impl<S: Service> Session<S> {
         let is_idle = self.state.in_flight.is_empty() && self.state.outbox.is_empty();
         let is_new = is_idle && self.state.ts.weight() == 0;
         let done = !(self.builds_on_latest && is_new);
-        Ok(CatchUp { is_update: true, done, ..self.prepare_query(now) })
+        Ok(CatchUp { order: Some(S::order(op)), done, ..self.prepare_query(now) })
     }
 
     /// Begins to find out which updates the replicas hold.
@@ -51,7 +52,7 @@ impl<S: Service> Session<S> {
         // Including the peers that a replica has lost: the session does not wait for them.
         self.asks_all = true;
         let end = now + self.setup.give_up_after;
-        CatchUp { since: now, end, ask_at: now, target: None, is_update: false, done: false }
+        CatchUp { since: now, end, ask_at: now, target: None, order: None, done: false }
     }
 
     /// Returns true when the request may be sent. Errors: no replica answered in time, and nothing was sent.
@@ -74,7 +75,7 @@ impl<S: Service> Session<S> {
             });
         }
         if let Some(target) = &start.target
-            && let Some((replica, value_ts)) = self.most_recent(target, start.is_update, is_late)
+            && let Some((replica, value_ts)) = self.most_recent(target, start.order, is_late)
         {
             self.state.ts.merge(&value_ts);
             (self.first_choice, start.done) = (Some(replica), true);
@@ -115,10 +116,11 @@ impl<S: Service> Session<S> {
     fn most_recent(
         &self,
         target: &Timestamp,
-        is_update: bool,
+        order: Option<Order>,
         is_late: bool,
     ) -> Option<(ReplicaId, Timestamp)> {
         let group = self.setup.codec.group;
+        let (is_update, is_ordered) = (order.is_some(), order.is_some_and(|o| o != Order::Causal));
         let may_serve = |replica: &ReplicaId| match self.route {
             Route::Only(only) => *replica == only,
             Route::Fastest => !is_update || group.is_updatable(*replica),
@@ -126,7 +128,9 @@ impl<S: Service> Session<S> {
         let answer = |replica: ReplicaId| {
             let status = self.statuses[replica.index()].as_ref()?;
             let value_ts = &status.value_ts;
-            let rank = (!status.full, if is_late { value_ts.weight() } else { 0 });
+            // Any other replica would forward an ordered update to the leader.
+            let is_direct = is_ordered && status.leads;
+            let rank = (!status.full, if is_late { value_ts.weight() } else { 0 }, is_direct);
             // A replica that is joining drops updates.
             let is_able = !(is_update && status.joining);
             let is_enough = is_able && (is_late || value_ts.covers(target));

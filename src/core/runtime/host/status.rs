@@ -2,7 +2,7 @@
 
 use super::Host;
 use crate::{
-    ManagerState, Service,
+    ManagerState, Phase, Service,
     runtime::{DropReason, LAGS_MAX, LOST_PEERS_MAX, Observer, Status, Storage, host::lag::lags},
 };
 
@@ -17,7 +17,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &self.observer
     }
 
-    /// The same, to tell it something.
+    /// Returns the observer for writing, for example to add a counter.
     pub fn observer_mut(&mut self) -> &mut O {
         &mut self.observer
     }
@@ -32,7 +32,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self.storage
     }
 
-    /// Ends it, and hands the storage back.
+    /// Ends the host, and returns its storage.
     pub fn into_storage(self) -> D {
         self.storage
     }
@@ -48,7 +48,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.observer.dropped(lost);
     }
 
-    /// How it is. Whether it takes updates is as of the last commit.
+    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the last commit.
     pub fn status(&self) -> Status {
         let ManagerState { replica, waiting, .. } = &self.state;
         Status {
@@ -60,6 +60,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             waiting: waiting.len() as u64,
             executed: replica.executed().len() as u64,
             dropped: self.dropped + self.refused,
+            leads: matches!(self.state.sequencer.phase, Phase::Leader { .. }),
             other_versions: self.other_versions,
             durability: self.config.durability.level(),
             acknowledged_by: self.config.acknowledged_by,

@@ -39,6 +39,8 @@ pub struct Status {
     pub was_full: bool,
     /// It has started, and refuses updates until its peers have answered.
     pub joining: bool,
+    /// Whether it leads the vote on ordered updates, as far as it knows.
+    pub leads: bool,
     /// Updates that it recorded for front ends since it started.
     pub updates: u64,
     /// Queries that it answered since it started.

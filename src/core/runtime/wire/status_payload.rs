@@ -18,7 +18,8 @@ pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status)
     for updates in lag {
         out.put(updates);
     }
-    out.put(&status.service_version).put(&status.log_full).put(&status.was_full);
+    out.put(&status.service_version).put(&status.log_full);
+    out.put(&(u8::from(status.was_full) | u8::from(status.leads) << 1));
     out.put(&(status.lost.len() as u16));
     for LostPeer { peer, seconds, obstacle } in &status.lost {
         out.put(&peer.0).put(seconds).put(obstacle);
@@ -40,7 +41,8 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         return Err(DecodeError::Count);
     }
     let lag = (0..lags).map(|_| reader.take()).collect::<Result<_, _>>()?;
-    let (service_version, log_full, was_full) = (reader.take()?, reader.take()?, reader.take()?);
+    let (service_version, log_full) = (reader.take()?, reader.take()?);
+    let flags @ 0..4_u8 = reader.take()? else { return Err(DecodeError::Malformed) };
     let (lost, conflicts) = (read_lost(reader)?, read_conflicts(reader)?);
     Ok(Status {
         replica_ts,
@@ -56,7 +58,8 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         acknowledged_by,
         full,
         log_full,
-        was_full,
+        was_full: flags & 1 != 0,
+        leads: flags & 2 != 0,
         joining,
         updates,
         queries,
