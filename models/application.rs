@@ -34,7 +34,7 @@ impl Tags {
         tags.iter().copied().collect()
     }
 
-    /// With one more.
+    /// Returns the set with one more tag.
     pub fn with(self, tag: Tag) -> Self {
         if tag == FENCE { self } else { Self(self.0 | 1 << tag) }
     }
@@ -90,11 +90,11 @@ pub struct Op {
 /// The operation for each tag.
 #[derive(Clone, Copy, Debug)]
 pub enum Operations {
-    /// Those of a model of this crate.
+    /// The operations of a model of this crate.
     Of(fn(Tag) -> Op),
-    /// Those of a bank account: see [`Serves::Bank`](crate::model::Serves::Bank).
+    /// The operations of a bank account: see [`Serves::Bank`](crate::model::Serves::Bank).
     Bank(&'static str),
-    /// Those of a user's model, again from the first one if there are more tags.
+    /// The operations of a user's model, again from the first one if there are more tags.
     User(&'static [UserOp]),
 }
 

@@ -52,7 +52,7 @@ pub fn histories_are_causal(view: &View<'_>) -> bool {
     sessions::all(&history(view)).is_ok()
 }
 
-/// The same by the exact tester, which knows nothing of transcripts. Exponential.
+/// Checks a history with the exact tester, which knows nothing of transcripts. Exponential.
 pub fn is_explained(history: &History<Tag, Word>) -> bool {
     let mut tester = CausalConsistencyTester::new(Chat::default());
     for (client, events) in history.iter().enumerate() {

@@ -15,7 +15,7 @@ use chinwag::{
 /// Which services the models are about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Serves {
-    /// Its value is the order of execution. It has no law: the properties look at sets and orders.
+    /// The value is the order of execution. It has no law: the properties look at sets and orders.
     Transcript,
     /// Adds up.
     Counter,
@@ -98,7 +98,7 @@ pub enum Expected {
 /// A system with bounds, and the expected result.
 #[derive(Clone, Debug)]
 pub struct Model {
-    /// Its name on the command line.
+    /// The name of the model on the command line.
     pub name: &'static str,
     /// Why it is in the catalogue.
     pub purpose: &'static str,
@@ -141,8 +141,8 @@ pub struct Model {
     pub serves: Serves,
     /// Does the last client claim, from the start, to have seen the first update of `rm0`?
     pub liar: bool,
-    /// Whether each single step is judged, too. With a seeded bug that violates another property, the
-    /// search goes on to the more serious violation.
+    /// Whether each single step is judged, too. With a seeded bug that violates another property, the search
+    /// continues to the more serious violation.
     pub duties: bool,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,

@@ -38,7 +38,7 @@ pub enum Fate {
         /// The property's sentence.
         by: &'static str,
     },
-    /// Nobody can tell it from the protocol, for this reason.
+    /// The change has no observable effect, for this reason.
     Equivalent(&'static str),
 }
 

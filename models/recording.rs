@@ -1,4 +1,4 @@
-//! A run that was recorded step by step: to look at, not to go on from.
+//! A run that was recorded step by step. It can be viewed, but not continued.
 //!
 //! For scenarios and for traces of real replicas. It contains only data for pages, and no types of the
 //! protocol.
@@ -28,7 +28,7 @@ pub struct Recording {
     pub violated: Vec<String>,
     /// The verdict for the whole run.
     pub judged: Judged,
-    /// The same in a line; nothing if it is not judged.
+    /// A one-line summary; nothing if it is not judged.
     pub headline: String,
     /// Why, a sentence each.
     pub why: Vec<String>,
@@ -48,7 +48,7 @@ pub enum Judged {
     /// Nothing: it was not judged, or not to its end.
     #[default]
     Not,
-    /// It is as it should be.
+    /// The result is as expected.
     Good,
     /// A promise is broken that should not be, or something is otherwise than it should be.
     Bad,

@@ -37,7 +37,7 @@ pub struct UserValue {
     bytes: Vec<u8>,
 }
 
-/// What the models need to know about a user's service.
+/// The interface between the models and a user's service.
 trait Subject: Send + Sync {
     fn name(&self) -> &str;
     fn places(&self) -> &'static [UserOp];

@@ -14,7 +14,7 @@ pub struct Setting {
     pub group: Group,
     /// Whether all clients state their dependencies correctly.
     pub honest: bool,
-    /// Does everyone hear of everyone in the end?
+    /// Whether gossip eventually connects all replicas.
     pub whole: bool,
     /// Does the service keep its law? Of one that does not, only answers are compared, to show that they
     /// differ.

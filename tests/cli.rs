@@ -103,7 +103,7 @@ fn absent_key_differs_from_an_empty_value() {
     let one = One::serving("kv");
     assert_eq!(one.says(&["update", "put", "empty", ""]).0, 0);
 
-    let nothing = "chinwag: nothing is there";
+    let nothing = "chinwag: no value found";
     assert_eq!(one.says(&["query", "get", "empty"]), (0, "".into(), "".into()));
     assert_eq!(one.says(&["query", "get", "absent"]), (0, "".into(), nothing.into()));
 }
@@ -161,7 +161,7 @@ fn reply_to_an_unknown_post_is_reported() {
 
     let (code, _, said) = one.says(&["update", "reply", "1.0.0", "Where?"]);
     assert_eq!(code, 0);
-    assert!(said.contains("no post 1.0.0 is known yet"), "{said}");
+    assert!(said.contains("does not have post 1.0.0 yet"), "{said}");
     let known = id.trim_end_matches(')');
     let (code, _, said) = one.says(&["update", "reply", known, "Here", "--session", session]);
     assert_eq!((code, said.as_str()), (0, ""));
@@ -217,7 +217,7 @@ fn doctor_names_an_unreachable_replica_and_a_remedy() {
 
     let (code, found, said) = One::serving("kv").says(&["doctor"]);
     assert_eq!((code, said.as_str()), (0, ""));
-    assert!(found.contains("is well"), "{found}");
+    assert!(found.contains("is healthy"), "{found}");
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn query_reports_updates_lost_with_a_replica() {
     assert_eq!(past.missing, [MissingUpdates { origin: ReplicaId(0), from: 1, to: 3 }]);
     assert_eq!(past.answered, [ReplicaId(1), ReplicaId(2)]);
     assert!(
-        text.contains("rm0's updates 1..3 are held by nobody who answered (rm1, rm2)"),
+        text.contains("rm0's updates 1..3 are on no replica that answered (rm1, rm2)"),
         "{text}"
     );
     let words = [&["query", "value", "--timeout-ms", "2000"], &session[..]].concat();

@@ -201,7 +201,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in form 4, and this program knows form 3 only. Use the program that wrote it";
+        "written in format 4, and this program reads format 3 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal")).unwrap(), journal);

@@ -205,7 +205,7 @@ fn live_page_shows_the_new_replica_after_a_replacement() {
         all["replicas"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(names, ["rm1", "rm2", "rm3"]);
     let why = all["replicas"][2]["why"].as_str().unwrap();
-    assert!(why.contains("rm3.toml: `http` in [replica] is missing"), "{why}");
+    assert!(why.contains("rm3.toml: the live view needs `http_listen`"), "{why}");
 
     fs::write(cluster.file("cluster.toml"), "nonsense").unwrap();
     let all = cluster.until("the configuration cannot be read", |all| !all["problem"].is_null());

@@ -151,7 +151,7 @@ fn a_replica_is_ready_when_its_peers_were_there_logs_no_payload_and_stops_soon_u
     wait_for("READY=1");
     site.wait_for_page(0, "/healthz", "200");
     let (code, why) = site.page(0, "/readyz").unwrap();
-    assert!(code == "503" && why.contains("waits for its peers"), "{code} {why}");
+    assert!(code == "503" && why.contains("waiting for its peers"), "{code} {why}");
 
     (1..3).for_each(|id| site.start(id, |_| {}));
     site.wait_for_page(0, "/readyz", "200");
@@ -373,7 +373,7 @@ fn only_what_cannot_pass_has_an_exit_code_that_systemd_never_restarts() {
         (&["--data-dir", &none], 1, "no replica is here"),
         (&["--config", &none], 1, "No such file"),
         (&["--init", "--data-dir", &file], 4, "Not a directory"),
-        (&["--init", "--keys", &bad], 2, "not of a key ring"),
+        (&["--init", "--keys", &bad], 2, "not valid in a key ring"),
         (&["--init", "--id", "9"], 2, "replica.id: use 0 to 2"),
         (&["--init", "--listen", "192.0.2.1:9"], 2, "without keys"),
     ];

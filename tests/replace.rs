@@ -227,20 +227,28 @@ fn failed_replacement_changes_no_file() {
     }
     fs::set_permissions(at("good.toml"), fs::Permissions::from_mode(0o640)).unwrap();
     let cases: [(&[&str], i32, &str); 9] = [
-        (&["0", "--by", "127.0.0.1:99", "alone.toml"], 2, "replaced: leaves nobody of whom"),
+        (&["0", "--by", "127.0.0.1:99", "alone.toml"], 2, "replaced: leaves no replica"),
         (
             &["0", "--by", "127.0.0.1:99", "sixteen.toml"],
             2,
             "sixteen.toml: writable_replicas: use 1 to 16",
         ),
-        (&["2", "--by", "127.0.0.1:9", "good.toml"], 2, "good.toml: 2: no member; they are 0, 1"),
-        (&["1", "--by", "127.0.0.1:9", "newer.toml"], 2, "newer.toml: 1: no member; they are 0, 2"),
-        (&["1", "--by", "127.0.0.1:1", "good.toml"], 2, "127.0.0.1:1 is there twice"),
+        (
+            &["2", "--by", "127.0.0.1:9", "good.toml"],
+            2,
+            "good.toml: 2: no member; the members are 0, 1",
+        ),
+        (
+            &["1", "--by", "127.0.0.1:9", "newer.toml"],
+            2,
+            "newer.toml: 1: no member; the members are 0, 2",
+        ),
+        (&["1", "--by", "127.0.0.1:1", "good.toml"], 2, "127.0.0.1:1 is listed twice"),
         (&["1", "--by", "nowhere", "good.toml"], 2, "is not `host:port`"),
         (
             &["0", "--by", "127.0.0.1:9", "own.toml"],
             2,
-            "own.toml: is the configuration of the one that",
+            "own.toml: is the configuration of the replaced",
         ),
         (
             &["0", "--by", "127.0.0.1:9", "good.toml", "other.toml"],

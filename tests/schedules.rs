@@ -2,7 +2,7 @@
 //! faults end.
 //!
 //! A failing schedule is reduced, and printed as the list of its events. To run more schedules:
-//! `PROPTEST_CASES=20000 cargo test --release --test schedules`.
+//! `PROPTEST_CASES=20000 cargo test --release --test library schedules`.
 
 use crate::common;
 use chinwag::{Group, Message, ReplicaId, ReplicaManager, Request, Routing, Sender};

@@ -10,7 +10,7 @@ use std::{fs, path::Path};
 /// The largest number of lines in a file. A longer file should be split.
 const LINES_MAX: usize = 400;
 
-/// The same for tests. The limit is higher, because such a file consists of many independent parts.
+/// The largest number of lines in a test file. It is higher, because tests are independent of each other.
 const TEST_LINES_MAX: usize = 500;
 
 /// The largest number of characters in a line, except in tables under `#[rustfmt::skip]`.

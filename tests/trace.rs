@@ -436,8 +436,8 @@ fn start_killed_before_its_first_line_leaves_no_gap() {
 }
 
 /// Prints the ratio of the rates with and without recording, measured alternately in one run. There is no
-/// limit, because the ratio depends on the machine. Run it with `cargo test --test trace -- --ignored
-/// --nocapture`.
+/// limit, because the ratio depends on the machine. Run it with `cargo test --test deployed trace --
+/// --ignored --nocapture`.
 #[test]
 #[ignore = "it measures"]
 fn cost_of_recording() {

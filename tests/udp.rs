@@ -313,7 +313,7 @@ fn copy_of_a_data_directory_does_not_serve_beside_the_original() {
 
     let why = String::from_utf8(ended.stderr).unwrap();
     assert_eq!(ended.status.code(), Some(1), "{why}");
-    assert!(why.contains(&format!("hears it at {}", cluster.config.replicas[1])), "{why}");
+    assert!(why.contains(&format!("reaches it at {}", cluster.config.replicas[1])), "{why}");
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     let noticed = [0, 2].map(|id| cluster.status::<Counter>(id).unwrap().conflicts);

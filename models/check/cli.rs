@@ -116,14 +116,14 @@ pub enum Command {
         #[arg(long, conflicts_with = "name")]
         keep_going: bool,
     },
-    /// Show the shortest way to a violation or to a witness
+    /// Show the shortest run to a violation or to a reachability check
     #[command(allow_negative_numbers = true)]
     Show {
         /// The model
         model: String,
-        /// The property or witness, or a part of its words; otherwise the first violation
+        /// The property or reachability check, or a part of its name; otherwise the first violation
         property: Option<String>,
-        /// Put this seeded bug in
+        /// Enable this seeded bug
         #[arg(long, value_name = "BUG")]
         mutant: Option<String>,
     },
@@ -178,7 +178,7 @@ pub struct ScenarioArgs {
     /// `-`: standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Put this seeded bug in
+    /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
 }
@@ -190,7 +190,7 @@ pub struct ExploreArgs {
     /// otherwise the model `pair`
     #[arg(value_name = "MODEL | FILE | DIR")]
     pub what: Option<String>,
-    /// Put this seeded bug in
+    /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
     /// The port on 127.0.0.1; 0: any
@@ -204,7 +204,7 @@ pub struct HistoryArgs {
     /// Histories in a format of models/history/tests/histories/README.md; `-`: standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// lines, itf, elle, dbcop or plume; otherwise the beginning of a file tells it
+    /// lines, itf, elle, dbcop or plume; otherwise detected from the content
     #[arg(long)]
     pub format: Option<Format>,
     /// The value of all keys before the first write, such as 0
@@ -234,7 +234,7 @@ pub enum Asked {
 pub struct WalkArgs {
     /// The model
     pub model: String,
-    /// Put this seeded bug in
+    /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
     /// Repeat the walks of this seed; otherwise a new one is chosen and printed
@@ -326,7 +326,7 @@ impl Cli {
         if self.command.is_some()
             && let Some((option, _)) = options.into_iter().find(|(_, is_given)| *is_given)
         {
-            return Some(format!("{option} goes with no command"));
+            return Some(format!("{option} cannot be used with a command"));
         }
         if self.common.report.is_some()
             && matches!(self.command, Some(Command::Mutants { name: Some(_), .. }))

@@ -80,7 +80,7 @@ impl Console {
     pub fn lost(&self) -> Option<String> {
         let lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
         let lost = lost.as_ref().filter(|error| error.kind() != ErrorKind::BrokenPipe);
-        lost.map(|error| format!("the output is not whole: {error}"))
+        lost.map(|error| format!("the output is incomplete: {error}"))
     }
 
     /// A paragraph, wrapped.

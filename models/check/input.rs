@@ -29,7 +29,8 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Its text, without the byte order mark that some editors put before it. Errors do not name the file.
+    /// Reads the text, without the byte order mark that some editors put before it. Errors do not name the
+    /// file.
     pub fn read(self, path: &Path) -> Result<String, String> {
         let Self { what, remedy, bytes_max } = self;
         let told = |error: std::io::Error| match error.kind() {
@@ -48,7 +49,7 @@ impl Wanted {
         let mut bytes = Vec::new();
         open().and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes)).map_err(told)?;
         if bytes.len() as u64 > bytes_max {
-            return Err(format!("larger than {} MiB, which is all that is read", bytes_max >> 20));
+            return Err(format!("larger than {} MiB, which is the limit", bytes_max >> 20));
         }
         let text = String::from_utf8(bytes).map_err(|error| {
             let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];

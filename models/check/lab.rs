@@ -33,7 +33,7 @@ pub struct Lab {
 /// The goal and the bounds of a search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
-    /// Go on after a violation.
+    /// Continue after a violation.
     pub keep_going: bool,
     /// Stop after this number of states.
     pub states_max: Option<u64>,
@@ -159,7 +159,7 @@ pub fn remember_panics() {
 /// Returns the message of the first panic since the last call.
 pub fn last_panic() -> String {
     let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    first.take().unwrap_or_else(|| "a panic without words".to_owned())
+    first.take().unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Runs `work` and catches a panic. Tables must not be used again after a panic.

@@ -1,7 +1,7 @@
 //! `check`: verifies the models of chinwag and the seeded bugs, and shows the results.
 //!
-//! It starts searches in the engine, compares the results with the expectations in the catalogue, and
-//! reports them. `check --help` lists the exit codes.
+//! The program starts searches in the engine, compares the results with the expectations in the catalogue,
+//! and reports them. `check --help` lists the exit codes.
 
 mod cli;
 mod console;

@@ -43,7 +43,7 @@ fn row(name: &str, model: &str, depth: &str, states: &str, time: &str, by: &str)
     format!("{name:<45} {model:<14} {depth:>5} {states:>9} {time:>7}  {by}")
 }
 
-/// For each promise, the mutants that it kills.
+/// Returns the seeded bugs that each property finds.
 pub fn kills(all: &[Studied]) -> Vec<(&'static str, Vec<&'static str>)> {
     let of = |sentence: &'static str| {
         let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == sentence));
@@ -74,7 +74,7 @@ pub fn promises(console: &Console, all: &[Studied], kills: &[(&'static str, Vec<
 
 /// The text for a property that finds no bug.
 pub const NONE: &str = "NONE: no seeded bug violates it";
-/// The same when not all was tried.
+/// The text for a property that found no bug in an incomplete search.
 pub const CUT: &str = "none before the limit";
 
 /// Returns the exit code and the verdict, for the terminal and for the page.

@@ -41,7 +41,7 @@ pub fn merge(files: &[PathBuf], common: &Common, console: &Console) -> Ended {
         let complain = |why: String| Complaint(format!("{}: {why}", file.display()));
         let text = REPORT.read(file).map_err(complain)?;
         let report: Value = serde_json::from_str(&text)
-            .map_err(|error| complain(format!("{error}: it is no report")))?;
+            .map_err(|error| complain(format!("{error}: it is not a report")))?;
         add(&mut all, &report).map_err(complain)?;
     }
     let mut worst = Exit::AsExpected;
@@ -77,7 +77,7 @@ fn worse(a: Exit, b: Exit) -> Exit {
 
 fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
     let text = |key: &str| {
-        report[key].as_str().ok_or(format!("it has no `{key}`: it is no report of --shard"))
+        report[key].as_str().ok_or(format!("it has no `{key}`: it is not a report of --shard"))
     };
     let shard: Shard = text("shard")?.parse()?;
     let work = all.entry(text("work")?.to_owned()).or_default();

@@ -96,7 +96,7 @@ pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
             let lab = Lab::open(common);
             let one = study(&lab, mutant, Wanted::default());
             console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.slip));
-            console.paragraph(&format!("Nobody can tell it from the protocol: {argument}"));
+            console.paragraph(&format!("This change is harmless: {argument}"));
             let found = format!("{} states in {}", count(one.states), seconds(one.seconds));
             let (ink, words) = match (&one.problem, one.cut) {
                 (Some(problem), _) => (Ink::Bad, problem.as_str()),

@@ -14,7 +14,7 @@ const INTERRUPTED: i32 = 130;
 /// An interrupt that comes so soon after another one is the same.
 const ECHO_MAX: Duration = Duration::from_millis(300);
 
-/// Somebody has had enough: searches stop soon after this becomes true.
+/// Set on an interrupt. Searches stop soon afterwards.
 pub static STOP: AtomicBool = AtomicBool::new(false);
 
 /// Was it interrupted?
@@ -22,7 +22,7 @@ pub fn is_interrupted() -> bool {
     STOP.load(Relaxed)
 }
 
-/// A line on the terminal that tells how a search gets on; nothing where stderr is no terminal.
+/// A progress line, shown only if standard error is a terminal.
 #[derive(Debug)]
 pub struct Line {
     bar: ProgressBar,
@@ -40,7 +40,7 @@ impl Line {
         Line { bar, name: name.to_owned() }
     }
 
-    /// Tells.
+    /// Shows the progress.
     pub fn tell(&self, p: &Progress) {
         self.bar.set_message(format!(
             "{}  {} states, {}/s, queue {}, depth {}, {}, {:.0} s",
@@ -73,15 +73,13 @@ pub fn mind_interrupts() {
             return;
         }
         first = Some(Instant::now());
-        eprintln!(
-            "\ninterrupted: stopping, what was found so far follows (Ctrl-C again ends at once)"
-        );
+        eprintln!("\ninterrupted: stopping, partial results follow (Ctrl-C again ends at once)");
     };
     // Someone else may mind them already: then there is nothing to do.
     let _ = ctrlc::set_handler(stop);
 }
 
-/// From now on the first interrupt ends at once: there is nothing to tell.
+/// Makes the first interrupt exit at once, because there are no partial results to print.
 pub fn end_on_interrupt() {
     STOP.store(true, Relaxed);
 }

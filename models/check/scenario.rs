@@ -68,7 +68,7 @@ pub fn read(file: &Path) -> Result<(String, Script), Complaint> {
     let hint = if is_of_the_simulator(&text) { SIMULATED } else { "" };
     let script = Script::read(&text).map_err(|why| complain(format!("{why}{hint}")))?;
     if !hint.is_empty() {
-        return Err(complain(format!("it is no scenario of models/scenarios{hint}")));
+        return Err(complain(format!("it is not a scenario of models/scenarios{hint}")));
     }
     if script.has_no_command() {
         return Err(complain("there is no command in it, only comments".to_owned()));
@@ -96,7 +96,7 @@ fn play(
 ) -> Result<Played, Complaint> {
     let complain = |why: String| Complaint(format!("{}: {why}", file.display()));
     if mutant.is_some() && script.has_its_own_bug() {
-        let why = "it says itself which bug is in: no --mutant";
+        let why = "the scenario already names a seeded bug: leave out --mutant";
         return Err(complain(why.to_owned()));
     }
     script.played(mutant.map_or(PROTOCOL, By::from), &stem(file)).map_err(complain)

@@ -90,7 +90,8 @@ fn never_happened(console: &Console, all: &[Verified]) {
     let idle = all.iter().map(|one| (one.model.name, vacuity::never_happened(one)));
     for (model, kinds) in idle.filter(|(_, kinds)| !kinds.is_empty()) {
         let words = format!(
-            "WARNING: model {model} allows {}, and it never happened there: nothing was checked of it.",
+            "WARNING: model {model} allows {}, and it never happened there: this case was not \
+             checked.",
             kinds.join(", ")
         );
         console.say(&console.ink(Ink::Bad, &words));
@@ -130,7 +131,7 @@ fn witnesses(console: &Console, all: &[Verified], unseen: &[&str], cli: &Cli) {
         console.say(&format!("  {sentence:<66} {seen}"));
     }
     if !cli.only.is_empty() {
-        let all = "(with --only, a situation that does not occur is not a failure)";
+        let all = "(with --model, a situation that does not occur is not a failure)";
         console.say(&console.ink(Ink::Dim, &format!("  {all}")));
     }
     console.say("");

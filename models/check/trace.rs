@@ -36,10 +36,7 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
     let Summary { steps, lost, lies, .. } = summary;
     console.say(&in_short(summary));
     if *lost > 0 {
-        console.say(&format!(
-            "{} that a crash took before anything came of it",
-            plural(*lost, "step")
-        ));
+        console.say(&format!("{} lost in a crash before any effect", plural(*lost, "step")));
     }
     if *lies > 0 {
         console.say(&format!("{} of what nobody had made", plural(*lies, "claim")));
@@ -47,14 +44,14 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
     let judged = match summary.all_properties {
         true => "each step was judged by every property of nodes and pairs",
         false => {
-            "too many updates for every property: causal order, no repetition, what timestamps \
-                  and tables say were judged"
+            "too many updates for every property: only causal order, duplicates, timestamps and \
+             tables were checked"
         }
     };
     console.say(judged);
     console.say(match summary.quiescent {
-        true => "all hold the same at the end, and are equal",
-        false => "not all hold the same at the end: nothing is said of convergence",
+        true => "all replicas end with the same updates, and are equal",
+        false => "the replicas end with different updates: convergence was not checked",
     });
     let rate = *steps as f64 / elapsed.max(1e-3);
     console.say(&format!("checked in {}, {} steps/s\n", seconds(elapsed), count(rate as u64)));
@@ -63,11 +60,11 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
         return;
     }
     summary.missing.iter().for_each(|missing| console.say(missing));
-    let text = "ACCEPTED AS FAR AS IT GOES: the trace does not tell all that happened.";
+    let text = "ACCEPTED AS FAR AS IT GOES: the trace is incomplete.";
     console.say(&console.ink(Ink::Warn, text));
 }
 
-/// A log that ends without a stop may be of a process that was killed, or of one that goes on.
+/// A trace without a stop belongs to a process that was killed or is still running.
 fn in_short(summary: &Summary) -> String {
     let Summary { boots, killed, steps, received, repeated, updates, .. } = summary;
     format!(
@@ -85,7 +82,7 @@ fn in_short(summary: &Summary) -> String {
 fn say_refused(refused: &Refused, console: &Console) {
     console.say(&refused.to_string());
     console.say("");
-    console.say(&console.ink(Ink::Bad, "REFUSED: no execution of the model."));
+    console.say(&console.ink(Ink::Bad, "REFUSED: not an execution of the model."));
 }
 
 fn told(verdict: &Verdict, seconds: f64, exit: Exit) -> Value {

@@ -185,7 +185,8 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     problems.extend(unseen(shown_by(model.name), report));
     if report.eager_conflicts > 0 {
         problems.push(format!(
-            "the reduction `eager` chose between two messages {} times: what it left out is not checked",
+            "the reduction `eager` chose between two messages {} times: the other orders are not \
+             checked",
             report.eager_conflicts
         ));
     }

@@ -63,10 +63,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
     }
     let witnessed = properties.iter().filter(|p| p.expectation == Expectation::Sometimes);
     let witnessed: Vec<_> = witnessed.filter(|p| p.is_found_by(seen)).map(|p| p.name).collect();
-    console.say(&format!(
-        "{} steps, nothing violated; where fair continuations end was not looked at.",
-        count(steps)
-    ));
+    console.say(&format!("{} steps, nothing violated; liveness was not checked.", count(steps)));
     console.paragraph(&format!("Situations reached: {}.", witnessed.join("; ")));
     Ok(Exit::AsExpected)
 }
@@ -74,7 +71,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
 /// The command that walks the same way.
 fn command(args: &WalkArgs, seed: u64) -> String {
     let mut command =
-        format!("{} walk {} --seed {seed} --steps {}", subject().command, args.model, args.steps);
+        format!("{} random {} --seed {seed} --steps {}", subject().command, args.model, args.steps);
     if let Some(mutant) = &args.mutant {
         command += &format!(" --mutant {}", show::quoted(mutant));
     }

@@ -16,13 +16,13 @@ use std::{
 /// Something that one client saw. `U` names updates, each of which is invoked once; `M` names messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Event<U, M = u8> {
-    /// It asked for an update. Whether it was told that the update was accepted makes no difference.
+    /// The client sent an update, whether or not it was acknowledged.
     Update(U),
-    /// It was shown an answer that reflects these updates, executed in this order.
+    /// The client got an answer that reflects these updates, executed in this order.
     Query(Vec<U>),
-    /// It sent a message to another client.
+    /// The client sent a message to another client.
     Send(M),
-    /// It received that message.
+    /// The client received that message.
     Receive(M),
 }
 

@@ -17,7 +17,7 @@ pub struct Checked {
 pub struct DeadFlaw<S: System> {
     /// The node.
     pub node: usize,
-    /// Its state in which the message is called dead.
+    /// The node state in which the message is called dead.
     pub local: S::Local,
     /// The sender of the message.
     pub src: usize,

@@ -70,7 +70,7 @@ impl Walker {
         verdict
     }
 
-    /// The same from the state with everything in flight lost.
+    /// Follows the fair continuation after all messages in flight are lost.
     pub fn follow_without_messages<S: System>(
         &mut self,
         reader: &mut Reader<'_, S>,

@@ -48,7 +48,7 @@ impl Rules {
 pub struct Options {
     /// Threads that expand states; 0 for as many as there are processors.
     pub threads: usize,
-    /// Whether to go on after a violation, until every property has its shortest depth.
+    /// Whether to continue after a violation, until every property has its shortest depth.
     pub keep_going: bool,
     /// Whether to check that the fair continuation of every state becomes silent and ends well.
     pub liveness: bool,

@@ -26,7 +26,7 @@ pub struct Progress {
 pub enum End {
     /// Every reachable state was visited.
     Exhaustive,
-    /// A level held a violation, and the search was not asked to go on.
+    /// A level held a violation, and the search was not asked to continue.
     Violation,
     /// The bound on states was met.
     States,

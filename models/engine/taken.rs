@@ -7,11 +7,11 @@ use super::tables::{Fact, Place, Tables};
 pub struct Taken<'a, S: System> {
     /// The node.
     pub node: usize,
-    /// Its state.
+    /// The state of the node before the step.
     pub before: &'a S::Local,
     /// The cause.
     pub cause: Cause<'a, S>,
-    /// Its state afterwards; nothing if a message was ignored.
+    /// The state of the node after the step; nothing if a message was ignored.
     pub after: Option<&'a S::Local>,
 }
 

@@ -59,7 +59,7 @@ pub enum Action<M, E> {
 /// Why a step was taken.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Stage {
-    /// It was chosen.
+    /// The step was chosen.
     Chosen,
     /// An eager delivery, part of the chosen step before it.
     Eager,
@@ -132,7 +132,7 @@ impl<S: System> Trace<S> {
 /// An action that cannot be replayed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplayError {
-    /// Its place in the list of actions, from 0.
+    /// The index in the list of actions, from 0.
     pub index: usize,
 }
 

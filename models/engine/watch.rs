@@ -5,7 +5,7 @@ use super::report::{End, resident_bytes};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How often bounds are checked and progress is told.
+/// How often bounds are checked and progress is reported.
 const TICK: Duration = Duration::from_millis(200);
 
 /// When a search began, and when it last looked at its bounds.

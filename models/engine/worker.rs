@@ -100,7 +100,7 @@ pub(super) struct Counts {
     /// By number of kind.
     pub kinds: Vec<u64>,
     pub drops: u64,
-    /// States found since the shared counters were told.
+    /// States found since the shared counters were updated.
     unique: u64,
     generated: u64,
 }

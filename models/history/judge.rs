@@ -44,7 +44,7 @@ impl Question {
         Question::WritesFollowReads,
     ];
 
-    /// In words.
+    /// Returns the readable name.
     pub fn name(self) -> &'static str {
         match self {
             Question::Causal => "causal consistency (CC)",
@@ -61,11 +61,11 @@ impl Question {
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It holds, which was decided exactly.
+    /// The property holds. This result is exact.
     Holds,
-    /// It does not, and this shows it.
+    /// The property is violated, with this evidence.
     Violated(Box<Violation>),
-    /// It was not decided, for this reason: a limit, which is named.
+    /// The check reached the named limit before a decision.
     Undecided(String),
 }
 

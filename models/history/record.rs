@@ -115,18 +115,18 @@ pub(super) struct Op {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Txn {
     pub session: u32,
-    /// Its place among the transactions of its session that took place, from 1.
+    /// The position among the transactions of its session that took place, from 1.
     pub pos: u32,
-    /// Its position among all transactions of its session, from 1.
+    /// The position among all transactions of its session, from 1.
     pub number: u32,
     pub line: u32,
     pub first: u32,
     pub end: u32,
     /// Whether its reads say anything.
     pub reads: bool,
-    /// Of a transaction with an unknown outcome whose session went on: the transaction of that session that
-    /// it comes after, or [`NONE`]. Such a transaction is kept as a session of its own, because it does not
-    /// come before the later ones.
+    /// For a transaction with an unknown outcome whose session continued: the transaction of that session
+    /// that it comes after, or [`NONE`]. Such a transaction is kept as a session of its own, because it does
+    /// not come before the later ones.
     pub after: u32,
 }
 
@@ -140,12 +140,12 @@ impl Txn {
 pub(super) enum Writer {
     /// An operation of this transaction that took place: transaction, operation.
     Of(u32, u32),
-    /// One that failed.
+    /// A failed transaction.
     Failed,
 }
 
 impl Recorder {
-    /// Of nothing.
+    /// Creates an empty recording.
     pub fn new() -> Self {
         Self::default()
     }
@@ -180,7 +180,7 @@ impl Recorder {
         self
     }
 
-    /// It read this; `None` is the initial value. Before any `begin` it is nobody's and is not judged.
+    /// Records a read; `None` is the initial value. A read before the first `begin` is not checked.
     pub fn read(&mut self, key: &str, value: Option<&str>) -> &mut Self {
         let value = value.map_or(NONE, |value| self.values.id(value));
         let key = self.keys.id(key);
@@ -188,7 +188,7 @@ impl Recorder {
         self
     }
 
-    /// It wrote this.
+    /// Records a write.
     pub fn write(&mut self, key: &str, value: &str) -> &mut Self {
         let op = Op { key: self.keys.id(key), value: self.values.id(value), is_write: true };
         self.ops.push(op);

@@ -86,11 +86,11 @@ pub struct Violation {
 /// An operation, or a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Whose it is; nobody's if it is the initial state.
+    /// The session of the transaction, or `None` for the initial state.
     pub session: Option<String>,
-    /// Its place in its session, from 1.
+    /// The position of the transaction in its session, from 1.
     pub number: u32,
-    /// Its line in the file; 0 if there is none.
+    /// The line in the file; 0 if there is none.
     pub line: u32,
     /// Such as `writes x=1`.
     pub what: String,

@@ -27,9 +27,9 @@ pub struct Must {
 pub enum Hop {
     /// The session did it later.
     Session,
-    /// It read from it: the place among the reads.
+    /// A reads-from edge: the place among the reads.
     Reads(u32),
-    /// It must come later: the run of the key.
+    /// A derived ordering edge: the run of the key.
     Must(u32),
 }
 

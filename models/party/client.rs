@@ -16,7 +16,7 @@ pub enum Line {
     Independent(Tag),
     /// Ask a question, and wait for the answer.
     Query,
-    /// Ask a question, and go on without the answer.
+    /// Ask a question, and continue without the answer.
     Ask,
     /// Tell another client all that this one knows of.
     Tell(u64),
@@ -78,15 +78,15 @@ pub struct Seen {
 /// One thing that a client did or saw.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Happening {
-    /// It asked for an update.
+    /// The client sent an update.
     Updated(Tag),
-    /// It asked a question, and waits for the answer.
+    /// The client sent a query, and waits for the answer.
     Asked,
-    /// It read these updates, in this order.
+    /// The client read these updates, in this order.
     Read(Vec<Tag>),
-    /// It told another client.
+    /// The client passed its timestamp to another client.
     Told(u64),
-    /// It heard from another client, which had told this many times before.
+    /// The client heard from another client, which had told this many times before.
     Heard(u64),
 }
 
@@ -244,7 +244,7 @@ impl Client {
         self.begin(next)
     }
 
-    /// The script has grown: the client goes on with it.
+    /// The script has grown: the client continues with it.
     pub fn resume(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
         self.begin(local.clone())
     }

@@ -16,11 +16,11 @@ type State = FrontEndState<Application>;
 pub struct ClientStep<'a> {
     /// The front end.
     pub node: &'a FrontEnd,
-    /// Its state before.
+    /// The state before the step.
     pub before: &'a State,
     /// The input.
     pub input: &'a Input<Application>,
-    /// Its state after.
+    /// The state after the step.
     pub after: &'a State,
     /// The effects.
     pub fx: &'a Effects<Application>,

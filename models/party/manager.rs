@@ -56,7 +56,7 @@ pub struct ManagerLocal {
     pub said: u16,
     /// Ghost: every record that it ever logged.
     pub received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
-    /// Ghost: identifiers that left its executed table.
+    /// Ghost: identifiers that left its deduplication table.
     pub forgotten: BTreeSet<RequestId>,
     /// Ghost: an update that it had forgotten was requested once more, and refused.
     pub late: bool,

@@ -21,11 +21,11 @@ type State = ManagerState<Application>;
 pub struct ManagerStep<'a> {
     /// The replica.
     pub node: &'a ReplicaManager,
-    /// Its state before.
+    /// The state before the step.
     pub before: &'a State,
     /// The input.
     pub input: &'a Input<Application>,
-    /// Its state after.
+    /// The state after the step.
     pub after: &'a State,
     /// The effects.
     pub fx: &'a Effects<Application>,
@@ -78,8 +78,8 @@ impl ManagerStep<'_> {
         }
     }
 
-    /// It replies to every update, also to one that it knows already, and answers every query that its value
-    /// is new enough for. It refuses a request only for a reason.
+    /// A replica replies to every update, also to one that it knows already, and answers every query that its
+    /// value is new enough for. It refuses a request only for a reason.
     fn gives_due_replies(&self) -> bool {
         let replies = |id: RequestId| {
             self.fx.sends.iter().filter_map(move |(to, message)| match message {
@@ -126,7 +126,7 @@ impl ManagerStep<'_> {
         }
     }
 
-    /// A query that waits is forgotten by nobody before it is answered.
+    /// A replica keeps a blocked query until it is answered.
     fn keeps_queries(&self) -> bool {
         let is_answered = |id: &RequestId| {
             let mut sent = self.fx.sends.iter();

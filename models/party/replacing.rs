@@ -1,7 +1,7 @@
 //! A replica that loses its state, and the one that takes its place.
 //!
 //! Words between managers stand for the datagrams of the runtime's own (`src/core/runtime/host/joining.rs`,
-//! `copy.rs`): that a member has recorded the replacement, that the newcomer wants a copy, and the copy,
+//! `copy.rs`): that a member has recorded the replacement, that the new replica wants a copy, and the copy,
 //! whole. That it comes in pieces which cannot be mixed is the runtime's business, and is tested there.
 
 use super::{Manager, ManagerLocal, Sent, broken};
@@ -19,16 +19,16 @@ use std::{
 /// The role of a replica in a replacement.
 #[derive(Clone, Debug, Default)]
 pub enum Part {
-    /// Nobody is replaced.
+    /// No replica is replaced.
     #[default]
     None,
-    /// It is lost, or an old copy of it comes back, at any moment; it is replaced, lost or not.
+    /// The replica is lost, or an old copy of it comes back, at any moment; it is replaced, lost or not.
     Old,
-    /// It records the replacement at any moment, and goes on as this node.
+    /// The replica records the replacement at any moment, and continues as this node.
     Stays(Box<ReplicaManager>),
-    /// It takes the old one's place.
+    /// The replica takes the old one's place.
     New,
-    /// It was replaced before the start.
+    /// The replica was replaced before the start.
     Gone,
 }
 
@@ -38,19 +38,19 @@ pub enum Life {
     /// Nothing has happened to it.
     #[default]
     Up,
-    /// It has recorded the replacement, or is the new one and has its copy.
+    /// The replica has recorded the replacement, or is the new one and has its copy.
     Recorded,
     /// A new replica. It waits until enough members have recorded the replacement, and then for its copy.
     Waits {
         /// The members that have confirmed this, as bits.
         confirmed: u16,
-        /// It has asked for a copy.
+        /// The replica has asked for a copy.
         asked: bool,
     },
-    /// It runs with an old copy of its data. It accepts no updates and sends no gossip until its peers have
-    /// reported the lost updates (`src/core/runtime/host/joining.rs`).
+    /// The replica runs with an old copy of its data. It accepts no updates and sends no gossip until its
+    /// peers have reported the lost updates (`src/core/runtime/host/joining.rs`).
     Restored,
-    /// It has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
+    /// The replica has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
     Lost,
 }
 
@@ -61,9 +61,9 @@ pub enum Turn {
     BackedUp,
     /// That copy is put back; an empty directory, if none was made.
     Restored,
-    /// It is gone.
+    /// The replica is gone.
     Lost,
-    /// It starts with the configuration that contains the replacement.
+    /// The replica starts with the configuration that contains the replacement.
     Records,
     /// The new one asks the others once more whether they have recorded it.
     Asks,
@@ -129,7 +129,7 @@ impl Manager {
         turns
     }
 
-    /// It becomes so.
+    /// Applies a change in the life cycle of the replica.
     pub fn turn(&self, local: &ManagerLocal, turn: Turn) -> (ManagerLocal, Vec<Sent>) {
         let mut next = local.clone();
         match turn {
@@ -230,12 +230,12 @@ impl Manager {
 }
 
 impl ManagerLocal {
-    /// It is none of the cluster any more.
+    /// Returns whether the replica has left the cluster.
     pub fn is_lost(&self) -> bool {
         matches!(self.life, Life::Restored | Life::Lost)
     }
 
-    /// It is none of the cluster yet.
+    /// Returns whether the replica still waits for its copy of the data.
     pub fn waits_for_copy(&self) -> bool {
         matches!(self.life, Life::Waits { .. })
     }

@@ -1,5 +1,5 @@
-//! That all end up equal, and with nothing left to do. Safety at rest, rather than `eventually`: that one is
-//! lost at joins and cycles of the state graph (STATERIGHT, "Traps").
+//! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
+//! stateright's `eventually` misses violations at joins and cycles of the state graph.
 
 use crate::{application::Tags, party::ManagerLocal, view::View};
 use chinwag::{LogRecord, RecordKey};
@@ -38,7 +38,7 @@ pub fn services_own(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
-/// When no message is under way and nobody has a reason to send one, all hold and reflect the same.
+/// When no message is in flight and nobody has a reason to send one, all hold and reflect the same.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let (x, y) = (&a.state.replica, &b.state.replica);

@@ -24,7 +24,7 @@ kept! {
     sessions_cover_their_replies => SEEN;
     /// A request is answered at once, waits, or is refused for the reason that is true.
     replies_are_due => REPLIED;
-    /// An identifier leaves the executed table when a record that acknowledges it is discarded, and only
+    /// An identifier leaves the deduplication table when a record that acknowledges it is discarded, and only
     /// then.
     acknowledged_ids_are_forgotten => FORGOT;
     /// Client requests never exceed a limit.

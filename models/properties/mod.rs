@@ -32,7 +32,7 @@ pub enum Scope {
 /// How a property is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It holds at every moment (within its scope).
+    /// The property holds at every moment (within its scope).
     Always,
     /// A reachability check: the situation must occur, so that other properties are not trivially true.
     Sometimes,

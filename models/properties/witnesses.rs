@@ -101,7 +101,7 @@ pub fn a_record_is_discarded(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| *m.state.replica.discarded() != view.setting.group.zero())
 }
 
-/// An executed table has been collected.
+/// An deduplication table has been collected.
 pub fn an_identifier_is_forgotten(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| !m.forgotten.is_empty())
 }

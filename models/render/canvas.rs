@@ -60,7 +60,7 @@ impl<'a> Canvas<'a> {
         self.flights.iter().find(|flight| flight.ends.contains(&step))
     }
 
-    /// A row in which nothing happens: lifelines, and messages under way.
+    /// A row in which nothing happens: lifelines, and messages in flight.
     pub fn quiet_row(&self) -> Vec<Span> {
         self.spans(&self.background())
     }

@@ -1,7 +1,6 @@
 //! Writes a run in the Informal Trace Format, which Apalache, Quint and their viewers read.
 //!
-//! One variable a lane holds that lane's whole state; messages under way are not part of the
-//! states.
+//! One variable a lane holds that lane's whole state; messages in flight are not part of the states.
 
 use serde_json::{Map, Value, json};
 

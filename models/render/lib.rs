@@ -86,7 +86,7 @@ pub struct Lane {
     pub name: String,
     /// The kind of participant, which determines its colour and its place in the legend.
     pub kind: LaneKind,
-    /// Its whole state before the first step.
+    /// The whole state before the first step.
     #[serde(default)]
     pub start: Value,
 }
@@ -178,7 +178,7 @@ pub struct SentMessage {
 pub struct Change {
     /// Where: `value_ts`, `timestamp_table[1]`, `log`.
     pub path: String,
-    /// The same for people, if that is something else: "value timestamp".
+    /// The readable name, if it differs: "value timestamp".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The previous content, if any.

@@ -125,7 +125,7 @@ pub fn compare<B: Beside>(
     }
 }
 
-/// The host takes the input that told the model's that it has lost state, and must stop for that reason.
+/// Gives the host the input that revealed lost data in the model. The host must stop for that reason.
 pub fn lost<B: Beside>(
     hosts: &mut B,
     id: ReplicaId,
@@ -154,7 +154,7 @@ fn arrive<B: Beside>(
     host.commit(now).map_err(told("the journal"))
 }
 
-/// As it comes to the host, and from where.
+/// Returns the message as the host receives it, with its source.
 fn carried<B: Beside>(
     hosts: &mut B,
     id: ReplicaId,

@@ -32,12 +32,12 @@ pub enum Command {
     Service(Serves),
     /// The seeded bug of this name is in.
     Bug(String),
-    /// Of the properties, this one alone is judged.
+    /// Checks only this property.
     Claim(String),
     /// A client, its preferred replica, the number of copies of its updates, and the updates that it claims
     /// to have seen.
     Client {
-        /// Its name.
+        /// The name of the client.
         name: String,
         /// The manager it prefers; none for one whose requests any may take.
         home: Option<u16>,
@@ -52,9 +52,9 @@ pub enum Command {
         client: String,
         /// The request.
         asked: Asked,
-        /// Of this manager, from now on.
+        /// The replica that the client uses from now on.
         via: Option<u16>,
-        /// Is the exchange over before the next command? Otherwise the request stays under way.
+        /// Is the exchange over before the next command? Otherwise the request stays in flight.
         whole: bool,
     },
     /// The client loses patience with all that is unanswered.
@@ -68,7 +68,7 @@ pub enum Command {
     },
     /// The client loses all it knew, and comes back.
     Restart(String),
-    /// It is time for gossip.
+    /// The gossip timer fires.
     Gossip {
         /// The sender.
         from: u16,
@@ -79,13 +79,13 @@ pub enum Command {
     },
     /// The timer of the vote on ordered updates fires at this replica.
     Vote(u16),
-    /// Messages under way arrive.
+    /// Messages in flight arrive.
     Deliver(Pick),
-    /// Messages under way are lost.
+    /// Messages in flight are lost.
     Drop(Pick),
     /// Delivers all messages, and the replies to them.
     DeliverAll,
-    /// Everything under way is lost.
+    /// Everything in flight is lost.
     DropAll,
     /// A manager stops.
     Halt(u16),
@@ -105,7 +105,7 @@ pub enum Command {
     Show(String),
     /// The messages in flight.
     Flight,
-    /// No more faults: all arrives, all timers fire, until nobody has anything left to say.
+    /// Ends the faults: delivers all messages and fires all timers until the cluster is idle.
     Settle {
         /// Whether clients wait for replies instead of repeating requests.
         patiently: bool,
@@ -127,7 +127,7 @@ pub enum Asked {
     Wait,
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pick {
     /// The kind.
@@ -138,12 +138,12 @@ pub struct Pick {
     pub to: String,
     /// Which of those.
     pub which: Which,
-    /// Does a copy stay under way?
+    /// Does a copy stay in flight?
     pub again: bool,
 }
 
 impl Pick {
-    /// As a scenario says it.
+    /// Returns the text in the scenario language.
     pub fn written(&self) -> String {
         let which = match self.which {
             Which::Oldest => String::new(),

@@ -9,7 +9,7 @@ const PAIRS_MAX: usize = 4_000_000;
 /// Whose a line is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
-    /// Of both.
+    /// The line is in both texts.
     Both,
     /// Only expected.
     Expected,

@@ -231,14 +231,14 @@ impl Writer<'_> {
         }))
     }
 
-    /// The place of a message under way that this party may take.
+    /// The place of a message in flight that this party may take.
     fn find(&self, envelope: &Letter, node: usize) -> Result<usize, String> {
         let flight = &self.run.stage.flight;
         let is = |p: &Packet| is_this(p, envelope) && p.may.contains(&node);
         let receivers = envelope.to.receivers();
         let exact = flight.iter().position(|p| is(p) && p.may == receivers);
         let place = exact.or_else(|| flight.iter().position(is));
-        place.ok_or_else(|| format!("{} is not under way", story::label(&envelope.message)))
+        place.ok_or_else(|| format!("{} is not in flight", story::label(&envelope.message)))
     }
 
     /// How a scenario says which message it means.
@@ -257,7 +257,7 @@ impl Writer<'_> {
         Pick { kind, from, to, which, again }.written()
     }
 
-    /// Are all parties as the model has them, and is the same under way?
+    /// Are all parties as the model has them, and is the same in progress?
     ///
     /// Other messages here are useless or are lost in this step: second copies, which the network of the
     /// model does not have.
@@ -281,7 +281,7 @@ impl Writer<'_> {
                 is_this(p, envelope) && p.may.start <= receivers.start && receivers.end <= p.may.end
             };
             let place = beyond.iter().position(fits);
-            let missing = || format!("{} is not under way", story::label(&envelope.message));
+            let missing = || format!("{} is not in flight", story::label(&envelope.message));
             beyond.remove(place.ok_or_else(missing)?);
         }
         let unwanted = |p: &&Packet| !self.is_unwanted(p, model);
@@ -330,7 +330,7 @@ fn is_this(packet: &Packet, envelope: &Letter) -> bool {
     packet.from == envelope.src && packet.message == envelope.message
 }
 
-/// How many copies of a message are under way. One that stays may be for fewer than it was.
+/// How many copies of a message are in flight. One that stays may be for fewer than it was.
 fn count(letter: &Letter, model: &Snapshot) -> usize {
     let all = letter.to.receivers();
     let within = |other: &Letter| {

@@ -91,7 +91,7 @@ impl<F: Follower> Stage<F> {
         self.settled(told, Local::Manager(local), sent).map(drop)
     }
 
-    /// Of one that started from an old copy nothing else is tried.
+    /// Fails for a replica that started from an old copy, because it supports no further faults.
     pub fn has_its_own(&self, node: usize) -> Result<(), Stop> {
         match self.manager(node).is_some_and(ManagerLocal::is_lost) {
             true => Err(Stop::Unusable(format!("{} has an old copy", self.node_name(node)))),

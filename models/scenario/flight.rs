@@ -1,4 +1,4 @@
-//! Messages under way between the parties of a scenario.
+//! Messages in flight between the parties of a scenario.
 
 use super::{Follower, Kind, Pick, Stop, Which, stage::Stage};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 use chinwag::{Destination, Message};
 use std::ops::Range;
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
     /// Names it. A copy has the same.
@@ -43,7 +43,7 @@ impl<F: Follower> Stage<F> {
         Packet { id: self.sent, from, to, may, message }
     }
 
-    /// Where the message that is meant is among those under way.
+    /// Where the message that is meant is among those in flight.
     pub fn find(&self, pick: &Pick) -> Result<Option<usize>, Stop> {
         let (from, to) = (self.node(&pick.from)?, self.node(&pick.to)?);
         let mut fit = self.fitting(pick.kind, from, to);
@@ -67,7 +67,7 @@ impl<F: Follower> Stage<F> {
         all.filter(move |(_, packet)| fits(packet)).map(|(place, _)| place)
     }
 
-    /// Takes these out, if they are under way.
+    /// Takes these out, if they are in flight.
     pub fn take(&mut self, packet: &Packet) -> bool {
         let place = self.flight.iter().position(|other| other == packet);
         place.map(|place| self.flight.remove(place)).is_some()

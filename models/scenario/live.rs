@@ -1,4 +1,4 @@
-//! The same scenario on hosts with sockets: bytes over UDP on loopback, journal and recovery and all.
+//! Runs a scenario on real hosts, with UDP on loopback, journals and recovery.
 //!
 //! Each replica is a [`Host`] with a socket. The scenario has a socket for each party, and the hosts send
 //! to these sockets. So the scenario can reorder, repeat and lose datagrams, and hosts cannot distinguish
@@ -97,7 +97,8 @@ impl Follower for &mut Live {
 }
 
 impl Live {
-    /// Its first requests for missing updates are lost, because its peers have no address for it yet.
+    /// Opens a host. Its first requests for missing updates are lost, because its peers have no address for
+    /// it yet.
     fn open(
         &mut self,
         id: ReplicaId,

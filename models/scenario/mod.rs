@@ -129,7 +129,7 @@ impl From<&'static Mutant> for By {
     }
 }
 
-/// Why a scenario cannot go on.
+/// Why a scenario cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// These properties are violated.

@@ -13,16 +13,16 @@ use crate::{
 use chinwag::{Input, Message, ReplicaId, RequestId, Sequencing, Timer, Timestamp};
 
 /// The output of a command for a missing message.
-pub(super) const NOTHING: &str = "nothing such is under way";
+pub(super) const NOTHING: &str = "no such message in flight";
 
-/// A scenario that is under way.
+/// A running scenario.
 #[derive(Debug)]
 pub struct Run<F> {
     pub(super) stage: Stage<F>,
 }
 
 impl<F: Follower> Run<F> {
-    /// Nothing has happened yet, and nobody is there.
+    /// Creates a run without replicas or clients.
     pub fn new(by: By, follower: F) -> Self {
         Self { stage: Stage::new(by, follower) }
     }
@@ -319,7 +319,7 @@ impl<F: Follower> Run<F> {
 fn words(asked: &Asked) -> String {
     match asked {
         Asked::Update(tag) => format!("asks for update {}", name(*tag)),
-        Asked::Independent(tag) => format!("asks for update {}, whatever is under way", name(*tag)),
+        Asked::Independent(tag) => format!("asks for update {}, without waiting", name(*tag)),
         Asked::Query => "asks a question".into(),
         Asked::Tell(other) => format!("tells {other} all it knows"),
         Asked::Wait => "waits to be told something".into(),

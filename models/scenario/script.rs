@@ -9,7 +9,7 @@ const COLUMNS_MAX: usize = 200;
 /// A scenario as it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Script {
-    /// Its paragraphs.
+    /// The paragraphs of the scenario.
     pub blocks: Vec<Block>,
     /// Seeded bugs that it finds out, each with the property that they break, or "the output differs".
     pub mutants: Vec<(String, String)>,
@@ -158,7 +158,7 @@ impl Script {
         self.blocks.iter().any(|block| !block.expected.is_empty())
     }
 
-    /// As text.
+    /// Returns the scenario as text.
     pub fn write(&self) -> String {
         let blocks: Vec<_> = self.blocks.iter().map(Block::write).collect();
         blocks.join("\n")

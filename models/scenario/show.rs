@@ -97,7 +97,7 @@ fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> Strin
     }
 }
 
-/// A message under way.
+/// A message in flight.
 pub(super) fn message_line<F: Follower>(stage: &Stage<F>, packet: &Packet) -> String {
     let (from, to) = (stage.node_name(packet.from), stage.receiver_name(packet));
     format!("{from} -> {to} {}", words(stage, &packet.message))

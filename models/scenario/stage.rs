@@ -23,7 +23,7 @@ use chinwag::{
     FrontEnd, FrontEndId, Input, ReplicaId, Routing, Sender, Timer, Timestamp, services::StoreOp,
 };
 
-/// Messages under way at once.
+/// Messages in flight at once.
 const FLIGHT_MAX: usize = 1_000;
 
 /// Characters of the key of an update that fills a message: two do not fit one datagram.
@@ -244,7 +244,7 @@ impl<F: Follower> Stage<F> {
         self.happened(told, &before, &packets);
         self.previous = Some((node, before));
         if self.flight.len() > FLIGHT_MAX {
-            return Err(Stop::Unusable(format!("more than {FLIGHT_MAX} messages are under way")));
+            return Err(Stop::Unusable(format!("more than {FLIGHT_MAX} messages are in flight")));
         }
         self.judge(&[Scope::Node, Scope::Pair])?;
         Ok(packets)
@@ -289,7 +289,7 @@ impl<F: Follower> Stage<F> {
     }
 
     pub(super) fn setting(&self) -> Setting {
-        // In a partition not all end up equal, and that is not asked.
+        // Convergence is not required during a partition.
         let whole = self.links.is_none();
         Setting { asked: self.asked, whole, ..self.model.setting() }
     }

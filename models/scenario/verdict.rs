@@ -27,7 +27,7 @@ impl Script {
         self.played(by, title).map(|played| played.recording)
     }
 
-    /// The same, with the differences in the output.
+    /// Plays the scenario, and reports the differences in the output.
     pub fn played(&self, by: By, title: &str) -> Result<Played, String> {
         let mut run = Run::new(by, ()).recorded();
         let (printed, stop) = self.play(&mut run)?;

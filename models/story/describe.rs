@@ -174,7 +174,7 @@ pub(super) fn promises(bits: u32) -> Vec<&'static str> {
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }
 
-/// A message in a few words: enough to tell it from its like in a diagram.
+/// Returns a short label that distinguishes a message from similar ones in a diagram.
 pub fn label(message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => format!("update {:?} {:?} after {:?}", u.id, u.op, u.prev),

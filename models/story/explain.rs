@@ -87,7 +87,7 @@ pub fn culprits(
         "gossip terminates" => ends::restless(&restless()),
         _ => shape::newly_broken(was, view),
     };
-    // Of two pairs the same may be to be said.
+    // Two pairs can yield the same explanation.
     found.dedup();
     match found.is_empty() {
         true => vec![format!("{}: this does not hold here.", capitalised(sentence))],

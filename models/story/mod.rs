@@ -208,7 +208,7 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
     format!("{}: {}", model.name, describe_bounds(model, mutant))
 }
 
-/// The same without its name.
+/// Describes the bounds of a model, without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     let mut parts = vec![format!("{} replicas", model.updatable)];
     if model.read_only > 0 {

@@ -18,7 +18,7 @@ use std::collections::HashMap;
 
 type Letter = Envelope<Message<Application>>;
 
-/// A story while it is told.
+/// A story under construction.
 pub(super) struct Telling<'a> {
     system: &'a System,
     /// The first state of every node.
@@ -27,7 +27,7 @@ pub(super) struct Telling<'a> {
     pub steps: Vec<Step>,
     /// For each step of the trace, with which step of the story it begins.
     pub begins: Vec<usize>,
-    /// The number of the copy that is under way.
+    /// The number of the copy that is in flight.
     ids: HashMap<Letter, u64>,
     next_id: u64,
 }
@@ -180,7 +180,7 @@ fn sequencing(vote: &Sequencing<Application>, from: &str) -> String {
     }
 }
 
-/// Of a timer for gossip that is not due.
+/// Describes a timer for gossip that is not due.
 pub(crate) fn silent(to: ReplicaId) -> String {
     format!("has no news for {to:?}")
 }

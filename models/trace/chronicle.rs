@@ -31,14 +31,14 @@ pub(super) struct Chronicle {
     ids: HashMap<(usize, usize, String), u64>,
     /// Messages so far.
     messages: u64,
-    /// Of each replica, [`in_lines`].
+    /// The state of each replica, as [`in_lines`] returns it.
     lines: Vec<Value>,
     /// Steps that are left out: timers with nothing to tell, which are most of an idle cluster's.
     idle: u64,
 }
 
 impl Chronicle {
-    /// Of a cluster in which nothing has happened.
+    /// Creates the chronicle of a new cluster.
     pub fn new(group: Group) -> Self {
         let mut recording = Recording::default();
         recording.run.notation = story::notation(group.updatable);
@@ -108,7 +108,7 @@ impl Chronicle {
         ended: Result<Summary, Refused>,
     ) -> Recording {
         if let Err(refused) = &ended {
-            // Of a broken promise the step was taken, and is there.
+            // A step that violated a property is part of the recording.
             let place = format!("{}:{}", refused.file, refused.line);
             let is_there = self.recording.moments.last().is_some_and(|last| last.said == place);
             let boot = trace.boots.iter().find(|boot| boot.file == refused.file);
@@ -167,7 +167,7 @@ impl Chronicle {
                 self.clients
             }
         };
-        // Of those that say the same, the latest is meant.
+        // Among equal messages, the latest one counts.
         self.ids.insert((from, to, format!("{message:?}")), id);
         SentMessage { id, to: Some(to), label: words(message) }
     }

@@ -18,7 +18,7 @@ pub struct Judge<S: Service> {
     group: Group,
     /// Every record that was ever made.
     records: BTreeMap<RecordKey, Record<S>>,
-    /// Of each update.
+    /// The records of each update.
     keys: HashMap<RequestId, Vec<RecordKey>>,
     seats: Vec<Seat>,
     /// Compares two values. For the application of the models, the order of application does not matter.
@@ -47,13 +47,13 @@ fn promise(holds: bool, broken: impl FnOnce() -> String) -> Judged {
 }
 
 impl<S: Service> Judge<S> {
-    /// Of a cluster where nothing has happened.
+    /// Creates the judge of a new cluster.
     pub fn new(group: Group) -> Self {
         let seats = vec![Seat::default(); usize::from(group.replicas)];
         Self { group, records: BTreeMap::new(), keys: HashMap::new(), seats, alike: S::eq }
     }
 
-    /// The same, which takes such values for equal.
+    /// Sets the function that compares values for equality.
     pub fn with_alike(self, alike: fn(&S, &S) -> bool) -> Self {
         Self { alike, ..self }
     }

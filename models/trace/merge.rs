@@ -25,10 +25,10 @@ type Asked = (Sender, Vec<u8>);
 struct Merge<'a, S: Service> {
     trace: &'a Trace<Witnessed<S>>,
     players: Vec<Player<S>>,
-    /// Of each replica: its boots, and where it is.
+    /// For each replica: its boots, and where it is.
     queues: Vec<Vec<Place>>,
     next: Vec<usize>,
-    /// Of which of them the log does not tell all that they sent.
+    /// Marks the traces that lack some of the sent messages.
     gave_up: Vec<bool>,
     /// The messages between replicas.
     sent: Sent<S>,
@@ -56,9 +56,9 @@ struct Place {
 /// May a step be taken now?
 enum Turn {
     Now,
-    /// Its message has not been sent yet.
+    /// The step's message has not been sent yet.
     Wait,
-    /// Its client has seen updates that do not exist yet.
+    /// The step's client has seen updates that do not exist yet.
     Ahead,
 }
 
@@ -71,7 +71,8 @@ pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Verdict 
     }
 }
 
-/// Tells it step by step, in the order in which it is replayed, as far as it is an execution of the model.
+/// Records the trace step by step, in the order in which it is replayed, as far as it is an execution of the
+/// model.
 pub fn record<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Recording {
     let mut merge = Merge::new(trace, ways);
     merge.chronicle = Some(Chronicle::new(trace.group()));
@@ -133,7 +134,7 @@ impl<'a, S: Service> Merge<'a, S> {
         self.at_the_end()
     }
 
-    /// Nobody can go on but clients that claim too much: they may, since nothing binds them.
+    /// Continues with a client that claims too many dependencies, if nothing else can run. Clients may do so.
     fn take_a_lie(&mut self) -> Result<bool, Refused> {
         for node in 0..self.queues.len() {
             let Some(place) = self.queues[node].get(self.next[node]).copied() else { continue };

@@ -40,15 +40,15 @@ use std::{fmt, path::Path};
 pub struct Summary {
     /// Starts of replicas.
     pub boots: usize,
-    /// Of these, how many ended without being stopped.
+    /// The number of processes that ended without a regular stop.
     pub killed: usize,
     /// Steps that were computed again.
     pub steps: usize,
-    /// Of these, how many were in a batch that a crash took before it was journalled.
+    /// The number of steps that a crash lost before they were journalled.
     pub lost: usize,
     /// Messages between replicas that arrived.
     pub received: usize,
-    /// Of these, how many had arrived before.
+    /// The number of duplicate messages.
     pub repeated: usize,
     /// Updates.
     pub updates: usize,
@@ -59,7 +59,7 @@ pub struct Summary {
     pub all_properties: bool,
     /// Do all replicas hold the same at the end? Only then it is judged whether they are equal.
     pub quiescent: bool,
-    /// Why the trace does not tell all that happened; nothing if it does.
+    /// The reasons why the trace is incomplete. Empty for a complete trace.
     pub missing: Vec<String>,
 }
 
@@ -74,7 +74,7 @@ pub struct Refused {
     pub step: Box<str>,
     /// Why it is refused.
     pub why: String,
-    /// The same at length, a sentence each, if more can be said of it.
+    /// Further details, one sentence each.
     pub because: Box<[String]>,
     /// The differences between the recorded and the correct step.
     pub differences: Vec<Difference>,
@@ -108,9 +108,9 @@ impl fmt::Display for Refused {
 /// The verdict for a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is an execution of the model, as far as it goes.
+    /// The trace is an execution of the model, as far as it goes.
     Accepted(Summary),
-    /// It is none.
+    /// The trace is not an execution of the model.
     Refused(Box<Refused>),
 }
 
@@ -205,7 +205,7 @@ fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, 
 ///
 /// # Errors
 ///
-/// It is no trace of one cluster.
+/// The files are not the trace of one cluster.
 pub fn check<S: Service>(trace: &Trace<Witnessed<S>>) -> Result<Verdict, TraceError> {
     trace.validate()?;
     Ok(merge::merge(trace, Ways::of()))

@@ -12,7 +12,7 @@ use std::fmt::Debug;
 /// Why a step is refused.
 #[derive(Clone, Debug, Default)]
 pub struct Objection {
-    /// In words.
+    /// The explanation.
     pub why: String,
     /// The differences.
     pub differences: Vec<Difference>,
@@ -27,19 +27,19 @@ impl Objection {
 
 /// A replica as the replay has it.
 pub struct Player<S: Service> {
-    /// Its constants.
+    /// The settings of the replica.
     pub node: ReplicaManager,
     codec: Codec,
     /// The state, or `None` before the first start.
     pub state: Option<ManagerState<Witnessed<S>>>,
-    /// Of `state`.
+    /// The summary of `state`.
     summary: Option<TraceState>,
     /// The replica before a batch that a crash took.
     kept: Option<Replica<Witnessed<S>>>,
 }
 
 impl<S: Service> Player<S> {
-    /// One that never started.
+    /// Creates a replica that has not started.
     pub fn new(node: ReplicaManager, codec: Codec) -> Self {
         Self { node, codec, state: None, summary: None, kept: None }
     }

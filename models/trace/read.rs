@@ -20,7 +20,7 @@ pub const FILE_BYTES_MAX: u64 = 1 << 32;
 /// Files of a directory that are read.
 pub const BOOTS_MAX: usize = 10_000;
 
-/// Of a file that a recorder has not left so: it names a file when the first line is whole.
+/// The error for an incomplete first line. A recorder never leaves such a file.
 const CUT_HEADER: &str = "empty, or cut within its first line: this start's steps are lost; without \
                           this file the rest is checked, and said to be incomplete";
 
@@ -38,9 +38,9 @@ pub struct Trace<S: Service> {
 pub struct Boot<S: Service> {
     /// The file.
     pub file: String,
-    /// Its first line.
+    /// The first line of the file.
     pub header: TraceHeader,
-    /// Its steps. The first is in line 2.
+    /// The steps. The first is in line 2.
     pub steps: Vec<TraceStep<S>>,
     /// How it ends.
     pub end: End,
@@ -310,7 +310,7 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
     Ok((path.display().to_string(), text))
 }
 
-/// Of which replica and which start a file with this name is.
+/// Returns the numbers of the replica and of its start from a file name.
 fn number_of(name: &str) -> Option<(u16, u32)> {
     let (node, boot) = name.strip_prefix("rm")?.strip_suffix(".jsonl")?.split_once('.')?;
     let number = (node.parse().ok()?, boot.parse().ok()?);

@@ -1,4 +1,4 @@
-//! The same run with the models' application in the service's place, so that every property can be asked.
+//! Repeats a run with the models' application in the service's place, so that every property can be checked.
 //!
 //! The protocol never reads an operation, so it takes the same steps with other operations. Here, each
 //! update is a tag, and the number of tags is limited.
@@ -33,7 +33,7 @@ pub struct Shadow {
 type Broken = (String, Vec<String>);
 
 impl Shadow {
-    /// Of a trace with few enough updates.
+    /// Creates the shadow of a trace with few enough updates.
     pub fn new<S: Service>(
         trace: &Trace<Witnessed<S>>,
         nodes: impl Iterator<Item = ReplicaManager>,
@@ -51,7 +51,7 @@ impl Shadow {
         Some(Self::of(trace.group(), tags, nodes))
     }
 
-    /// Of a run in which no other updates than these are asked for.
+    /// Creates the shadow of a run that has only these updates.
     pub(super) fn of(
         group: Group,
         tags: BTreeMap<RequestId, Tag>,

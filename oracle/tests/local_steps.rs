@@ -73,7 +73,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
     assert_eq!((small.len(), compare_all(&small)), (50, (79_324, 19_969_572)));
 }
 
-/// Run it with `cargo test --release -p chinwag-oracle --test local_steps -- --ignored larger`.
+/// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
 #[test]
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {

@@ -280,7 +280,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
             equal(page.evaluate(value), shown)
             status, why = again.ask("POST", "/api/run", json.dumps({"run": "opened", "mutant": "answers too early"}),
                                     Content_Type="application/json")
-            assert status == 400 and "says itself which bug" in why, (status, why)
+            assert status == 400 and "already names a seeded bug" in why, (status, why)
         finally:
             again.close()
     # Of a replacement too.

@@ -67,22 +67,22 @@ fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
         ("datagrams sent", weather.sent),
         ("datagrams lost", weather.lost),
         ("datagrams cut off by a partition", weather.cut),
-        ("datagrams held up by a clog", weather.clogged),
-        ("datagrams that came twice", weather.twice),
-        ("datagrams that came again minutes later", weather.late),
+        ("datagrams delayed by congestion", weather.clogged),
+        ("datagrams duplicated", weather.twice),
+        ("datagrams repeated minutes later", weather.late),
         ("datagrams changed or cut", weather.corrupt),
         ("of these, left to UDP's checksum", weather.checksum),
-        ("datagrams that strayed", weather.stray),
-        ("datagrams that found a buffer full", counts.overflown),
+        ("datagrams misdelivered", weather.stray),
+        ("datagrams dropped by a full buffer", counts.overflown),
         ("datagrams that could not be read", counts.unreadable),
-        ("steps of hosts", counts.steps),
+        ("steps of replicas", counts.steps),
         ("steps that took several datagrams", counts.batched),
         ("timers of clients", counts.wakes),
-        ("faults that found nobody", counts.skipped),
+        ("faults without a target", counts.skipped),
         ("older or empty disks put in place", counts.swapped),
         ("replicas refused for lost state", counts.refused),
-        ("copies that newcomers took", counts.copies),
-        ("clients that waited for what was lost", counts.in_vain),
+        ("copies taken by new replicas", counts.copies),
+        ("clients blocked on lost updates", counts.in_vain),
         ("recoveries in which power was lost", counts.recoveries_cut),
         ("events", counts.events),
     ]
@@ -148,7 +148,7 @@ fn lock(sum: &Mutex<Sum>) -> std::sync::MutexGuard<'_, Sum> {
 /// The result for a seeded bug.
 #[derive(Clone, Debug)]
 pub struct Hunted {
-    /// Its name.
+    /// The name of the seeded bug.
     pub name: &'static str,
     /// The reason why it cannot be distinguished from the correct protocol, if this is the case.
     pub equivalent: Option<&'static str>,

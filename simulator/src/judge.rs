@@ -42,9 +42,9 @@ pub trait Caller<S: Service> {
 pub struct Step<'a, S: Service> {
     /// The replica.
     pub me: ReplicaId,
-    /// Its state after the step.
+    /// The replica's state after the step.
     pub state: &'a ManagerState<S>,
-    /// Its inputs and messages.
+    /// The replica's inputs and messages.
     pub notes: &'a Notes<S>,
     /// The changes for its storage.
     pub written: &'a [Vec<Change<S>>],

@@ -138,9 +138,9 @@ impl Common {
 /// The reason why a running replica is not judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspect {
-    /// Its disk was replaced by another one.
+    /// The disk was replaced by another one.
     Swapped,
-    /// Its disk lost data that was reported as synced, and a peer knows of this data.
+    /// The disk lost data that was reported as synced, and a peer knows of this data.
     LiedTo,
 }
 

@@ -24,26 +24,25 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-const AFTER: &str = "\
-Examples:
-  simulate --seed 7                      one run, told in short
+const AFTER: &str = "Examples:
+  simulate --seed 7                      one run, with a summary
   simulate --seed 7 --story              the same, event by event
-  simulate --seeds 10000 --threads 2     many runs, from a seed of the clock
+  simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
   simulate --seeds 20 --large            runs of thousands of updates
-  simulate --seed 7 --record DIR         the same, for `check explore DIR`
-  simulate --scenario FILE               the scenario of a text, as is printed for a failing run
+  simulate --seed 7 --record DIR         record one run for `check explore DIR`
+  simulate --scenario FILE               repeat the scenario that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
   simulate --mutant \"makes a single\" --seeds 100
                                          the smallest scenario that finds one
 
 Exit codes:
-  0  nothing broken; with --mutants, all found but those that nobody can tell
-  1  something is broken; with --mutants, one was not found, or one was that nobody should
-  2  the command line, or a file that it names, makes no sense
-  3  cut off: the time was over before all seeds were run
+  0  no violation; with --mutants, all bugs were found except the harmless ones
+  1  a violation; with --mutants, a bug was missed or a harmless one was reported
+  2  error in the command line or in a file that it names
+  3  cut off: the timeout expired before all seeds were run
   4  internal error, or the output could not be written";
 
-/// Simulates clusters of chinwag's hosts: network, disks and clocks fail; nothing else is simulated.
+/// Runs the deployed replicas and clients on simulated networks, disks and clocks that fail.
 #[derive(Parser)]
 #[command(version, after_help = AFTER, max_term_width = 110, allow_negative_numbers = true)]
 struct Cli {
@@ -65,7 +64,7 @@ struct Cli {
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
     #[arg(long, conflicts_with = "scenario")]
     kill_leaders: bool,
-    /// Threads.
+    /// The number of threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
     /// Start no further run after this many seconds.
@@ -134,7 +133,7 @@ fn execute(cli: &Cli) -> ExitCode {
 fn unwritten(cause: &(dyn std::any::Any + Send)) -> Option<String> {
     let what = cause.downcast_ref::<String>()?;
     let why = what.strip_prefix("failed printing to stdout: ")?;
-    Some(format!("the output is not whole: {why}"))
+    Some(format!("the output is incomplete: {why}"))
 }
 
 type Failure = (u8, String);
@@ -143,13 +142,14 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     let slip = cli.mutant.as_deref().map(named).transpose()?;
     let first = cli.seed.unwrap_or_else(of_the_clock);
     let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
-    let last = last
-        .ok_or_else(|| (2, format!("--seeds {}: from {first} on, there are no such", cli.seeds)))?;
+    let last = last.ok_or_else(|| {
+        (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
+    })?;
     let seeds = first..=last;
     if let Some(path) = &cli.scenario {
         let text = std::fs::read_to_string(path).map_err(|error| {
             let remedy = match error.kind() {
-                std::io::ErrorKind::NotFound => "; a failing run prints one, and --story does",
+                std::io::ErrorKind::NotFound => "; a failing run prints one, and so does --story",
                 _ => "",
             };
             (2, format!("--scenario {}: {error}{remedy}", path.display()))
@@ -245,8 +245,8 @@ fn fresh(directory: &Path, scenario: &Scenario) -> Result<(), Failure> {
         return Err(wrong("a run of thousands of updates is not recorded".into()));
     }
     if scenario.replaced().is_some() {
-        let why = "a run in which somebody is replaced is not recorded: `check conformance` knows none; \
-                   leave out the `fault .. replace`";
+        let why = "a run with a replacement is not recorded, because `check conformance` cannot check \
+             it; leave out the `fault .. replace`";
         return Err(wrong(why.into()));
     }
     std::fs::create_dir_all(directory).map_err(|error| wrong(error.to_string()))?;
@@ -262,11 +262,16 @@ fn show(outcome: &Outcome) {
     let end = match end {
         End::Sound => "sound".to_owned(),
         End::Broken(what) => format!("BROKEN: {what}"),
-        End::Refused => "a disk lied, and its replica was refused: ended there".to_owned(),
-        End::Excused => "a disk lied, which nobody could find out: ended there".to_owned(),
+        End::Refused => {
+            "a disk lost synced data, and its replica was refused: ended there".to_owned()
+        }
+        End::Excused => {
+            "a disk lost synced data, which no peer could detect: ended there".to_owned()
+        }
     };
     println!("{end}");
-    let healed = healed_ms.map(|ms| format!(", right {ms} ms after calm")).unwrap_or_default();
+    let healed =
+        healed_ms.map(|ms| format!(", converged {ms} ms after the last fault")).unwrap_or_default();
     println!(
         "{} events in {virtual_ms} ms of virtual time{healed}; digest {digest:016x}",
         counts.events
@@ -309,10 +314,10 @@ fn report(sum: &Sum, took: Duration) {
         took.as_secs_f64(),
         hours / minutes
     );
-    println!("properties looked at {} times; longest healing {} ms", sum.looks, sum.healed_ms_max);
+    println!("properties checked {} times; longest healing {} ms", sum.looks, sum.healed_ms_max);
     let [refused, excused] = sum.ended_early;
     println!(
-        "ended early, a disk having lied: {refused} refused, {excused} that nobody could know of"
+        "ended early because a disk lost synced data: {refused} refused, {excused} undetectable"
     );
     for (name, count) in &sum.counts {
         println!("  {count:>12}  {name}");
@@ -348,7 +353,7 @@ fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     let alive = found.iter().filter(|h| h.found.is_none() && h.equivalent.is_none());
     let alive: Vec<_> = alive.map(|h| h.name).collect();
     println!(
-        "{} seeded bugs, {wrong} not as they should; not found: {}",
+        "{} seeded bugs, {wrong} not as expected; not found: {}",
         found.len(),
         alive.join("; ")
     );

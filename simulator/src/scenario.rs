@@ -200,15 +200,15 @@ impl Scenario {
             }),
             [name, value] => {
                 let at = Setting::NAMES.iter().position(|(known, ..)| known == name);
-                let at = at.ok_or(format!("nothing is called `{name}`"))?;
+                let at = at.ok_or(format!("unknown name `{name}`"))?;
                 let (_, least, most) = Setting::NAMES[at];
                 let value = whole(value, most)?;
                 if value < least {
-                    return Err(format!("`{name}` is at least {least}"));
+                    return Err(format!("`{name}` must be at least {least}"));
                 }
                 *self.set.all()[at] = value;
             }
-            _ => return Err(format!("`{}` says nothing known", words.join(" "))),
+            _ => return Err(format!("cannot parse `{}`", words.join(" "))),
         }
         Ok(())
     }
@@ -217,8 +217,8 @@ impl Scenario {
     fn sound(&self) -> Result<(), String> {
         let Setting { replicas, updatable, clients, acknowledged_by, large, .. } = self.set;
         if updatable > replicas || acknowledged_by > updatable {
-            return Err("no more may be updatable than there are replicas, and no more may \
-                        acknowledge than are updatable"
+            return Err("updatable must not exceed replicas, and acknowledged_by must not exceed \
+                 updatable"
                 .into());
         }
         let stranger = |e: &Errand| {
@@ -236,7 +236,11 @@ impl Scenario {
             u64::from(f.who) >= bound || other || f.kind == Kind::Drift && f.much == 0
         };
         if let Some(fault) = self.faults.iter().find(|f| away(f)) {
-            return Err(format!("`{}` at {} ms befalls nobody", fault.kind.name(), fault.at_ms));
+            return Err(format!(
+                "`{}` at {} ms has no valid target",
+                fault.kind.name(),
+                fault.at_ms
+            ));
         }
         self.can_be_replaced()?;
         self.is_connected()?;
@@ -254,14 +258,15 @@ impl Scenario {
         let Setting { replicas, updatable, large, .. } = self.set;
         let wrong = match count(Kind::Replace) {
             0 => return Ok(()),
-            2.. => "only one is replaced in a run: leave out a `fault .. replace`",
+            2.. => "only one replica is replaced in a run: leave out a `fault .. replace`",
             1 if replicas != updatable => {
-                "nobody is replaced where some are read-only: set updatable to replicas"
+                "read-only replicas rule out a replacement: set updatable to replicas"
             }
-            1 if replicas < 2 => "a newcomer takes a copy of another one: set replicas to 2",
-            1 if large == 1 => "nobody is replaced in a large run: set large to 0",
+            1 if replicas < 2 => "a new replica copies the data of a peer: set replicas to 2",
+            1 if large == 1 => "a large run supports no replacement: set large to 0",
             1 if count(Kind::Sever) > 0 => {
-                "a newcomer waits for all others: leave out `fault .. sever`, or `fault .. replace`"
+                "a new replica waits for all others: leave out `fault .. sever`, or `fault .. \
+                 replace`"
             }
             _ => return Ok(()),
         };
@@ -277,8 +282,8 @@ impl Scenario {
         }
         if self.set.acknowledged_by > 1 {
             return Err(
-                "links are severed only where one alone acknowledges: leave out `fault .. \
-                        sever`, or set acknowledged_by to 1"
+                "severed links can block acknowledgements: leave out `fault .. sever`, or set \
+                 acknowledged_by to 1"
                     .into(),
             );
         }
@@ -299,9 +304,10 @@ impl Scenario {
         }
         match reached.len() == usize::from(replicas) {
             true => Ok(()),
-            false => Err("the links that are severed part the replicas for good: leave \
-                          one of them"
-                .into()),
+            false => {
+                Err("the severed links partition the cluster permanently: leave one of them out"
+                    .into())
+            }
         }
     }
 }
@@ -314,7 +320,7 @@ fn known<T: Copy>(all: &[(T, &str)], name: &str) -> Result<T, String> {
 
 fn whole(text: &str, most: u64) -> Result<u64, String> {
     let number = text.parse().ok().filter(|number| *number <= most);
-    number.ok_or_else(|| format!("`{text}` is no number up to {most}"))
+    number.ok_or_else(|| format!("`{text}` is not a number up to {most}"))
 }
 
 /// The text that [`Scenario::parse`] reads.

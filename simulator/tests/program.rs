@@ -20,7 +20,7 @@ fn seeds_that_do_not_exist_are_rejected() {
         let output = simulate(words);
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
-        assert!(said.contains("there are no such"), "{said}");
+        assert!(said.contains("too many, if the first seed"), "{said}");
     }
 }
 
@@ -54,7 +54,7 @@ fn unwritable_output_is_an_error() {
     let output = command.args(["--seed", "7"]).stdout(full).output().expect("the binary exists");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{said}");
-    assert!(said.contains("the output is not whole"), "{said}");
+    assert!(said.contains("the output is incomplete"), "{said}");
 }
 
 #[test]

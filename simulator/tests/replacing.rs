@@ -26,7 +26,7 @@ fn sessions_continue_after_a_replacement() {
         let outcome = run(&set_of_three(&format!("fault 3000 replace {old} 0 1000")), None, true);
         assert_eq!(outcome.end, End::Sound, "rm{old}");
         assert_eq!((outcome.counts.faults[&Kind::Replace], outcome.counts.copies), (1, 1));
-        assert!(told(&outcome, "rm3 has its copy") && told(&outcome, "client 0 goes on"));
+        assert!(told(&outcome, "rm3 has its copy") && told(&outcome, "client 0 continues"));
     }
 }
 
@@ -123,9 +123,9 @@ fn impossible_replacement_is_rejected_with_a_reason() {
     let cases = [
         ("replicas 3", "replicas 4", "set updatable to replicas"),
         ("large 0", "large 1", "set large to 0"),
-        ("large 0", "large 0\nfault 1 replace 1 0 0", "only one is replaced"),
+        ("large 0", "large 0\nfault 1 replace 1 0 0", "only one replica is replaced"),
         ("large 0", "large 0\nfault 1 sever 0 1 0", "leave out `fault .. sever`"),
-        ("replace 0", "replace 3", "befalls nobody"),
+        ("replace 0", "replace 3", "no valid target"),
         ("replicas 3\nupdatable 3", "replicas 1\nupdatable 1", "set replicas to 2"),
     ];
     for (from, to, why) in cases {

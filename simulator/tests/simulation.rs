@@ -142,15 +142,15 @@ fn a_scenario_is_read_back_as_it_was_written() {
 #[test]
 fn a_scenario_that_makes_no_sense_is_refused() {
     let cases = [
-        ("replicas 10", "line 1: `10` is no number up to 9"),
-        ("replicas 0", "line 1: `replicas` is at least 1"),
+        ("replicas 10", "line 1: `10` is not a number up to 9"),
+        ("replicas 0", "line 1: `replicas` must be at least 1"),
         ("", "there is no scenario in it"),
         ("# nothing\n\n", "there is no scenario in it"),
-        ("\ncolour 3", "line 2: nothing is called `colour`"),
+        ("\ncolour 3", "line 2: unknown name `colour`"),
         ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
         ("fault 5 flood 0 0 0", "there is no fault `flood`"),
         ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
-        ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 crash 2 0 0", "befalls nobody"),
+        ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 crash 2 0 0", "no valid target"),
         ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
         // rm2 is read-only, so it does not forward the records of rm0 to rm1.
         ("replicas 3\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
@@ -191,7 +191,7 @@ fn updates_find_their_way_around_a_severed_link() {
     assert_eq!(outcome.end, End::Sound);
     assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
     assert!(outcome.weather.cut > 0, "nothing was lost there");
-    assert!(outcome.story.iter().any(|line| line.ends_with("severed links are whole again")));
+    assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
     let stuck = broken(&scenario, "sends only its own records");
     assert_eq!(stuck.as_deref(), Some("idle replicas are equal (within 60000 ms of calm)"));
     let logs = broken(&scenario, "never discards");

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::{fs, io, net::IpAddr, path::Path, sync::Arc};
 
-/// Characters of a token, at least: so many cannot be guessed.
+/// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
 
 /// The file with the tokens.
@@ -27,7 +27,7 @@ pub struct Tokens {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Token {
-    /// For people only.
+    /// A label for operators, without effect on access.
     name: String,
     /// The token that the client sends in `Authorization: Bearer`.
     token: String,
@@ -56,7 +56,8 @@ impl Tokens {
             None => Ok(tokens),
             Some(Token { name, .. }) => {
                 let remedy = "`openssl rand -hex 32` prints a good one";
-                let why = format!("the token {name:?} has less than {TOKEN_LENGTH_MIN} characters");
+                let why =
+                    format!("the token {name:?} has fewer than {TOKEN_LENGTH_MIN} characters");
                 Err(problem(format!("{why}. {remedy}")))
             }
         }

@@ -13,8 +13,8 @@ pub const KEY_LENGTH_MAX: usize = 255;
 
 /// Returns the identifier of the update with this content, if the request names it by a key.
 ///
-/// It is computed from the key and the content only, so every server finds the same one. Replicas apply
-/// updates of the same identifier once.
+/// The identifier is computed from the key and the content only, so every server finds the same one. Replicas
+/// apply updates of the same identifier once.
 pub fn identifier(headers: &HeaderMap, content: &[u8]) -> Result<Option<RequestId>, Problem> {
     let Some(value) = headers.get(KEY) else { return Ok(None) };
     let refused = |why| Err(Problem::invalid(format!("Idempotency-Key: {why}")));

@@ -227,7 +227,7 @@ async fn replicas<S: Syntax>(State(api): Api<S>, headers: HeaderMap) -> Result {
 
 fn written(value: &impl serde::Serialize) -> Result<Vec<u8>> {
     json::write(value).map_err(|error| {
-        let why = format!("the value has no form in JSON: {error}");
+        let why = format!("the value cannot be written as JSON: {error}");
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
     })
 }

@@ -19,7 +19,7 @@ use chinwag::{
 /// Tokens, separated by commas.
 pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 
-/// Of all cookies. Scripts do not read them, and other sites do not send them.
+/// The attributes of all cookies. Scripts do not read them, and other sites do not send them.
 const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 
 /// The updates that a client has seen.

@@ -62,8 +62,8 @@ pub struct Settings {
 ///
 /// `subscriptions` are those of a replica in this process. Without them, clients cannot follow changes here.
 ///
-/// Errors name the setting. Those of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that
-/// somebody must correct the configuration.
+/// Errors name the setting. Those of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the
+/// operator must correct the configuration.
 pub fn serve<S: Syntax>(
     config: Config,
     settings: &Settings,
@@ -73,8 +73,8 @@ pub fn serve<S: Syntax>(
     let tokens = settings.tokens.as_deref().map(Tokens::read).transpose()?;
     if !at.ip().is_loopback() && tokens.is_none() {
         return Err(invalid(format!(
-            "{at}: without tokens, anyone who reaches this address could change the data. Name a file with \
-             tokens by `api_tokens`, or use an address of loopback"
+            "{at}: without tokens, anyone who reaches this address could change the data. Name a \
+             file with tokens by `api_tokens`, or use a loopback address"
         )));
     }
     let tls = match (&settings.certificate, &settings.private_key) {

@@ -84,9 +84,9 @@ pub enum Party<S: Service> {
     Manager(ReplicaManager),
     /// A client with its front end.
     Client {
-        /// Its front end.
+        /// The protocol settings of the client.
         front_end: FrontEnd,
-        /// Its requests. The client queues all of them at once, and sends them in this order.
+        /// The requests to send. The client queues all of them at once, and sends them in this order.
         requests: Vec<Request<S>>,
         /// How often it may lose patience with a request and send it elsewhere.
         retries: u8,
@@ -153,7 +153,7 @@ pub struct Answered<S: Service> {
 pub enum Saved<S: Service> {
     /// A replica's replica.
     Replica(Replica<S>),
-    /// That a client had started. It does not come back: under its old name it would use its numbers again.
+    /// Marks that a client had started. It does not restart, because it would reuse its request numbers.
     Started,
 }
 

@@ -45,7 +45,7 @@ impl<S: Service> Migrations<S> {
         }
     }
 
-    /// The same for a service that wraps this one.
+    /// Adapts the migration to a service that wraps this one.
     #[cfg(feature = "runtime")]
     pub(crate) fn wrapped<W>(self, wrap: fn(S) -> W) -> Migrations<W>
     where

@@ -28,7 +28,7 @@ pub struct Model<S: Service> {
     pub replicas: u16,
     /// The requests of each client, in order.
     pub clients: Vec<Vec<Request<S>>>,
-    /// What must hold of the value of every replica at every moment.
+    /// Invariants of the value of every replica.
     pub properties: Vec<(String, Property<S>)>,
     /// Whether any replica can crash at any point, any number of times.
     pub crashes: bool,
@@ -84,7 +84,7 @@ impl<S: Service> Model<S> {
         self
     }
 
-    /// The same model for a service that wraps this one.
+    /// Adapts the model to a service that wraps this one.
     pub(crate) fn wrapped<W>(self, inner: fn(&W) -> &S) -> Model<W>
     where
         W: Service<Op = S::Op, Query = S::Query>,

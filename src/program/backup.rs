@@ -18,13 +18,13 @@ use std::{
 };
 
 /// The end of the help of `backup`.
-pub const ABOUT: &str = "\
-The backup has everything that any client had seen at that replica. It goes on serving.
+pub const ABOUT: &str =
+    "The backup has everything that any client had seen at that replica. The replica keeps serving.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
 /// The end of the help of `restore`.
 pub const STEPS: &str = "To restore a cluster that is lost:
-  1  stop whatever is left of it, and move its data directories away
+  1  stop its remaining replicas, and move its data directories away
   2  restore each replica from the same backup, each with its own configuration
   3  start them all, without --init; they take requests once all have started
 To replace one replica of a cluster that still works, use `chinwag replace`.";
@@ -70,7 +70,7 @@ pub fn backup<P: Services>(args: &BackupArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     if args.file.symlink_metadata().is_ok() {
         let file = args.file.display();
-        return Err(Failure::operator(format!("{file}: is there already; name another file")));
+        return Err(Failure::operator(format!("{file}: already exists; name another file")));
     }
     let service = config.service.clone();
     with::<P, _, _>(&args.config, &service, Take { args, config })
@@ -108,7 +108,7 @@ impl WithService for Take<'_> {
         let said = match args.json {
             true => json!({ "file": file.to_string(), "backup": header }).to_string(),
             false => {
-                format!("{file}: all that {at:?} holds, {:?}, {} bytes", header.holds, header.bytes)
+                format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
             }
         };
         match to_output {
@@ -119,18 +119,14 @@ impl WithService for Take<'_> {
     }
 }
 
-/// Of those that answered and are ready, the one that holds the most updates.
+/// Returns the ready replica that holds the most updates.
 fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
     let ready = found.filter(|(_, status)| status.condition() != Condition::Joining);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
-    most.map(|(id, _)| id).ok_or_else(|| {
-        Failure::new(
-            1,
-            "no replica answers that has finished its start; `chinwag status` tells more",
-        )
-    })
+    most.map(|(id, _)| id)
+        .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))
 }
 
 fn failed(error: &BackupError) -> Failure {

@@ -60,7 +60,7 @@ pub struct CallArgs {
     /// Query only keys that begin with this.
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Query only keys behind this one, which is the last of the page before.
+    /// Query only keys after this one, usually the last key of the previous page.
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
     /// Query at most this number of keys.
@@ -132,7 +132,12 @@ impl WithService for Call<'_> {
         }
         if let Some(session) = session {
             let saved = session.save(&client.token());
-            saved.map_err(|error| Failure::new(1, format!("done, but not kept: {error}")))?;
+            saved.map_err(|error| {
+                Failure::new(
+                    1,
+                    format!("the request succeeded, but the session was not saved: {error}"),
+                )
+            })?;
         }
         result
     }
@@ -186,9 +191,9 @@ fn query<S: Syntax>(
         let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
         match as_json {
             true => println!("{}", json!({ "answer": answer, "token": client.token() })),
-            // Not a line of output, which would be a value.
+            // Print this to standard error, because a line of output would look like a value.
             false if S::is_nothing(&answer) && is_first => {
-                eprintln!("{}: nothing is there", program_name())
+                eprintln!("{}: no value found", program_name())
             }
             false if S::is_nothing(&answer) => {}
             false => println!("{}", S::render(&answer)),

@@ -50,8 +50,8 @@ pub struct ClusterArgs {
     /// Record every step of every replica in this directory, for `check conformance`.
     #[arg(long, value_name = "DIR")]
     record: Option<PathBuf>,
-    /// The port for the HTTP API of replica 0. Further replicas get the following ports. The default are free
-    /// ports. Only for a new cluster.
+    /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
+    /// ports are chosen. Only for a new cluster.
     #[arg(long, value_name = "PORT")]
     api: Option<u16>,
     /// Serve a web page on this machine that shows the cluster live.
@@ -164,7 +164,7 @@ fn example(service: &str) -> (&'static str, &'static str) {
 fn nobody_left(args: &ClusterArgs, count: usize) -> String {
     let dir = args.dir.display();
     format!(
-        "all {count} replicas have ended, each as it says above. What they acknowledged is in {dir}: \
+        "all {count} replicas have ended; see their errors above. Their data is in {dir}: \
          `chinwag cluster --dir {dir}` serves it again"
     )
 }
@@ -174,17 +174,17 @@ fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
     let why = match status.code() {
         None => "killed".to_string(),
         Some(0) => "asked to stop".to_string(),
-        Some(2) => "something must be mended first, as it said".to_string(),
-        Some(4) => "its disk failed, as it said".to_string(),
+        Some(2) => "fix the error above first".to_string(),
+        Some(4) => "its disk failed; see the error above".to_string(),
         Some(5) => "it had lost state that its peers know of; see docs/operations.md".to_string(),
-        Some(_) => "as it said".to_string(),
+        Some(_) => "see the error above".to_string(),
     };
     let config = dir.join(format!("rm{}.toml", replica.0));
     let again = format!("`chinwag serve --config {}` starts it again", config.display());
     format!("{replica:?}: ended ({status}): {why}. {again}")
 }
 
-/// Waits until asked to stop, or until nobody is left. Then asks the children to.
+/// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop.
 fn supervise(
     children: &mut [(ReplicaId, Child)],
     dir: &Path,
@@ -293,7 +293,7 @@ pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
     main.with_file_name(format!("{id:?}.toml"))
 }
 
-/// Addresses on loopback where nobody listened a moment ago.
+/// Returns loopback addresses that were free a moment ago.
 fn free_http(count: u16) -> io::Result<Vec<SocketAddr>> {
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let listeners = (0..count).map(bind).collect::<io::Result<Vec<_>>>()?;

@@ -15,9 +15,9 @@ use std::path::PathBuf;
 
 /// The end of the help of both.
 pub const EXIT_CODES: &str = "Exit codes:
-  0  it is sound; a torn end, of which nobody was told, is dropped at the next start
-  1  it is damaged: the replica does not start from it
-  2  it cannot be looked at: not a data directory, in use, or of another version";
+  0  intact; the next start discards an incomplete last write
+  1  damaged: the replica does not start from it
+  2  cannot be checked: not a data directory, in use, or of another version";
 
 /// Options of `chinwag verify` and `chinwag dump`.
 #[derive(Args)]

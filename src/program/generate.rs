@@ -5,14 +5,14 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 use std::{io, path::PathBuf};
 
-/// For which shell.
+/// Options of `chinwag completions`.
 #[derive(Args)]
 pub struct CompletionsArgs {
     /// The shell.
     shell: Shell,
 }
 
-/// Where to.
+/// Options of `chinwag man`.
 #[derive(Args)]
 pub struct ManArgs {
     /// The directory that the pages are written to.

@@ -48,7 +48,7 @@ pub fn doctor(args: &StatusArgs) -> Result<(), Failure> {
     for one in &asked {
         let found = one.problems(&asked, wait);
         if !json && found.is_empty() {
-            println!("{:?} is well, and answers in {:.1?}", one.replica, one.took);
+            println!("{:?} is healthy, and answers in {:.1?}", one.replica, one.took);
         }
         problems.extend(found.into_iter().map(|problem| (Some(one.replica), problem)));
     }
@@ -122,8 +122,8 @@ impl Asked<'_> {
         if status.pending > 0 || status.waiting > 0 {
             let Status { pending, waiting, .. } = status;
             found.push(format!(
-                "{pending} updates and {waiting} queries wait for updates that have not arrived; if that \
-                 lasts, it cannot hear of a peer"
+                "{pending} updates and {waiting} queries wait for updates that have not arrived; \
+                 if that lasts, check its contact to its peers"
             ));
         }
         found
@@ -162,7 +162,7 @@ fn among(all: &[(ReplicaId, &Status)]) -> Option<String> {
     let first = all.first().map(levels)?;
     let differs = all.iter().any(|status| levels(status) != first);
     differs.then(|| {
-        "they acknowledge at different levels of durability; give each the same `[replica.durability]`"
+        "the replicas have different durability levels; give each the same `[replica.durability]`"
             .into()
     })
 }

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 pub const ROTATION: &str =
     "To change a key without downtime, do each step everywhere before the next one:
   1  chinwag keys add RING client, and copy the file over all others
-  2  chinwag keys activate RING ID, likewise
-  3  chinwag keys remove RING OLD-ID, likewise
+  2  chinwag keys activate RING ID, and copy the file again
+  3  chinwag keys remove RING OLD-ID, and copy the file again
 Replicas read the file again on SIGHUP; clients when they start. Clients get what
 `chinwag keys for-clients RING FILE` writes: with the peers' keys they could gossip.";
 
@@ -94,7 +94,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
     let KeygenArgs { ring: path, json } = args;
     if path.exists() {
         let path = path.display();
-        let why = format!("{path}: is there already. `chinwag keys add` adds a key to it");
+        let why = format!("{path}: already exists. `chinwag keys add` adds a key to it");
         return Err(Failure::operator(why));
     }
     let ring = new_ring().map_err(Failure::operator)?;
@@ -104,7 +104,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
         return Ok(());
     }
     println!("{}: {:?}. Copy it to every replica; clients need", path.display(), ring.keys());
-    println!("only what `chinwag keys for-clients` writes");
+    println!("only the ring that `chinwag keys for-clients` writes");
     Ok(())
 }
 

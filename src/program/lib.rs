@@ -7,7 +7,7 @@
 macro_rules! println {
     ($($arguments:tt)*) => { $crate::output::line(&mut std::io::stdout(), format_args!($($arguments)*)) };
 }
-/// The same, with the name of this program in the commands that the text recommends.
+/// Prints to standard error, with the name of this program in the commands that the text recommends.
 macro_rules! eprintln {
     ($($arguments:tt)*) => {{
         let text = $crate::output::named(&format!($($arguments)*));

@@ -1,6 +1,6 @@
 //! `chinwag cluster --watch`: a page of loopback that shows the replicas of this machine as they are.
 //!
-//! It asks them over HTTP when it is asked itself, and keeps nothing but the last look.
+//! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
 use crate::cluster::replica_config;
 use chinwag::{
@@ -115,10 +115,7 @@ fn replica(id: ReplicaId, path: &Path, clock: &SystemClock) -> Value {
 fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
     let config = Config::read(path).map_err(|error| error.to_string())?;
     let Some(mut at) = config.replica.as_ref().and_then(ReplicaConfig::http_address) else {
-        return Err(format!(
-            "{}: `http` in [replica] is missing: it tells nothing",
-            path.display()
-        ));
+        return Err(format!("{}: the live view needs `http_listen` in [replica]", path.display()));
     };
     if at.ip().is_unspecified() {
         at.set_ip(Ipv4Addr::LOCALHOST.into()); // It listens at all addresses, that of this machine too.

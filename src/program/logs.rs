@@ -17,9 +17,9 @@ static WRITER: OnceLock<LogWriter> = OnceLock::new();
 /// How the log looks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Readable text.
     Text,
-    /// An object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -29,7 +29,7 @@ pub struct LogArgs {
     /// Log level: error, warn, info, debug (kind and size of each datagram) or off; or `target=level,..`.
     #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
-    /// How the log looks.
+    /// The format of the log.
     #[arg(long, env = "CHINWAG_LOG_FORMAT", value_enum, default_value = "text")]
     log_format: LogFormat,
 }
@@ -75,7 +75,7 @@ pub fn are_on() -> bool {
     tracing::dispatcher::has_been_set()
 }
 
-/// Tells systemd, if it wants to be told.
+/// Notifies systemd, if it expects notifications.
 pub fn tell_supervisor(state: &NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
         tracing::warn!("NOTIFY_SOCKET: {error}");

@@ -48,17 +48,17 @@ fn with_name(mut command: Command) -> Command {
 
 static PROBLEM: OnceLock<String> = OnceLock::new();
 
-/// Writes a line. If it cannot be, [`check`] says so at the end, unless it is that nobody reads on.
+/// Writes a line. [`check`] reports a failure at the end, unless the reader closed the pipe.
 pub fn line(to: &mut impl Write, text: fmt::Arguments<'_>) {
     match writeln!(to, "{text}") {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            let _ = PROBLEM.set(format!("done, but the output is not whole: {error}"));
+            let _ = PROBLEM.set(format!("done, but the output is incomplete: {error}"));
         }
         _ => {}
     }
 }
 
-/// Was everything written that somebody would have read?
+/// Fails if output was lost for a reason other than a closed pipe.
 pub fn check() -> Result<(), Failure> {
     PROBLEM.get().map_or(Ok(()), |problem| Err(Failure::new(1, problem)))
 }

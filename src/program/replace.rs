@@ -17,11 +17,11 @@ use toml_edit::{DocumentMut, Item, Table, value};
 /// The end of the help of `replace`.
 pub const STEPS: &str =
     "A replica whose data directory is lost, or is an old copy, must never serve again
-under its number. To have another one in its place:
+under its number. To replace it:
   1  stop it, and change all configurations with this command
-  2  start all others again with theirs; each records for good who was replaced
-  3  start the newcomer with --init: it takes a copy of another one, and then takes part
-What nobody held but the one that is replaced is lost. Updates that were acknowledged at a level of
+  2  restart all other replicas; each records the replacement permanently
+  3  start the new replica with --init: it copies the data of a peer, and then takes part
+Updates that only the replaced replica had are lost. Updates that were acknowledged by
 several replicas (`durability.ack_replicas`) are not.";
 
 /// Options of `chinwag replace`.
@@ -32,8 +32,7 @@ pub struct ReplaceArgs {
     /// The address of the new replica.
     #[arg(long = "with", alias = "by", value_name = "HOST:PORT")]
     by: String,
-    /// The configurations to change: of the cluster, of its clients, and of each replica that goes
-    /// on.
+    /// The configurations to change: of the cluster, of its clients, and of each remaining replica.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Write the configuration of the new replica to this file, with the settings of the first changed one.
@@ -110,10 +109,14 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
     let group = config.group();
     if !group.is_member(ReplicaId(args.place)) {
         let members: Vec<_> = group.members().map(|member| member.0.to_string()).collect();
-        return Err(problem(format!("{}: no member; they are {}", args.place, members.join(", "))));
+        return Err(problem(format!(
+            "{}: no member; the members are {}",
+            args.place,
+            members.join(", ")
+        )));
     }
     if config.replica.as_ref().is_some_and(|replica| replica.id == args.place) {
-        let why = "is the configuration of the one that is replaced; leave it out";
+        let why = "is the configuration of the replaced replica; leave it out";
         return Err(problem(why.into()));
     }
     let mut document: DocumentMut = text.parse().expect("it was just parsed");
@@ -144,7 +147,7 @@ fn newcomer(
     if path.exists() {
         let path = path.display();
         return Err(Failure::operator(format!(
-            "{path}: is there already; name another --new-config"
+            "{path}: already exists; name another --new-config"
         )));
     }
     let like = all.iter().find(|file| file.config.replica.is_some()).unwrap_or(&all[0]);
@@ -171,8 +174,9 @@ fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), Failure> {
         Some(_) => Err(Failure::new(
             1,
             format!(
-                "{place:?} answers, so nothing was changed. Stop it first; with its directory whole, it \
-                 needs no replacement. Or lose what only it holds, with --force"
+                "{place:?} answers, so nothing was changed. Stop it first; if its directory is \
+                 intact, it needs no replacement. --force replaces it anyway, and loses the \
+                 updates that only it has"
             ),
         )),
     }
@@ -180,7 +184,7 @@ fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), Failure> {
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
     replace_file(path, text.as_bytes()).map_err(|error| {
-        let why = "Those named before it are changed; the same command again changes the rest";
+        let why = "The earlier files were changed; repeat the command to change the rest";
         Failure::new(1, format!("{}: {error}. {why}", path.display()))
     })
 }
@@ -204,7 +208,7 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
     }
     for (path, already) in files {
         let what = match (already, args.dry_run) {
-            (true, _) => "says so already",
+            (true, _) => "already up to date",
             (false, false) => "changed",
             (false, true) => "would be changed",
         };
@@ -215,8 +219,8 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
     let program = program_name();
     let file = newcomer.map_or("FILE".into(), |file| file.path.display().to_string());
     println!(
-        "{old:?} is replaced by {new:?} at {by}. Next: start {} again with this configuration,\n\
-         then the newcomer: {program} serve --init --config {file}",
+        "{old:?} is replaced by {new:?} at {by}. Next: start {} again with this \
+         configuration,\nthen the new replica: {program} serve --init --config {file}",
         others.join(" and ")
     );
 }

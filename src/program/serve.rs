@@ -41,13 +41,13 @@ pub struct ReplicaArgs {
     /// The address for UDP, instead of `listen` in the file.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The address for HTTP, instead of `http` in the file.
+    /// The address for metrics and health pages, instead of `http_listen` in the file.
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<String>,
     /// The address for the HTTP API, instead of `api` in the file.
     #[arg(long, value_name = "ADDRESS:PORT")]
     api: Option<String>,
-    /// The key ring, instead of `keys` in the file.
+    /// The key ring, instead of `key_file` in the file.
     #[arg(long, value_name = "RING")]
     keys: Option<PathBuf>,
     /// Stop when standard input ends, for example because the parent process has ended.

@@ -50,7 +50,7 @@ pub struct TopArgs {
     json: bool,
 }
 
-/// Watches until told to end.
+/// Shows the table until the user quits.
 pub fn run(args: &TopArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let interval = Duration::from_millis(args.interval_ms);
@@ -83,7 +83,7 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
 
 /// A row of the table.
 struct Row {
-    /// Its number.
+    /// The number of the replica.
     place: usize,
     status: Option<Status>,
     /// Updates and queries per second, if the replica answered twice and did not restart in between.

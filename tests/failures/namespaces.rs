@@ -25,7 +25,7 @@ fn replica_managers_that_the_kernel_parts_serve_and_agree_when_it_is_over() {
     assert_eq!(of(answer), of(acknowledged));
     assert_eq!(of(answer).len(), 19);
     let log = fs::read_to_string(directory.path().join("rm0.log")).unwrap();
-    assert!(log.contains("the system did not send to"), "{log}");
+    assert!(log.contains("cannot send to"), "{log}");
     assert!(log.contains("stopped, with"), "{log}");
     accepted(&directory.path().join("trace"));
 }

@@ -79,7 +79,7 @@ struct Way {
 struct Flight {
     leaves_at: Instant,
     way: Arc<Way>,
-    /// Its number in this direction of the link.
+    /// The datagram's number in this direction of the link.
     number: u64,
     bytes: Vec<u8>,
 }

@@ -46,7 +46,7 @@ impl Service for Ran {
 #[derive(Clone, Debug)]
 pub enum Act {
     Handle(Input<Ran>),
-    /// It crashes, and restarts from its durable state.
+    /// The replica crashes, and restarts from its durable state.
     StartAgain,
 }
 

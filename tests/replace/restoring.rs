@@ -254,10 +254,10 @@ fn unsuitable_backup_is_rejected() {
     assert_eq!(fs::metadata(path("good")).unwrap().permissions().mode() & 0o777, 0o600);
     let good = fs::read(path("good")).unwrap();
     let (code, why) = said(&run(&cluster, &back_up));
-    assert!(code == Some(2) && why.contains("good: is there already"), "{why}");
+    assert!(code == Some(2) && why.contains("good: already exists"), "{why}");
     assert_eq!(fs::read(path("good")).unwrap(), good);
     let (code, why) = said(&run(&cluster, &["restore", "good", "--config", "rm0.toml"]));
-    assert!(code == Some(2) && why.contains("only an empty data directory"), "{why}");
+    assert!(code == Some(2) && why.contains("needs an empty data directory"), "{why}");
     assert!(cluster.status::<Counter>(0).is_some(), "the replica in it goes on");
     let piped = run(&cluster, &["backup", "-", "--config", "rm0.toml"]);
     fs::write(path("piped"), &piped.stdout).unwrap();
@@ -269,7 +269,7 @@ fn unsuitable_backup_is_rejected() {
         &cluster,
         &["backup", "none", "--config", "rm0.toml", "--at", "0", "--timeout-ms", "200"],
     ));
-    assert!(code == Some(1) && why.contains("rm0 gives no backup"), "{why}");
+    assert!(code == Some(1) && why.contains("rm0 cannot provide a backup"), "{why}");
     let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let replaced = |from: &str, to: &str| {
         let at = text_of(&good).find(from).unwrap();
@@ -281,7 +281,7 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "damaged: it has"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "its checksum is wrong"),
-        (replaced("format = 1", "format = 2"), "form 2"),
+        (replaced("format = 1", "format = 2"), "format 2"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "its checksum is wrong"),
         (b"something else".to_vec(), "not a backup"),
     ];

@@ -29,7 +29,7 @@ const GROUNDS_MAX: usize = 6;
 const FOUND_MAX: usize = 200;
 /// How long a search for a counterexample may take.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
-/// And how much memory.
+/// The memory limit of a search, in bytes.
 const SEARCH_MEMORY_MAX: u64 = 4 << 30;
 
 /// A model, with a bug in it or not, and the tables that fill while it is explored.
@@ -49,7 +49,7 @@ pub struct Explorer {
 }
 
 impl Explorer {
-    /// One that has seen nothing yet.
+    /// Creates an explorer without any visited states.
     pub fn new(common: &Common) -> Self {
         let threads = common.threads;
         Explorer { threads, grounds: Mutex::default(), found: Mutex::default() }
@@ -120,7 +120,7 @@ impl Explorer {
         let trace = engine::shortest(&tables, Target::of(&property), &options).map_err(bound)?;
         let trace = trace.ok_or_else(|| {
             Complaint(format!(
-                "model {} has no state for \"{words}\": all were looked at",
+                "model {} has no state for \"{words}\": all states were searched",
                 place.model
             ))
         })?;
@@ -138,8 +138,8 @@ impl Explorer {
                 Ok(json!({ "place": self.place(&ground, place, &actions, None)? }))
             }
             Nearest::None => Ok(json!({
-                "note": "Nothing that can follow from here violates a property (all states were looked at; \
-                         where fair continuations end was not)."
+                "note": "Nothing that can follow from here violates a property (all states were \
+                     searched; liveness was not checked)."
             })),
             Nearest::Cut(states) => Ok(json!({
                 "note": format!("Nothing violated in the nearest {states} states from here.")

@@ -108,7 +108,7 @@ pub fn numbers(model: &Interned<System>, actions: &[Action]) -> Result<Vec<usize
         let found = choices.iter().position(|choice| choice.action == *action);
         let number = found.ok_or_else(|| {
             let place = numbers.len() + 1;
-            Complaint(format!("step {place}, \"{text}\", is not possible on today's code"))
+            Complaint(format!("step {place}, \"{text}\", is not possible in this version"))
         })?;
         state = choices.swap_remove(number).next;
         numbers.push(number);

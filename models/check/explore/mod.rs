@@ -129,8 +129,8 @@ fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<Opening, Co
 }
 
 /// The limits of a trace.
-const TRACED: &str = "A trace is of replicas: what clients know, and which messages were lost, it \
-                      does not say.";
+const TRACED: &str =
+    "A trace records only replicas. It does not show the state of clients or lost messages.";
 
 /// Returns the scenario for a file: `--trace-dir` writes `NAME.scenario.txt` beside the other files of a run.
 fn scenario_of(file: &Path) -> Result<PathBuf, String> {

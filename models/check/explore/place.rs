@@ -60,9 +60,9 @@ impl Place {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Walk {
-    /// From where.
+    /// The starting point.
     pub place: Place,
-    /// By which choices.
+    /// The seed of the random choices.
     pub seed: u64,
     /// How far.
     pub steps: usize,

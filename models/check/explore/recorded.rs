@@ -69,7 +69,7 @@ pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> 
     let recording = match (opened.filter(|_| spot.run == OPENED), bug) {
         (Some(Opened::Recording(recording)), None) => recording,
         (Some(Opened::Recording(_)), Some(_)) => {
-            return Err(Complaint("what was recorded has no seeded bug put in".to_owned()));
+            return Err(Complaint("a seeded bug cannot be added to a recorded run".to_owned()));
         }
         (Some(Opened::Scenario(title, script)), _) => {
             made = record(title, script, bug.map(|bug| bug.by))?;
@@ -92,7 +92,7 @@ pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> 
 /// Plays a scenario, by the protocol unless otherwise.
 pub fn record(title: &str, script: &Script, by: Option<By>) -> Result<Recording, Complaint> {
     if by.is_some() && script.has_its_own_bug() {
-        let why = "the scenario says itself which bug is in: take its line `bug ..` out before";
+        let why = "the scenario already names a seeded bug: remove its line `bug ..` first";
         return Err(Complaint(why.to_owned()));
     }
     script.record(by.unwrap_or(PROTOCOL), title).map_err(Complaint)

@@ -8,7 +8,7 @@ pub fn named(name: &str) -> Option<Named> {
     SCENARIOS.iter().copied().find(|(known, _)| *known == name)
 }
 
-/// As the page lists them: each by itself, and with each seeded bug that it finds out.
+/// Lists the scenarios for the page: each alone, and with each seeded bug that it finds.
 pub fn listed() -> Vec<Value> {
     SCENARIOS.iter().map(listed_as).collect()
 }

@@ -55,7 +55,7 @@ impl fmt::Debug for Readable {
             }
         }
         for letter in &snapshot.in_flight {
-            writeln!(f, "under way: {}", story::describe_envelope(letter, &self.names))?;
+            writeln!(f, "in flight: {}", story::describe_envelope(letter, &self.names))?;
         }
         Ok(())
     }

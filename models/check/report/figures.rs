@@ -49,7 +49,7 @@ pub fn protocol() -> String {
         figure("Staleness, against the gossip interval", staleness()),
     ];
     section(
-        "What gossip costs, and what it brings",
+        "Cost and benefit of gossip",
         "Measured when this page was made, by the protocol itself, on small clusters in memory that lose \
          nothing and take no time: these are examples, not proofs, and say nothing about milliseconds.",
         &format!("<div class=\"plots\">{}</div>", figures.concat()),

@@ -248,14 +248,13 @@ pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Verdict) 
         ),
     ) + &section(
         "Properties",
-        "Each property, and the bugs that it finds. A search stops at the first violation, unless it runs \
-         with \
-         --keep-going, so further properties may be violated as well.",
+        "Each property, and the bugs that it finds. A search stops at the first violation, \
+         unless it runs with --keep-going, so further properties may be violated as well.",
         &page::table(&["property", "#bugs", "which"], kills.iter().map(row)),
     );
     let subtitle = format!(
-        "chinwag {}, check mutants. `check --report DIR` writes what was verified without them to \
-         DIR/report.html.",
+        "chinwag {}, check mutants. `check --report DIR` writes the results without seeded bugs \
+         to DIR/report.html.",
         env!("CARGO_PKG_VERSION")
     );
     page::page("The kill matrix of chinwag", &subtitle, verdict, &body)

@@ -238,7 +238,7 @@ fn what_cannot_be_said_is_no_success() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
         let output = command.args(args).stdout(full).output().expect("the binary exists");
         assert_exit(&output, code);
-        assert!(code == 1 || stderr(&output).contains("the output is not whole"));
+        assert!(code == 1 || stderr(&output).contains("the output is incomplete"));
     }
 }
 

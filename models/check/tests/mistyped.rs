@@ -39,14 +39,17 @@ fn example(name: &str) -> String {
 #[test]
 fn a_number_that_cannot_be_is_told_from_a_strange_option() {
     for (args, words) in [
-        (&["walk", "pair", "--seed", "-1"][..], "`-1` is no number from 0 to 18446744073709551615"),
-        (&["walk", "pair", "--steps", "-3"], "`-3` is no number from 1 to"),
-        (&["--only", "reader", "--threads", "-1"], "`-1` is no number from 0 to 256"),
-        (&["--only", "reader", "--timeout", "-1"], "`-1` is no number of seconds"),
-        (&["--only", "reader", "--timeout", "nan"], "`nan` is no number of seconds"),
-        (&["--only", "reader", "--memory-limit", "-5GiB"], "`-5GiB` is less than nothing"),
-        (&["mutants", "--states-max", "-1"], "`-1` is no number from 1 to"),
-        (&["explore", "pair", "--port", "-1"], "`-1` is no number from 0 to 65535"),
+        (
+            &["walk", "pair", "--seed", "-1"][..],
+            "`-1` is not a number from 0 to 18446744073709551615",
+        ),
+        (&["walk", "pair", "--steps", "-3"], "`-3` is not a number from 1 to"),
+        (&["--only", "reader", "--threads", "-1"], "`-1` is not a number from 0 to 256"),
+        (&["--only", "reader", "--timeout", "-1"], "`-1` is not a number of seconds"),
+        (&["--only", "reader", "--timeout", "nan"], "`nan` is not a number of seconds"),
+        (&["--only", "reader", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
+        (&["mutants", "--states-max", "-1"], "`-1` is not a number from 1 to"),
+        (&["explore", "pair", "--port", "-1"], "`-1` is not a number from 0 to 65535"),
     ] {
         let (code, said) = said(args);
         assert_eq!(code, Some(2), "{args:?}: {said}");

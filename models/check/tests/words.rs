@@ -111,10 +111,10 @@ fn a_command_that_finds_nothing_to_do_is_no_success() {
     let (code, said) = check(&["scenario", &file.to_string_lossy()]);
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("line 6: deliver reply 0 -> c"), "{said}");
-    assert!(said.contains("+ nothing such is under way"), "{said}");
+    assert!(said.contains("+ no such message in flight"), "{said}");
 
     // The text expects this difference.
-    fs::write(&file, format!("{text}----\nnothing such is under way\n"))
+    fs::write(&file, format!("{text}----\nno such message in flight\n"))
         .expect("it can be written");
     assert_eq!(check(&["scenario", &file.to_string_lossy()]).0, Some(0));
 }

@@ -33,7 +33,7 @@ enum Event {
         #[serde(rename = "Write")]
         write: Content,
     },
-    /// Of version 0.1.
+    /// The format of version 0.1.
     Flat {
         write: bool,
         variable: Name,

@@ -119,7 +119,7 @@ fn one_seeded_bug_in_ten_thousand_operations_is_found_and_shown_with_its_own_ope
 }
 
 /// Not run with the others, since it measures. The figures of the README are from
-/// `cargo test --release -p chinwag-models --test history_large -- --ignored --nocapture`.
+/// `cargo test --release -p chinwag-history --test all history_large -- --ignored --nocapture`.
 #[test]
 #[ignore = "measures, for minutes"]
 fn a_million_operations_take_seconds() {

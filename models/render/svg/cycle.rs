@@ -24,9 +24,9 @@ pub struct Cycle {
 /// An operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CycleBox {
-    /// Its name, such as `A`.
+    /// The name of the box, such as `A`.
     pub name: String,
-    /// Its column.
+    /// The session, which determines the column.
     pub session: String,
     /// The operations.
     pub text: String,
@@ -43,7 +43,7 @@ pub struct CycleArrow {
     pub label: String,
     /// Neither session nor read says so; it is concluded.
     pub is_concluded: bool,
-    /// It is part of the cycle, not of the reason for another arrow.
+    /// Whether the arrow is part of the cycle, not of the reason for another arrow.
     pub is_in_cycle: bool,
 }
 
@@ -59,7 +59,7 @@ const LABEL_COLUMNS: usize = 30;
 /// guarantees that the text fits.
 const TEXT: f64 = 11.0;
 const LABEL: f64 = 10.0;
-/// Of a column of monospaced text, the part of its size that it takes.
+/// The width of a monospaced character, as a fraction of the font size.
 const MONO_WIDTH: f64 = 0.61;
 /// How far arrows in one column, and concluded ones, swing out.
 const SWING: f64 = 70.0;

@@ -48,7 +48,7 @@ pub struct Layout {
 
 /// The box of one step.
 pub struct StepBox {
-    /// Its middle.
+    /// The horizontal centre.
     pub x: f64,
     pub top: f64,
     pub height: f64,

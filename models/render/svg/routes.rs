@@ -56,7 +56,7 @@ impl Layout {
         flight.ends.iter().filter_map(arrow).collect()
     }
 
-    /// The start of a message that goes on for longer than the run.
+    /// The start of a message that continues for longer than the run.
     fn stub(&self, run: &Run, flight: &Flight, label: String) -> Option<Arrow> {
         let sender = &self.boxes[flight.sent_at?];
         let direction = if flight.rightwards(run)? { 1.0 } else { -1.0 };
@@ -83,7 +83,7 @@ impl Layout {
             return vec![start, goal];
         }
         let direction = (goal.0 - start.0).signum();
-        // Messages that are under way together in this gap get a track each.
+        // Messages that are in flight together in this gap get a track each.
         let beside = all.iter().take_while(|other| *other != flight).filter(|other| {
             let same_side = other.heading(run).is_some_and(|to| (to > from) == (direction > 0.0));
             other.from == Some(from) && same_side && other.ends.last() > Some(&sent_at)

@@ -14,7 +14,7 @@ pub fn exact(history: &History<u8>, level: Level) -> bool {
     verdict == Verdict::Consistent
 }
 
-/// The same, undecided included.
+/// Returns the verdict, which may be undecided.
 pub fn verdict(history: &History<u8>, level: Level) -> Verdict {
     let mut tester = CausalConsistencyTester::at(level, ServiceSpec::<Transcript>::default());
     record(history, &mut tester);

@@ -31,7 +31,7 @@ struct Run {
     clients: [Timestamp; CLIENTS],
     outstanding: [Option<Update<S>>; CLIENTS],
     asked: [u64; CLIENTS],
-    /// Of each client.
+    /// Maximum number of requests of each client.
     asks_max: u64,
     chance: u64,
 }

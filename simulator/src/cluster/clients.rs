@@ -128,7 +128,7 @@ impl<J: Judge> Cluster<J> {
         seat.knows |= knows;
         let keeps = self.common.client_slip() == Some(ClientSlip::KeepsItsIncarnation);
         seat.incarnation += u32::from(!keeps);
-        self.tell(|| format!("client {client} goes on in another process"));
+        self.tell(|| format!("client {client} continues in another process"));
         self.open_session(client);
     }
 

@@ -264,7 +264,7 @@ impl<J: Judge> Cluster<J> {
     pub fn join(&mut self) -> bool {
         let joined = self.network.join();
         if joined {
-            self.tell(|| "severed links are whole again".into());
+            self.tell(|| "severed links are restored".into());
         }
         joined
     }

@@ -33,7 +33,7 @@ impl<J: Judge> Cluster<J> {
 
     /// The replica and its disk are lost permanently.
     pub(super) fn leave(&mut self, old: ReplicaId) {
-        self.tell(|| format!("rm{} is gone for good", old.0));
+        self.tell(|| format!("rm{} is lost permanently", old.0));
         let node = &mut self.nodes[old.index()];
         (node.host, node.disk, node.absent) = (None, None, true);
         if node.suspect.take().is_some() {

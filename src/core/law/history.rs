@@ -69,7 +69,7 @@ pub struct Record<Op> {
 }
 
 impl<Op> Record<Op> {
-    /// As the service is told.
+    /// Returns the update as the service receives it.
     pub fn applied(&self) -> AppliedUpdate<'_, Op> {
         AppliedUpdate { op: &self.op, id: self.id, prev: &self.prev, ts: &self.ts }
     }

@@ -20,7 +20,7 @@ pub struct Past<S: Service> {
 }
 
 impl<S: Service> Past<S> {
-    /// No update yet.
+    /// Creates an empty history.
     pub fn new(operations: Operations<S>) -> Self {
         let value = S::default();
         let first = operations(&value);

@@ -56,7 +56,7 @@ pub enum Event<S: Service> {
     Stamped {
         /// The update.
         id: RequestId,
-        /// Its timestamp there.
+        /// The timestamp that the replica gave the update.
         ts: Timestamp,
         /// The decided operation, if the update is an ordered one.
         decided: Option<S::Op>,

@@ -42,7 +42,7 @@ struct Recent<S: Service> {
     size: usize,
 }
 
-/// What a subscriber at some position has not seen.
+/// The updates that a subscriber at some position has not seen.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Unseen<S: Service> {
     /// The subscriber has seen updates that this replica has not applied yet. It must wait.

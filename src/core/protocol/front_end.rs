@@ -28,7 +28,7 @@ pub enum Routing {
 /// The identity and the settings of a client. They never change while it runs.
 #[derive(Clone, Debug)]
 pub struct FrontEnd {
-    /// Its identifier.
+    /// The identifier of the client.
     pub id: FrontEndId,
     /// Increased each time the client starts without its old state.
     pub incarnation: u32,

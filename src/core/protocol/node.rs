@@ -21,9 +21,9 @@ pub enum Node {
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum NodeState<S: Service> {
-    /// Those of a replica.
+    /// The state of a replica.
     Manager(ManagerState<S>),
-    /// Those of a client.
+    /// The state of a client.
     FrontEnd(FrontEndState<S>),
 }
 

@@ -14,7 +14,7 @@ use std::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Pending {
     keys: BTreeSet<RecordKey>,
-    /// By identifier. An update can have several records.
+    /// The records, indexed by request identifier. An update can have several records.
     ids: BTreeSet<(RequestId, RecordKey)>,
     /// Pairs of a missing record and a record that waits for it.
     waiters: BTreeSet<(RecordKey, RecordKey)>,

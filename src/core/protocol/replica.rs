@@ -82,7 +82,7 @@ pub struct Replica<S: Service> {
     /// The records that have left the log. Every replica had them at that moment, so this is also a lower
     /// bound for the replica timestamp of every member.
     discarded: Timestamp,
-    /// From which backups the cluster was restored, the oldest first.
+    /// The backups from which the cluster was restored, oldest first.
     restores: Vec<Restore>,
     /// Promises in the vote on ordered updates.
     votes: Votes<S>,

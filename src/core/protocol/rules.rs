@@ -184,8 +184,8 @@ rules! {
 
     /// Gossip is accepted only from replicas that have recorded the same number of replacements.
     ///
-    /// Nobody listens to a replaced replica. Others may have accepted records from it until they recorded its
-    /// replacement, so their earlier messages must not teach anything either.
+    /// Messages of a replaced replica are ignored. Others may have accepted records from it until they
+    /// recorded its replacement, so their earlier messages must not teach anything either.
     fn accepts_epoch(said: u16, mine: u16) -> bool { said == mine }
 
     /// The log accepts the next expected record of each origin, as far as the message claims to reach.

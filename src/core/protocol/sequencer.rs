@@ -68,7 +68,7 @@ pub struct Ballot {
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
 pub struct Proposal<S: Service> {
-    /// Its number.
+    /// The number of the proposal.
     pub ballot: Ballot,
     /// At least one record of [`ReplicaId::SEQUENCER`]. Their positions follow one another.
     pub records: Vec<Arc<LogRecord<S>>>,
@@ -174,7 +174,7 @@ impl<S: Service> Default for Votes<S> {
 pub enum Sequencing<S: Service> {
     /// To the leader: an update of a client that needs a position.
     Forward(Update<S>),
-    /// Somebody leads this view, or wants to. The receiver joins it if it is newer than its own.
+    /// A replica leads this view, or wants to. The receiver joins it if it is newer than its own.
     NewView {
         /// The view.
         view: View,
@@ -185,7 +185,7 @@ pub enum Sequencing<S: Service> {
         view: View,
         /// The last proposal that the sender has accepted.
         accepted: Option<Arc<Proposal<S>>>,
-        /// Its [`Votes::barrier`], which a replacement replica takes over.
+        /// The sender's [`Votes::barrier`], which a replacement replica takes over.
         barrier: u64,
     },
     /// From the leader: asks for a vote.
@@ -285,7 +285,7 @@ impl<S: Hashable> Sequencing<S> {
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct Sequencer<S: Service> {
-    /// What the replica does in its view.
+    /// The role of the replica in its view.
     pub phase: Phase<S>,
     /// Updates that need a position, by identifier.
     pub requests: BTreeMap<RequestId, OrderedRequest<S>>,
@@ -315,12 +315,12 @@ pub struct OrderedRequest<S: Service> {
 pub enum Phase<S: Service> {
     /// Another replica leads, or none.
     Follower,
-    /// It wants to lead, and waits for a majority.
+    /// The replica wants to lead, and waits for a majority.
     Candidate {
         /// The replicas that have joined, each with the last proposal that it has accepted.
         joined: BTreeMap<ReplicaId, Option<Arc<Proposal<S>>>>,
     },
-    /// It leads.
+    /// The replica leads its view.
     Leader {
         /// The number of proposals in this view.
         count: u64,
@@ -338,7 +338,7 @@ pub enum Phase<S: Service> {
 pub struct Barrier {
     /// The immediate update.
     pub id: RequestId,
-    /// Its position.
+    /// The position in the total order.
     pub position: u64,
     /// The replicas that have raised their barriers, each with its records.
     pub raised_by: BTreeMap<ReplicaId, Timestamp>,

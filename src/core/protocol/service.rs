@@ -181,9 +181,9 @@ pub trait Service: Datum + Default {
 
     /// Decides a forced operation: returns the operation that every replica applies, for example a refusal.
     ///
-    /// It runs once, on one replica, before the operation gets its place in the total order. All forced
-    /// operations with earlier places are reflected in the value or listed in `so_far`. Causal updates that
-    /// this replica has not seen may be missing.
+    /// This method runs once, on one replica, before the operation gets its place in the total order. All
+    /// forced operations with earlier places are reflected in the value or listed in `so_far`. Causal updates
+    /// that this replica has not seen may be missing.
     fn decide(&self, so_far: &[Self::Op], op: &Self::Op) -> Self::Op {
         let _ = so_far;
         op.clone()

@@ -1,7 +1,7 @@
 //! Vector timestamps: one count of updates for each replica, and one of the ordered updates.
 //!
-//! They are deliberately not `Ord`. A derived order would compare entry by entry, and `<=` would then say
-//! nothing about causality.
+//! Timestamps are deliberately not `Ord`. A derived order would compare entry by entry, and `<=` would then
+//! say nothing about causality.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use smallvec::{SmallVec, smallvec};
@@ -39,9 +39,9 @@ pub const INLINE_ENTRIES: usize = 5;
 
 /// A set of updates, as one count for each replica that accepts updates.
 ///
-/// It denotes all updates whose own timestamps it covers. These are *not* always the first `n` updates of
-/// each replica. All timestamps of a cluster have the same number of entries. Comparing two of different
-/// lengths is a bug in the caller, and panics.
+/// A timestamp denotes all updates whose own timestamps it covers. These are *not* always the first `n`
+/// updates of each replica. All timestamps of a cluster have the same number of entries. Comparing two of
+/// different lengths is a bug in the caller, and panics.
 ///
 /// One more entry, [`ReplicaId::SEQUENCER`], counts the updates with a place in the total order. It is zero
 /// and invisible in a cluster whose service has only causal operations.

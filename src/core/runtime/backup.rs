@@ -32,7 +32,7 @@ const TEXT_BYTES_MAX: usize = 1 << 16;
 pub struct BackupHeader {
     /// The version of the file's form.
     pub format: u16,
-    /// When it was made.
+    /// The time at which the backup was taken.
     pub made: String,
     /// The service's name.
     pub service: String,
@@ -44,11 +44,11 @@ pub struct BackupHeader {
     pub cluster_id: String,
     /// How many replicas took updates: entries of a timestamp.
     pub updatable: u16,
-    /// Which replica it is of.
+    /// The replica that provided the backup.
     pub replica: u16,
     /// The updates that it has, by the replicas that took them.
     pub holds: Timestamp,
-    /// How long the image is.
+    /// The size of the image, in bytes.
     pub bytes: u64,
 }
 
@@ -91,8 +91,8 @@ impl fmt::Display for BackupError {
             Self::Damaged(path, why) => write!(f, "{}: {why}. Use another backup", path.display()),
             Self::Version(path, found) => write!(
                 f,
-                "{}: a backup of form {found}, and this program knows form {BACKUP_VERSION} only. \
-                 Use the program that made it, or a newer one",
+                "{}: a backup in format {found}, and this program reads format {BACKUP_VERSION} \
+                 only. Use the program that made it, or a newer one",
                 path.display()
             ),
             Self::Service { found, expected } => write!(
@@ -103,8 +103,9 @@ impl fmt::Display for BackupError {
             Self::Host(error) => error.fmt(f),
             Self::Silent(replica) => write!(
                 f,
-                "{replica:?} gives no backup: it does not answer, is still starting, or another backup \
-                 of it is being taken. `chinwag status` tells which; --replica asks another one"
+                "{replica:?} cannot provide a backup: it does not answer, is still starting, or \
+                 another backup of it is being taken. `chinwag status` shows the cause; \
+                 --replica asks another one"
             ),
         }
     }
@@ -113,7 +114,7 @@ impl fmt::Display for BackupError {
 impl std::error::Error for BackupError {}
 
 impl Backup {
-    /// Of an image that a replica gave out.
+    /// Creates a backup from an image that a replica sent.
     pub(super) fn received<S: Service>(
         config: &Config,
         from: ReplicaId,
@@ -144,7 +145,7 @@ impl Backup {
         Self { header, image }
     }
 
-    /// Of a data directory that no process uses, or of a copy of one.
+    /// Creates a backup from a data directory that is not in use, or from a copy of one.
     pub fn of_directory<S: Service>(path: &Path) -> Result<Self, BackupError> {
         let found = inspect(path).map_err(BackupError::Storage)?;
         let replica = found.replica::<S>().map_err(BackupError::Host)?;
@@ -265,7 +266,7 @@ impl Backup {
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
 
-    /// The same for each file and directory that holds the same.
+    /// Returns an identifier that is equal for all backups with the same content.
     fn name(&self) -> u64 {
         let digest = Sha256::digest(&self.image);
         u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))

@@ -6,8 +6,8 @@ use std::fmt;
 
 /// Identifies a cluster on the wire and on disk.
 ///
-/// It is derived from all that replicas must agree on before they can understand each other, so
-/// that two whose configurations differ do not talk, instead of misreading each other.
+/// The identifier is derived from the settings on which replicas must agree. Replicas with different settings
+/// therefore ignore each other's datagrams instead of misreading them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 

@@ -26,7 +26,7 @@ pub const REPLICAS_MAX: usize = 256;
 /// Characters of a cluster's name.
 pub const NAME_MAX: usize = 64;
 
-/// Intervals, in milliseconds: an hour.
+/// Maximum of all configured intervals, in milliseconds: one hour.
 pub const INTERVAL_MS_MAX: u64 = 3_600_000;
 
 /// A configuration file, read and checked.
@@ -47,8 +47,8 @@ pub struct Config {
     /// ones in `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<u16>,
-    /// The key ring that datagrams are sealed with, relative to the file. None: they are sent in the open,
-    /// and nobody listens or asks anywhere but on loopback.
+    /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
+    /// and only loopback addresses are allowed.
     #[serde(rename = "key_file", alias = "keys", skip_serializing_if = "Option::is_none")]
     pub keys: Option<PathBuf>,
     /// The section `[replica]`.
@@ -63,25 +63,24 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// Its place.
+    /// The index of this replica in `replicas`.
     pub id: u16,
-    /// Its data directory, relative to the file.
+    /// The data directory, relative to the file.
     pub data_dir: PathBuf,
-    /// Where it listens, if not at its address.
+    /// The UDP address to listen on, if it differs from the address in `replicas`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<String>,
-    /// How often it considers gossiping to each peer: milliseconds, 1 to [`INTERVAL_MS_MAX`].
+    /// The gossip interval for each peer: milliseconds, 1 to [`INTERVAL_MS_MAX`].
     #[serde(default = "gossip_interval_ms")]
     pub gossip_interval_ms: u64,
     /// Also send gossip after this number of updates. 0 turns this off.
     #[serde(default)]
     pub gossip_batch: u32,
-    /// Where it tells of itself over HTTP: a port of loopback, or a literal address with a port, which may be
-    /// any. Nowhere, if not given.
+    /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
+    /// default.
     #[serde(rename = "http_listen", alias = "http", skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// Where it serves the HTTP API: a port of loopback, or a literal address with a port. Nowhere, if not
-    /// given.
+    /// The address for the HTTP API: a loopback port, or a literal address with a port. Off by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
     /// The file with the tokens of clients of the HTTP API, relative to the file. Without it, the API is for
@@ -202,10 +201,13 @@ impl Config {
             if let Some(problem) = address_problem(address) {
                 return found(&key, problem);
             }
-            // A newcomer may be where the one was that it replaces.
+            // A new replica may have the address of the one that it replaces.
             let serves = u16::try_from(i).is_ok_and(|i| !self.replaced.contains(&i));
             if serves && !seen.insert(address) {
-                return found(&key, format!("{address} is there twice; give each its own"));
+                return found(
+                    &key,
+                    format!("{address} is listed twice; give each replica its own address"),
+                );
             }
         }
         let most = count.min(UPDATABLE_MAX);
@@ -229,13 +231,13 @@ impl Config {
         Group { updatable, replicas, ..Group::replaced(&self.replaced) }
     }
 
-    /// How its datagrams look.
+    /// Returns the encoding of the cluster's datagrams.
     pub fn codec(&self) -> Codec {
         let group = self.group();
         Codec::new(ClusterId::of(&self.cluster, &self.service, group), group)
     }
 
-    /// Whose the data directory of a replica is, with the types of this service.
+    /// Returns the identity of a replica's data directory, with the types of this service.
     pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
         let (cluster, service) = (self.cluster.clone(), self.service.clone());
         Identity {
@@ -275,12 +277,12 @@ impl ReplicaConfig {
         }
     }
 
-    /// Where it tells of itself over HTTP, if it does.
+    /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         page_address(self.http.as_deref()?)
     }
 
-    /// Where it serves the HTTP API, if it does.
+    /// Returns the address of the HTTP API, if there is one.
     pub fn api_address(&self) -> Option<SocketAddr> {
         page_address(self.api.as_deref()?)
     }
@@ -352,7 +354,7 @@ mod tests {
             ("'c'", "''", "f.toml: cluster: use 1 to 64"),
             ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
             ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
-            ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is there twice"),
+            ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
             (
                 "[replica]",
                 "updatable = 3\n[replica]",

@@ -13,7 +13,7 @@ impl Config {
         }
         if first == 0 {
             return found(
-                "there are as many as `replicas`; each newcomer has its place at their end",
+                "must be shorter than `replicas`; add each new replica to the end of `replicas`",
             );
         }
         if group.updatable != group.replicas {
@@ -21,14 +21,14 @@ impl Config {
         }
         for (i, old) in self.replaced.iter().enumerate() {
             if usize::from(*old) >= first + i {
-                return found("names one that was not there yet");
+                return found("names a replica that was not a member yet");
             }
             if self.replaced[..i].contains(old) {
-                return found("names one twice");
+                return found("names a replica twice");
             }
         }
         if group.members().count() < 2 {
-            return found("leaves nobody of whom the newcomer could take a copy");
+            return found("leaves no replica from which the new one could copy the data");
         }
         let own = self.replica.as_ref().map(|replica| replica.id)?;
         let i = self.replaced.iter().position(|old| *old == own)?;
@@ -50,7 +50,7 @@ impl Config {
         (0..count).map(before).collect()
     }
 
-    /// How datagrams looked before each replacement, the oldest first.
+    /// Returns the encodings before each replacement, oldest first.
     pub fn earlier_codecs(&self) -> Vec<Codec> {
         self.earlier().iter().map(Self::codec).collect()
     }

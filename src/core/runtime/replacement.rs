@@ -11,7 +11,7 @@ use std::path::Path;
 /// The changes in a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recorded {
-    /// How many replacements it did not know yet.
+    /// The number of newly recorded replacements.
     pub replaced: usize,
     /// The version of the service that its data had, if it was an earlier one.
     pub version: Option<u32>,
@@ -42,7 +42,8 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
     Ok(Recorded { replaced, version })
 }
 
-/// The same in a storage on any disk, of the `node` that it was before, which becomes `next`'s. The disk.
+/// Records the replacement in a storage on any disk: the storage of `node` becomes that of `next`. Returns
+/// the disk.
 pub fn record_in<S: Service, D: Disk>(
     mut storage: FileStorage<D>,
     node: &ReplicaManager,
@@ -56,7 +57,7 @@ pub fn record_in<S: Service, D: Disk>(
 }
 
 impl Identity {
-    /// Whose this directory is, if it is anybody's.
+    /// Reads the identity of a data directory, if it has one.
     fn of(directory: &Path) -> Result<Option<Self>, StorageError> {
         let path = directory.join(super::storage::file_storage::IDENTITY);
         let found = super::storage::disk::read_if_there(&path);

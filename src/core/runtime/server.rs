@@ -82,7 +82,7 @@ impl<S: Service> Server<S> {
     /// Opens the replica that this configuration describes.
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
-    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that somebody must correct the configuration.
+    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
     pub fn start(config: Config, start: Start) -> Result<Self, ServeError> {
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
@@ -95,7 +95,7 @@ impl<S: Service> Server<S> {
         }
         let recorded = replacement::record::<S>(&config)?;
         if recorded.replaced > 0 {
-            info!("{id:?}: recorded who was replaced, for good");
+            info!("{id:?}: recorded the replacement permanently");
         }
         if let Some(version) = recorded.version {
             info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::VERSION);
@@ -140,19 +140,19 @@ impl<S: Service> Server<S> {
         let at = transport.inner().local_addr()?;
         let peers = udp::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));
         let held = host.state().replica.replica_ts();
-        info!("{id:?}: serving {} {} at {at}, with {held:?}", S::name(), S::VERSION);
+        info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::VERSION);
         let served = udp::serve(&mut host, &mut transport, &clock, &peers, &stop);
         // The search for addresses ends with it.
         stop.store(true, Ordering::Relaxed);
         served?;
         if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
-            warn!("{id:?}: the recording is not whole: {why}");
+            warn!("{id:?}: the recording is incomplete: {why}");
         }
         for (reason, count) in transport.dropped() {
             info!(count, "{id:?}: dropped: {reason}");
         }
         let (held, dropped) = (host.state().replica.replica_ts(), host.status().dropped);
-        info!(dropped, "{id:?}: stopped, with {held:?}");
+        info!(dropped, "{id:?}: stopped, with timestamp {held:?}");
         Ok(())
     }
 }
@@ -166,7 +166,7 @@ fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<
     let problem =
         |kind, why: &str| io::Error::new(kind, format!("record: {}: {why}", directory.display()));
     if !config.replaced.is_empty() {
-        let why = "not after a replacement: the run would begin in the middle, and `check trace` knows none";
+        let why = "not after a replacement, because `check conformance` cannot check such a run";
         return Err(problem(io::ErrorKind::InvalidInput, why));
     }
     let node = udp::manager(config, replica);

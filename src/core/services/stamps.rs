@@ -31,7 +31,7 @@ use std::cmp::Ordering;
 pub struct Stamps(Vec<Timestamp>);
 
 impl Stamps {
-    /// Of an update that is executed now.
+    /// Creates the stamps of an update that is being applied.
     pub fn of(ts: &Timestamp) -> Self {
         Self(vec![ts.clone()])
     }

@@ -44,7 +44,7 @@ pub struct Counts {
     pub bytes: AtomicU64,
 }
 
-/// It runs until it is dropped.
+/// A cluster that runs until it is dropped.
 pub struct Cluster {
     pub codec: Codec,
     pub addresses: Vec<SocketAddr>,
@@ -55,7 +55,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts it. Nobody knows where his peers are yet.
+    /// Starts the replicas, without the addresses of their peers.
     pub fn start(gossip: Gossiping, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let group = Group::of(gossip.replicas);
         // All are this very program.
@@ -116,11 +116,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells everyone where the others are.
+    /// Gives each replica the addresses of its peers.
     pub fn connect(&self) {
         for tell in &self.tell {
             for (peer, address) in self.codec.group.members().zip(&self.addresses) {
-                // One that has stopped says why at the end.
+                // A stopped replica reports its error at the end.
                 let _ = tell.send((peer, *address));
             }
         }

@@ -1,4 +1,4 @@
-//! Load over one socket: many clients, each with one request under way.
+//! Load over one socket: many clients, each with one request in flight.
 
 use chinwag::runtime::{Clock, DATAGRAM_BYTES_MAX, Transport, udp::SystemClock};
 use hdrhistogram::Histogram;
@@ -10,7 +10,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(200);
 /// How long the load runs before it is measured.
 const WARM_UP: Duration = Duration::from_millis(300);
 
-/// The longest latency that is told from longer ones, in microseconds.
+/// The longest latency that the histogram distinguishes, in microseconds.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
 /// The system under test.
@@ -25,12 +25,12 @@ pub trait Target {
 /// How much is asked of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Requests that can be under way at a time.
+    /// Requests that can be in flight at a time.
     pub clients: usize,
     /// Requests a second, whether or not earlier ones were answered: an open loop. None: each client asks as
     /// soon as it is answered, a closed loop.
     pub rate: Option<f64>,
-    /// For how long it is measured.
+    /// The duration of the measurement.
     pub time: Duration,
 }
 
@@ -46,7 +46,7 @@ pub struct Measured {
     pub repeated: u64,
     /// Requests that were due and had no reply at the end.
     pub open: u64,
-    /// For how long it was measured.
+    /// The duration of the measurement.
     pub time: Duration,
 }
 
@@ -57,7 +57,7 @@ impl Measured {
     }
 }
 
-/// A request under way.
+/// A request in flight.
 struct Open {
     /// When it was due: latency counts from here, so that a slow server cannot hide behind a client that
     /// waits for it (coordinated omission).

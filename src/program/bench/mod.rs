@@ -23,7 +23,7 @@ use report::Row;
 use sessions::Sessions;
 use std::{fs, net::SocketAddr, path::PathBuf, time::Duration};
 
-/// Requests under way at a time.
+/// Requests in flight at a time.
 const CLIENTS_MAX: usize = 10_000;
 
 /// Requests a second that can be asked for.
@@ -49,7 +49,7 @@ pub enum Bench {
     /// it
     #[command(name = "baseline-fsync", alias = "limit-durable")]
     LimitDurable {
-        /// Where its file is, for as long as it runs.
+        /// The directory for the temporary file.
         #[arg(long, default_value = ".")]
         dir: PathBuf,
         #[command(flatten)]
@@ -60,22 +60,22 @@ pub enum Bench {
     Gossip(GossipArgs),
 }
 
-/// Which cluster.
+/// Options of `chinwag bench gossip`.
 #[derive(Args)]
 pub struct GossipArgs {
-    /// Replicas.
+    /// The number of replicas.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=16))]
     replicas: u16,
     /// Also gossip after this number of updates; 0 turns this off.
     #[arg(long, default_value_t = 10)]
     batch: u32,
-    /// How often each peer is considered, in milliseconds.
+    /// The gossip interval, in milliseconds.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     gossip_interval_ms: u64,
-    /// Updates to take.
+    /// The number of updates to send.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(16..=10_000_000))]
     updates: u64,
-    /// Where its data are, for as long as it runs.
+    /// The directory for temporary data.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     /// Print JSON.
@@ -92,7 +92,7 @@ pub struct ClusterLoad {
     /// The key ring, instead of the configuration's.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
-    /// Load this replica and no other; without it, clients are spread over all that will do.
+    /// Load this replica and no other; without it, clients are spread over all suitable replicas.
     #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
     at: Option<u16>,
     #[command(flatten)]
@@ -106,7 +106,7 @@ pub struct ClusterLoad {
 /// How much load.
 #[derive(Args)]
 pub struct LoadArgs {
-    /// Requests under way at a time. Several numbers, with commas between them, are several cases.
+    /// Concurrent requests. A comma-separated list measures one case for each number.
     #[arg(long, value_delimiter = ',', default_value = "16")]
     clients: Vec<usize>,
     /// Requests a second, whether or not earlier ones were answered. Without it, each client asks as soon as
@@ -183,7 +183,7 @@ fn cases(
     }
     match rows.iter().all(|row| row.answered > 0) {
         true => Ok(()),
-        false => Err(Failure::new(1, "not one request was answered; `chinwag status` says more")),
+        false => Err(Failure::new(1, "no request was answered; see `chinwag status`")),
     }
 }
 

@@ -10,7 +10,7 @@ use std::{fmt::Write as _, path::Path};
 pub struct Row {
     /// The name of the case.
     pub case: String,
-    /// Requests that could be under way at a time.
+    /// Requests that could be in flight at a time.
     pub clients: usize,
     /// Requests a second that were asked for; none in a closed loop.
     pub rate: Option<f64>,

@@ -134,7 +134,7 @@ impl<S: Service> Node<S> {
         inside.wake_at.saturating_sub(inside.clock.now())
     }
 
-    /// Timers that are due fire. Errors: the replica cannot go on.
+    /// Timers that are due fire. Errors: the replica cannot continue.
     pub fn tick(&mut self) -> Result<(), HostError> {
         let mut inside = self.inside.borrow_mut();
         if inside.clock.now() >= inside.wake_at {
@@ -191,7 +191,7 @@ impl<S: Service> Transport for Loop<S> {
             std::thread::sleep(wait);
             return Ok(None);
         };
-        debug_assert!(bytes.len() <= DATAGRAM_BYTES_MAX, "a datagram is longer than datagrams are");
+        debug_assert!(bytes.len() <= DATAGRAM_BYTES_MAX, "a datagram exceeds the size limit");
         buffer[..bytes.len()].copy_from_slice(&bytes);
         Ok(Some((bytes.len(), address(inside.me))))
     }

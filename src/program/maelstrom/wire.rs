@@ -34,7 +34,7 @@ impl Envelope {
         Self { src: self.dest.clone(), dest: self.src.clone(), body }
     }
 
-    /// As a line.
+    /// Returns the message as one line.
     pub fn write(&self) -> String {
         json!({ "src": self.src, "dest": self.dest, "body": self.body }).to_string()
     }
@@ -53,17 +53,17 @@ impl Rejection {
         Self { code: 10, text: format!("no request {kind:?} in this workload") }
     }
 
-    /// It had no effect, and may be tried again.
+    /// The request had no effect, and may be tried again.
     pub fn unavailable(text: impl ToString) -> Self {
         Self { code: 11, text: text.to_string() }
     }
 
-    /// It makes no sense.
+    /// The request is invalid.
     pub fn malformed(text: impl ToString) -> Self {
         Self { code: 12, text: text.to_string() }
     }
 
-    /// It may or may not have an effect.
+    /// The request may or may not have an effect.
     pub fn indefinite(text: impl ToString) -> Self {
         Self { code: 13, text: text.to_string() }
     }

@@ -214,7 +214,7 @@ function drawSteps() {
     return;
   }
   const fair = shown.length > here.path.length && shown.at >= here.path.length;
-  const why = fair ? 'The fair continuation: everything under way arrives, everyone gossips.' : 'Nothing can happen any more.';
+  const why = fair ? 'The fair continuation: everything in flight arrives, everyone gossips.' : 'Nothing can happen any more.';
   $('steps').replaceChildren(...(all === 0 ? [el('p', { class: 'faint' }, why)] : drawn));
 }
 
@@ -283,7 +283,7 @@ function drawFamous() {
   const lists = [
     ['Seeded bugs: the counterexample that finds each out', catalogue.mutants.filter((m) => m.by).map((m) =>
       link(hashOf(start(m.model, m.name), m.by), m.name, `${m.slip}; “${m.by}” in ${m.model}`))],
-    ['Seeded bugs that nobody can tell from the protocol: they have no counterexample',
+    ['Harmless seeded bugs: they have no counterexample',
       catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.slip}; ${m.why}`))],
     ['Corner cases: how it comes that …', catalogue.witnesses.map((w) =>
       w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],

@@ -130,7 +130,7 @@ struct World {
     random: u64,
     written: u64,
     logs: Vec<Vec<Entry>>,
-    /// Of each session, the number of arrived entries of each other session, the value of each key, and its
+    /// For each session, the number of arrived entries of each other session, the value of each key, and its
     /// clock.
     arrived: Vec<Vec<u32>>,
     values: Vec<Vec<Option<(u64, Stamp)>>>,

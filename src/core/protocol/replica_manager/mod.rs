@@ -29,7 +29,7 @@ pub const WAITING_QUERIES_MAX: usize = 10_000;
 /// The identity and the settings of a replica. They never change while it runs.
 #[derive(Clone, Debug)]
 pub struct ReplicaManager {
-    /// Its number in the group.
+    /// The number of this replica in the group.
     pub id: ReplicaId,
     /// The members of the cluster.
     pub group: Group,
@@ -66,8 +66,8 @@ pub struct ManagerState<S: Service> {
     pub unsent: u32,
     /// The vote on ordered updates.
     pub sequencer: Sequencer<S>,
-    /// What peers last said that they hold, where it taught the table nothing. Only while the log is too long
-    /// for one message: see [`ReplicaManager::on_gossip`].
+    /// The latest timestamps that peers reported but that did not change the table. Only while the log is too
+    /// long for one message: see [`ReplicaManager::on_gossip`].
     pub claimed: BTreeMap<ReplicaId, Timestamp>,
 }
 

@@ -60,7 +60,7 @@ impl<S: Service> Session<S> {
     fn note_status(&mut self, now: Duration, sender: Sender, status: Status) {
         let Sender::Replica(replica) = sender else { return };
         let took = self.probes.answered(replica, now).filter(|_| !self.is_idle);
-        // One that takes no updates now is left alone, however fast it says so.
+        // Avoid a replica that accepts no updates now, even if it responds quickly.
         if let (Some(took), Condition::Ready) = (took, status.condition()) {
             self.nearest.measured(replica, took);
         }

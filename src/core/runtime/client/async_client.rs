@@ -24,9 +24,8 @@ use tokio::{
 
 /// A client of a cluster: one session, as [`Client`](crate::runtime::Client) is, with the same errors.
 ///
-/// A request whose future is dropped ends as one whose time is over: a query, and an update that was not sent
-/// yet, has no effect; an update that was sent may or may not take effect, and the session goes on trying
-/// with the next request.
+/// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
+/// that was sent may or may not take effect, and the session retries it with the next request.
 pub struct AsyncClient<S: Service> {
     core: Session<S>,
     transport: Channel<Socket>,

@@ -69,7 +69,7 @@ impl Attempts {
         self.room_by.is_some_and(|by| by <= now)
     }
 
-    /// Was a copy of the update sent that nobody has refused? It may be recorded, now or later.
+    /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
     ///
     /// A refused copy is not recorded later: a sealed datagram counts once, and only loopback carries others.
     pub fn may_be_recorded(&self, group: Group) -> bool {

@@ -11,8 +11,8 @@ use crate::{
 use std::time::Duration;
 
 impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
-    /// Takes a backup of a replica, which goes on serving. The backup has everything that any
-    /// client saw there before this call.
+    /// Takes a backup of a replica, which keeps serving. The backup has everything that any client saw there
+    /// before this call.
     ///
     /// `config` is that of the cluster. Error: no piece arrived for `patience`, or they make no replica of
     /// this service.

@@ -14,7 +14,7 @@ pub struct ClientConfig {
     pub hedge: Hedge,
     /// How many replicas get each query at once: 1 to [`COPIES_MAX`].
     pub query_copies: u16,
-    /// How many get each update at once: 1 to [`COPIES_MAX`].
+    /// How many replicas get each update at once: 1 to [`COPIES_MAX`].
     pub update_copies: u16,
 }
 

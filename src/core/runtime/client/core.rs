@@ -184,7 +184,7 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    /// By the longest numbers that it could get, so that the limit is the same at all times.
+    /// Checks the size with the largest possible numbers, so that the limit never changes.
     pub(super) fn check_size(&self, op: &S::Op) -> Result<(), ClientError> {
         let group = self.setup.codec.group;
         let prev = std::iter::repeat_n(COUNT_MAX, group.updatable.into()).collect();

@@ -9,7 +9,7 @@ use std::{borrow::Cow, fmt};
 pub enum ClientError {
     /// Nothing was sent: the request is too large.
     TooLarge(EncodeError),
-    /// It was refused, and has no effect: a query, or an update of which each copy that was sent was refused.
+    /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
     Refused(Refusal),
     /// The service refused the update because of its data, for this reason: see
     /// [`Service::refusal`](crate::Service::refusal). It has no effect, and never will have.
@@ -28,13 +28,13 @@ pub enum ClientError {
     DependencyUnavailable(MissingPast),
     /// The answer is longer than answers may be.
     AnswerTooLarge {
-        /// So long.
+        /// The size of the answer, in bytes.
         bytes: u64,
     },
     /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
-    /// goes on trying for as long as it is used; the update takes effect at most once.
+    /// retries for as long as it is used; the update takes effect at most once.
     ///
-    /// Also if it was refused, as long as another copy of it was sent of which nothing was heard.
+    /// This includes a refused update, if another copy of it got no reply.
     OutcomeUnknown {
         /// The update.
         id: RequestId,
@@ -46,7 +46,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Is it certain that the request has no effect, and never will have?
+    /// Returns whether the request certainly has no effect, now or later.
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown { .. })
     }
@@ -73,7 +73,7 @@ impl fmt::Display for ClientError {
                  replicas answer",
             ),
             Self::DependencyUnavailable(missing) => {
-                write!(f, "dependency unavailable: of what this session has seen, {missing}")
+                write!(f, "dependency unavailable: this session depends on missing updates: {missing}")
             }
             Self::AnswerTooLarge { bytes } => {
                 write!(
@@ -90,7 +90,7 @@ impl fmt::Display for ClientError {
                 }
                 match missing {
                     None => Ok(()),
-                    Some(missing) => write!(f, "; of what it builds on, {missing}"),
+                    Some(missing) => write!(f, "; it depends on missing updates: {missing}"),
                 }
             }
         }
@@ -116,10 +116,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::ReadOnly => "a read-only replica takes no updates",
         Refusal::MissingDependency => {
-            "the session builds on an update that its replica does not know; one of the two \
-             has lost state"
+            "this session has seen an update that the replica lacks: the replica lost data, or \
+             the session belongs to another cluster"
         }
-        Refusal::Overloaded => "too much is waiting there",
+        Refusal::Overloaded => "too many requests are waiting at the replica",
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \

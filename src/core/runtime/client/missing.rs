@@ -10,10 +10,10 @@ use std::{fmt, time::Duration};
 
 /// Updates that a session has seen and that no answering replica has.
 ///
-/// They may come back, if a replica that did not answer holds them.
+/// The updates may come back, if a replica that did not answer holds them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingPast {
-    /// Which: one range for each entry of the timestamp that nobody reaches.
+    /// The missing updates: one range for each origin.
     pub missing: Vec<MissingUpdates>,
     /// The replicas that answered.
     pub answered: Vec<ReplicaId>,
@@ -30,7 +30,7 @@ pub struct MissingUpdates {
     pub to: u64,
 }
 
-/// `rm0's updates 4..5 are held by nobody who answered (rm1, rm2)`.
+/// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
 impl fmt::Display for MissingPast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
@@ -43,7 +43,7 @@ impl fmt::Display for MissingPast {
         let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
         let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
         let are = if one { "is" } else { "are" };
-        write!(f, " {are} held by nobody who answered ({})", who.join(", "))
+        write!(f, " {are} on no replica that answered ({})", who.join(", "))
     }
 }
 

@@ -114,7 +114,8 @@ macro_rules! session_methods {
             &self.core.state.ts
         }
 
-        /// All that the client has seen, for another process to go on from.
+        /// Returns a token with which another process can continue from the updates that this client has
+        /// seen.
         pub fn token(&self) -> SessionToken {
             self.core.token()
         }

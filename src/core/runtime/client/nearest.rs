@@ -36,7 +36,7 @@ pub(in crate::runtime) struct Nearest {
 }
 
 impl Nearest {
-    /// Nothing is known.
+    /// Starts without any measurements.
     pub fn new(replicas: u16, front_end: FrontEndId) -> Self {
         let first = (front_end.0 % u64::from(replicas)) as usize;
         Self { known: vec![Estimate::default(); replicas.into()], first, in_use: None }
@@ -55,7 +55,7 @@ impl Nearest {
         penalty + if self.in_use == Some(replica) { time / STAYS } else { time }
     }
 
-    /// It answered a request after this time, if that can be said.
+    /// Records that a replica answered a request, with the response time if it is known.
     pub fn answered(&mut self, replica: ReplicaId, after: Option<Duration>) {
         self.in_use = Some(replica);
         match after {
@@ -64,7 +64,7 @@ impl Nearest {
         }
     }
 
-    /// It answers, after this time.
+    /// Records a response time of a replica.
     pub fn measured(&mut self, replica: ReplicaId, after: Duration) {
         let known = &mut self.known[replica.index()];
         if !std::mem::take(&mut known.penalty).is_zero() {
@@ -74,7 +74,7 @@ impl Nearest {
         self.sample(replica, after);
     }
 
-    /// It has not answered after this time, when another one had.
+    /// Records that a replica had not answered after this time, while another one had.
     pub fn slower(&mut self, replica: ReplicaId, than: Duration) {
         let Estimate { time, penalty } = self.known[replica.index()];
         if penalty.is_zero() && time.is_none_or(|(time, _)| time < than) {
@@ -98,18 +98,18 @@ impl Nearest {
         self.known[replica.index()] = Estimate::default();
     }
 
-    /// Is it known how long it takes?
+    /// Returns whether the response time of a replica is known.
     pub fn is_known(&self, replica: ReplicaId) -> bool {
         self.known[replica.index()].time.is_some()
     }
 
-    /// It did not answer in time, or refused.
+    /// Records that a replica timed out or refused a request.
     pub fn silent(&mut self, replica: ReplicaId) {
         let penalty = &mut self.known[replica.index()].penalty;
         *penalty = (*penalty * 2).clamp(SILENCE, SILENCE_MAX);
     }
 
-    /// After how long its answer is late: by the estimate that TCP uses, few are.
+    /// Returns the time after which an answer counts as late, by the estimate that TCP uses.
     pub fn late_after(&self, replica: ReplicaId) -> Option<Duration> {
         let (time, deviation) = self.known[replica.index()].time?;
         Some((time + deviation * 4).max(HEDGE_AFTER_MIN))

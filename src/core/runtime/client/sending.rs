@@ -11,7 +11,7 @@ use std::time::Duration;
 /// request does not measure.
 pub const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// How many it asks at a time. In larger clusters, others have their turn next time.
+/// Maximum number of replicas that a session probes at once. The others follow in later rounds.
 pub const PROBES_AT_ONCE: u16 = 8;
 
 /// At most one request in this number is sent to a second replica because its answer is late.
@@ -34,7 +34,7 @@ impl Probes {
         Self { requests: 0, at: Duration::ZERO, next: 0, asked: vec![None; replicas] }
     }
 
-    /// How long the answer took, if it was asked for to know that.
+    /// Returns the response time, if this answer belongs to a probe.
     pub fn answered(&mut self, replica: ReplicaId, now: Duration) -> Option<Duration> {
         Some(now.saturating_sub(self.asked[replica.index()].take()?))
     }
@@ -164,7 +164,7 @@ impl<S: Service> Session<S> {
 
     /// Asks a replica how it is.
     pub(super) fn ask_status(&mut self, of: ReplicaId) {
-        // Of the next answer, it is not known to which question it is.
+        // The next answer cannot be matched to one request.
         self.probes.asked[of.index()] = None;
         let bytes = self.setup.codec.encode(self.me(), &Packet::<S>::StatusRequest);
         if let (Some(address), Ok(bytes)) = (self.setup.replicas[of.index()], bytes) {
@@ -186,7 +186,7 @@ impl<S: Service> Session<S> {
                 self.nearest.slower(*asked, took);
                 continue;
             }
-            // Of one that was asked twice, it is not known which time it answers (Karn).
+            // The reply to a repeated request may belong to either copy (Karn's algorithm).
             let is_certain = time.times == 1 || !self.nearest.is_known(replica);
             self.nearest.answered(replica, is_certain.then_some(took));
         }

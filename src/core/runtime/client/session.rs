@@ -19,7 +19,8 @@ use std::{
     str::FromStr,
 };
 
-/// All that a client has seen, of which cluster. Opaque; prints, parses and is serialised as one word.
+/// Identifies a cluster and the updates that a client has seen there. Opaque; prints, parses and is
+/// serialised as one word.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct SessionToken(Vec<u8>);
@@ -115,7 +116,7 @@ pub enum SessionError {
     NotAPosition,
     /// The token, or file, is damaged.
     Malformed(crate::runtime::DecodeError),
-    /// It is another cluster's.
+    /// The session belongs to another cluster.
     Foreign,
     /// Another process continues it.
     InUse,
@@ -135,7 +136,7 @@ impl fmt::Display for SessionError {
                 "this session belongs to another cluster, perhaps one that was deleted. To start a new \
                  session, delete its file or name another one",
             ),
-            Self::InUse => f.write_str("another process continues this session"),
+            Self::InUse => f.write_str("another process is using this session"),
             Self::Io(error) => error.fmt(f),
             Self::NotASession(why) => write!(f, "not a session file: {why}"),
         }
@@ -187,12 +188,12 @@ impl SessionFile {
         Ok((session, ts))
     }
 
-    /// The front end to go on as.
+    /// Returns the client identifier of the session.
     pub fn front_end(&self) -> FrontEndId {
         self.front_end
     }
 
-    /// Its incarnation.
+    /// Returns the incarnation of the session.
     pub fn incarnation(&self) -> u32 {
         self.incarnation
     }

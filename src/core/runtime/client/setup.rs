@@ -11,15 +11,15 @@ pub const COPIES_MAX: u16 = 8;
 /// The identity and the settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientSetup {
-    /// Its front end's name: random, or a session's.
+    /// The client identifier: random, or that of a stored session.
     pub front_end: FrontEndId,
-    /// Higher than any that was ever used under this name.
+    /// The incarnation. It must exceed all earlier ones of this client identifier.
     pub incarnation: u32,
-    /// How the cluster's datagrams look.
+    /// The encoding of the cluster's datagrams.
     pub codec: Codec,
-    /// How they looked before each replacement, the oldest first: sessions of then go on.
+    /// The encodings before each replacement, oldest first, so that older sessions can continue.
     pub earlier: Vec<Codec>,
-    /// Where the replicas are; none where that is not known.
+    /// The address of each replica, or `None` if it is unknown.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another one.
     pub retry_after: Duration,
@@ -42,10 +42,10 @@ pub enum Route {
 /// identifier, so an update runs once, however many record it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestPolicy {
-    /// How many get each query at once: 1 to [`COPIES_MAX`]. The first answer counts.
+    /// How many replicas get each query at once: 1 to [`COPIES_MAX`]. The first answer counts.
     pub query_copies: u16,
-    /// How many get each update at once: 1 to [`COPIES_MAX`]. Each makes a record of it, which is gossiped
-    /// and held until all have it: two copies cost twice the log.
+    /// How many replicas get each update at once: 1 to [`COPIES_MAX`]. Each makes a record of it, which is
+    /// gossiped and held until all have it: two copies cost twice the log.
     pub update_copies: u16,
     /// Which late requests are also sent to a second replica.
     pub hedge: Hedge,

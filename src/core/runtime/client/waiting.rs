@@ -73,8 +73,8 @@ impl<S: Service> Session<S> {
         over.then(|| Err(self.give_up(ticket)))
     }
 
-    /// Nobody else may be asked, and this one refuses; or the answer cannot be had; or the logs of all are
-    /// full.
+    /// Returns whether waiting is useless: the only allowed replica refuses, the answer is unobtainable, or
+    /// all logs are full.
     fn is_hopeless(&self, now: Duration, number: u64) -> bool {
         let attempts = self.attempts.get(&number);
         let refused = attempts.is_some_and(|a| a.refused > 0);
@@ -139,7 +139,7 @@ impl<S: Service> Session<S> {
     fn failed_query(&mut self, number: u64) -> ClientError {
         let refused = self.attempts.get(&number).and_then(|a| a.reason);
         let missing = self.missing(number);
-        // Without effect, so nothing is lost by dropping it; a late answer finds nobody.
+        // The request has no effect, so dropping it is safe. A late answer is ignored.
         self.forget(number);
         match (self.too_large, missing, refused) {
             (Some(bytes), _, _) => ClientError::AnswerTooLarge { bytes },

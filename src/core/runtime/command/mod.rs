@@ -337,7 +337,7 @@ impl Syntax for BulletinBoard {
     fn remark(op: &Post, answer: &Self::Answer) -> Option<String> {
         let to = op.reply_to.filter(|to| answer.iter().all(|shown| shown.id != *to))?;
         Some(format!(
-            "no post {to} is known yet where this was asked; the reply is shown when it is"
+            "this replica does not have post {to} yet; the reply appears when the post arrives"
         ))
     }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// After a full disk was met, how long to wait before it is tried again.
+/// The interval between attempts to write to a full disk.
 pub const SPACE_RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// While the disk is full, a checkpoint is taken when the journal is as long as this part of the image: then

@@ -1,5 +1,4 @@
-//! How a client gets a backup of this replica: as a newcomer gets a copy, but only one client at a
-//! time.
+//! How a client gets a backup of this replica: as a new replica gets a copy, but only one client at a time.
 
 use super::{Host, HostError};
 use crate::{

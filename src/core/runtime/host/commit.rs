@@ -58,7 +58,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if (is_long || self.may_free_space()) && now >= self.room.checkpoint_from {
             self.room.checkpoint_from = now + CHECKPOINT_RETRY_EVERY;
             match self.checkpoint() {
-                // The journal goes on instead.
+                // Without space for a checkpoint, keep appending to the journal.
                 Err(HostError::Storage(StorageError::NoSpace { .. })) => {}
                 done => done.map(|()| self.room.checkpoint_from = now)?,
             }

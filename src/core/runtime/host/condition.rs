@@ -7,19 +7,19 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Condition {
-    /// It has started, and its peers may yet say that it has lost state.
+    /// The replica has started, and its peers may still report that it has lost data.
     #[default]
     Joining,
-    /// Its disk is full.
+    /// The disk is full.
     Full,
-    /// Its log is full, because a member is absent.
+    /// The log is full, because a member is absent.
     LogFull,
-    /// It takes updates, unless it is read-only, and answers queries.
+    /// The replica accepts updates, unless it is read-only, and answers queries.
     Ready,
 }
 
 impl Condition {
-    /// All of them.
+    /// All conditions.
     pub const ALL: [Self; 4] = [Self::Joining, Self::Full, Self::LogFull, Self::Ready];
 
     /// Combines three conditions into one state.
@@ -32,7 +32,7 @@ impl Condition {
         }
     }
 
-    /// In one word, for counters and tables.
+    /// Returns the condition as one word, for metrics and tables.
     pub fn word(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -46,7 +46,7 @@ impl Condition {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Joining => "joining: it waits for its peers to say what they know of it",
+            Self::Joining => "joining: waiting for its peers to confirm that it lost no data",
             Self::Full => "its disk is full: updates are refused",
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"

@@ -18,7 +18,7 @@ pub const VOTE_RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The settings of a host.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// Which replica, of which group, with which partners.
+    /// The replica, its group and its gossip partners.
     pub node: ReplicaManager,
     /// The encoding of datagrams. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
@@ -29,16 +29,16 @@ pub struct HostConfig {
     pub grace: Duration,
     /// The meaning of an acknowledgement.
     pub durability: Durability,
-    /// How many replicas must hold an update before its client is told of it, this one included.
+    /// How many replicas must hold an update before its client gets the reply, this one included.
     pub acknowledged_by: u16,
 }
 
-/// Something happened.
+/// An event for a host to handle.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
     /// A datagram arrived.
     Datagram {
-        /// From where.
+        /// The address of the sender.
         from: SocketAddr,
         /// The content.
         bytes: &'a [u8],

@@ -133,8 +133,8 @@ impl fmt::Display for Obstacle {
                  and send SIGHUP to both"
             }
             Self::OtherKey => {
-                "its datagrams are sealed with another key or for another cluster. Compare the key rings and \
-                 `cluster` of both replicas"
+                "its datagrams are encrypted with another key or for another cluster. Compare \
+                 the key rings and `cluster` of both replicas"
             }
             Self::Unsealed => {
                 "it has no keys, but this replica has. Give both the same key ring by `key_file`"
@@ -233,7 +233,7 @@ impl Contacts {
         }
     }
 
-    /// Something kept a datagram from or to this peer from arriving.
+    /// Records an obstacle that blocked a datagram from or to this peer.
     pub fn met(&mut self, peer: ReplicaId, obstacle: Obstacle, now: Duration) {
         if let Some(link) = self.link(peer) {
             link.sign = Some((now, obstacle));

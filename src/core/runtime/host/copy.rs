@@ -113,7 +113,8 @@ mod tests {
         assert!(copy == whole);
     }
 
-    /// One that forges the digest too has the keys of peers; it still cannot make a newcomer panic.
+    /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
+    /// panic.
     #[test]
     fn an_image_with_any_byte_altered_is_no_replica_or_a_sound_one() {
         let image = postcard::to_allocvec(&replica(3)).unwrap();

@@ -31,11 +31,11 @@ pub enum HostError {
     RestoredApart {
         /// The peer.
         peer: ReplicaId,
-        /// It was restored from the same backup, but at another time: it is in service already.
+        /// The peer was restored from the same backup, but at another time: it is in service already.
         same_backup: bool,
     },
-    /// A peer knows that this replica has held updates which it does not hold now: it has lost state,
-    /// and must not go on under its old identity.
+    /// A peer knows that this replica has held updates which it does not hold now: it has lost state, and
+    /// must not continue under its old identity.
     StateLost {
         /// The replica that accepted the updates.
         origin: ReplicaId,
@@ -46,16 +46,16 @@ pub enum HostError {
     },
     /// Another process serves as this replica, usually with a copy of its data directory.
     SecondProcess {
-        /// The peer that hears both.
+        /// The peer that receives datagrams from both processes.
         peer: ReplicaId,
-        /// Where the peer hears the other process.
+        /// The address of the other process, as the peer sees it.
         other: Option<SocketAddr>,
     },
     /// A peer has met another data directory as this replica.
     OtherDirectory {
         /// The peer.
         peer: ReplicaId,
-        /// Its address.
+        /// The address of the peer.
         from: SocketAddr,
         /// Other peers accept this data directory.
         accepted: bool,
@@ -77,7 +77,11 @@ impl fmt::Display for HostError {
         match self {
             Self::Storage(error) => error.fmt(f),
             Self::Unreadable { what } => {
-                write!(f, "the {what} is whole but not this service's: was the program changed?")
+                write!(
+                    f,
+                    "the {what} is intact, but this service cannot decode it: was the program \
+                     changed?"
+                )
             }
             Self::OtherVersion { service, found, expected } => write!(
                 f,
@@ -101,16 +105,15 @@ impl fmt::Display for HostError {
             ),
             Self::StateLost { origin, known, remembered } => write!(
                 f,
-                "state was lost: a peer knows that {known} updates of {origin:?} were here, and \
-                 {remembered} are. This data directory was wiped, or is an old copy, and must not serve \
-                 under this name. Put back the newest one; if there is none, `chinwag replace` gives its \
-                 place to a new replica"
+                "state was lost: a peer knows that this replica had {known} updates of \
+                 {origin:?}, but it has {remembered}. The data directory was wiped or is an old \
+                 copy. Put back the newest copy; if there is none, use `chinwag replace`"
             ),
             Self::SecondProcess { peer, other } => {
                 write!(f, "another process already serves as this replica")?;
                 other
                     .iter()
-                    .try_for_each(|address| write!(f, ": {peer:?} hears it at {address}"))?;
+                    .try_for_each(|address| write!(f, ": {peer:?} reaches it at {address}"))?;
                 f.write_str(
                     ". Give each replica its own `replica.id`. If this data directory is a copy, delete it; \
                      if the other one is, stop that process first",
@@ -128,13 +131,13 @@ impl fmt::Display for HostError {
                  with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` instead"
             ),
             Self::Panicked { applying: None, why } => {
-                write!(f, "the service panicked outside `apply`: {why:?}. Mend the service")
+                write!(f, "the service panicked outside `apply`: {why:?}. Fix the service")
             }
             Self::Panicked { applying: Some((id, record)), why } => write!(
                 f,
-                "the service panicked in `apply`, for update {id:?}, which {:?} recorded as its number \
-                 {}: {why:?}. It was not executed here, and nobody who executes it goes on: mend the \
-                 service, then start the same directories with it",
+                "the service panicked in `apply`, for update {id:?}, which {:?} recorded as its \
+                 number {}: {why:?}. The update was not applied, and it stops every replica that \
+                 tries: fix the service, then restart with the same data directories",
                 record.origin, record.seq
             ),
         }

@@ -7,15 +7,15 @@ use std::{collections::BTreeMap, mem, net::SocketAddr};
 /// forgotten client gets its answer after it repeats the request.
 pub const FRONT_ENDS_MAX: usize = 65_536;
 
-/// Where a client was heard from last, and the version of the service that it uses.
+/// The latest address of a client, and the version of the service that it uses.
 type Place = (SocketAddr, u32);
 
-/// Where front ends were heard from last.
+/// The latest address of each client.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct FrontEnds {
-    /// Those that were heard since `before` was put away: at most half of all.
+    /// The clients that were active since `before` was last replaced: at most half of all.
     recent: BTreeMap<FrontEndId, Place>,
-    /// Those that were heard before, as it was then.
+    /// The previous generation of `recent`.
     before: BTreeMap<FrontEndId, Place>,
 }
 
@@ -50,7 +50,7 @@ mod tests {
         let half = (FRONT_ENDS_MAX / 2) as u64;
         for n in 0..3 * half {
             front_ends.heard(FrontEndId(n), at(n));
-            // One that is heard again and again is never forgotten, and where it is now counts.
+            // An active client is never evicted, and its latest address counts.
             front_ends.heard(FrontEndId(u64::MAX), at(n));
             assert_eq!(front_ends.place(FrontEndId(u64::MAX)), Some(at(n)));
         }

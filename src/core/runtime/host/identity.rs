@@ -1,8 +1,8 @@
 //! Whether a peer is the replica that it claims to be, and the consequences on both sides.
 //!
-//! The newcomer of two processes ends while it starts, before it takes any update. A replica that serves
-//! reports a conflict and continues, unless all of its peers have accepted a copy in its place. Neither side
-//! takes in the other's updates.
+//! The later of two processes ends while it starts, before it takes any update. A replica that serves reports
+//! a conflict and continues, unless all of its peers have accepted a copy in its place. Neither side takes in
+//! the other's updates.
 
 use super::{Host, HostError};
 use crate::{

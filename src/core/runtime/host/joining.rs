@@ -31,7 +31,7 @@ pub(in crate::runtime) struct Joining {
 }
 
 impl Joining {
-    /// With no grace, it does not ask.
+    /// With a grace period of zero, the replica does not ask its peers.
     pub fn new<S: Service>(
         me: ReplicaId,
         group: Group,
@@ -102,7 +102,7 @@ impl Joining {
         self.remembers_nothing && !self.silent.is_empty()
     }
 
-    /// How many have not answered.
+    /// Returns the number of peers that have not answered.
     pub fn silent(&self) -> usize {
         self.silent.len()
     }

@@ -13,7 +13,8 @@ use crate::{
 };
 use std::time::Duration;
 
-/// How long a question is given to be answered, and the rest of a message to arrive, at first. Doubles.
+/// The initial time to wait for the answer to a pull, or for the rest of a message. It doubles with each
+/// attempt.
 pub const PULL_EVERY: Duration = Duration::from_millis(5);
 
 /// Maximum number of requests without success. After that, gossip brings the updates.
@@ -74,7 +75,7 @@ impl Missing {
         asking.rest_until = None;
         asking.claimed = asking.claimed.max(count);
         if count > held {
-            // It can be reached.
+            // The peer is reachable.
             asking.times = 0;
         }
     }
@@ -116,7 +117,7 @@ pub(super) enum News {
     Claims(u64),
     /// More of it follows.
     MoreArrives,
-    /// It cannot be done without these.
+    /// The input depends on these updates.
     BuildsOn(Timestamp),
 }
 
@@ -191,7 +192,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         group.members().filter(move |peer| *peer != me)
     }
 
-    /// So many of this one's own updates are here. One that takes none has none.
+    /// Returns how many of the peer's own updates this replica has: zero for a read-only peer.
     fn held_of(&self, peer: ReplicaId) -> u64 {
         let takes_updates = self.config.node.group.is_updatable(peer);
         if takes_updates { self.state.replica.replica_ts().get(peer) } else { 0 }

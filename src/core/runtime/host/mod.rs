@@ -108,7 +108,7 @@ pub struct Host<S: Service, D, O = ()> {
     is_joining: bool,
     /// The unfinished copy of a replacement replica.
     copying: Option<Copying<S>>,
-    /// The image that a newcomer gets.
+    /// The image that a new replica gets.
     given: Option<Given>,
     /// The image that a client gets as a backup, and which client.
     backup: Option<(FrontEndId, Given)>,
@@ -147,7 +147,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.unknown_past = unknown_past;
     }
 
-    /// One input by itself, durable before the output is returned.
+    /// Handles a single input, and makes its changes durable before it returns the output.
     pub fn handle(&mut self, now: Duration, input: Input<'_>) -> Result<Output, HostError> {
         self.take(now, input)?;
         self.commit(now)

@@ -113,7 +113,7 @@ impl Pacing {
         true
     }
 
-    /// Something came from this peer.
+    /// Records that a datagram arrived from this peer.
     pub fn heard(&mut self, peer: ReplicaId) {
         self.peers[peer.index()].unanswered = None;
     }

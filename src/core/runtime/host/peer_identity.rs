@@ -59,9 +59,9 @@ pub(in crate::runtime) struct Heard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) enum Verdict {
     Accepted,
-    /// The same, and its data directory must be recorded before anything else is done.
+    /// The peer is accepted, and its data directory must be recorded before anything else is done.
     FirstContact,
-    /// Not before the process that was heard earlier had time to answer.
+    /// Undecided until the previously known process has had time to answer.
     Checking,
     Refused(Conflict),
 }

@@ -1,4 +1,4 @@
-//! An operation that panics: the host stops and names it, before anything of its batch is durable or told.
+//! An operation that panics: the host stops and names it, before anything of its batch is durable or sent.
 
 use super::HostError;
 use crate::{Replica, Service, runtime::PANIC_TEXT_MAX};

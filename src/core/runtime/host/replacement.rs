@@ -19,8 +19,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.earlier = earlier.into_iter().map(|codec| Codec { mark, ..codec }).collect();
     }
 
-    /// Does it take no part yet? A newcomer without its copy holds nothing that anyone may build on, and a
-    /// restored replica does not know yet from which number on updates are counted.
+    /// Returns whether the replica cannot take part yet. A new replica without its copy holds nothing that
+    /// anyone may build on, and a restored replica does not know yet from which number on updates are
+    /// counted.
     pub fn has_no_copy(&self) -> bool {
         self.copying.is_some() || self.restoring.is_some()
     }
@@ -138,8 +139,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// A datagram of another cluster: if it is of this one's past, and from one that was replaced since, it
-    /// is told so.
+    /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
+    /// cluster, notifies the sender of the replacement.
     pub(super) fn tell_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
         let (me, group) = (self.config.node.id, self.config.node.group);
         let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {

@@ -59,7 +59,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         peer: ReplicaId,
         theirs: Proposal,
     ) -> Result<(), HostError> {
-        // One that was never restored: its cluster is in service, or was just made.
+        // A replica that was never restored: its cluster is in service, or was just made.
         let none = Proposal { backup: 0, start: 0, agreed: true, asks: false };
         let own = self.proposal().unwrap_or(none);
         if self.restoring.is_some() {

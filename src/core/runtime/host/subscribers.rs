@@ -29,7 +29,7 @@ const PROGRESS_EVERY_MIN: u64 = 1_000;
 /// The subscribers of a replica.
 pub(super) struct Subscribers<S: Service> {
     feed: Feed<S>,
-    /// Processed records that are not durable yet. Nobody is told of them, because a replica that loses
+    /// Processed records that are not durable yet. Subscribers do not get them, because a replica that loses
     /// them uses their numbers again.
     unsynced: Vec<ProcessedRecord<S>>,
     /// The number of updates that were ever added to the feed.
@@ -150,7 +150,7 @@ impl<S: Service> Subscribers<S> {
 }
 
 impl<S: Service> Group<S> {
-    /// Tells all subscribers what is due to them. Those without room for it go to `others`.
+    /// Sends all due notifications. Subscribers without room for them move to `others`.
     fn tell(&mut self, clerk: &mut Clerk<'_, S>, others: &mut Vec<Newcomer<S>>, applied: u64) {
         let from = From::Place(self.place.clone());
         let news = match clerk.due(&self.query, &from) {

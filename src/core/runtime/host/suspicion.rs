@@ -31,8 +31,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         too_much.then_some(DropReason::Impossible)
     }
 
-    /// The request, if it builds on updates that a restore has lost. Not if it is known all the same: it
-    /// was in the backup, although some of its past was not.
+    /// Returns the request if it depends on updates that a restore has lost, unless the request itself was in
+    /// the backup.
     pub(super) fn builds_on_lost(&self, message: &Message<S>) -> Option<RequestId> {
         let (id, prev) = match message {
             Message::Update(update) => (update.id, &update.prev),

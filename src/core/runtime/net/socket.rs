@@ -22,7 +22,7 @@ use std::{
 /// would wait longer than their clients.
 pub const SOCKET_BUFFER_BYTES: usize = 208 << 10;
 
-/// How long to wait for a network that is slower than we are to take a datagram, before that one is lost.
+/// How long to wait for room in the send buffer before a datagram is dropped.
 pub const SEND_WAIT: Duration = Duration::from_millis(5);
 
 /// TCP connections that wait until they are accepted.
@@ -89,7 +89,7 @@ impl UdpTransport {
         Ok(self.waker.insert(waker).clone())
     }
 
-    /// Where it is.
+    /// Returns the local address of the socket.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }

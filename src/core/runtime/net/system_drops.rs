@@ -14,7 +14,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// So much of the system's table is read: a line is 128 bytes, so this is tens of thousands of sockets.
+/// Maximum number of bytes to read from the system's table: a line is 128 bytes, so this is tens of thousands
+/// of sockets.
 const TABLE_BYTES_MAX: u64 = 8 << 20;
 
 /// How many datagrams the system has dropped at the socket bound to this address since it was bound. None
@@ -26,7 +27,7 @@ pub fn dropped_by_system(at: SocketAddr) -> Option<u64> {
     lines.map_while(Result::ok).find_map(|line| drops(&line, &name))
 }
 
-/// As the table writes it: each four bytes as one number of this machine.
+/// Formats an address as the table does: each four bytes as one number of this machine.
 fn name(at: SocketAddr) -> String {
     let bytes = match at.ip() {
         IpAddr::V4(ip) => ip.octets().to_vec(),

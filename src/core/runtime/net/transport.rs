@@ -38,7 +38,7 @@ pub trait Transport {
     }
 }
 
-/// Tells how much time has passed since some moment. Never goes back.
+/// A monotonic clock with an arbitrary origin.
 pub trait Clock {
     /// Since that moment.
     fn now(&self) -> Duration;

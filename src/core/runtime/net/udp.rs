@@ -29,17 +29,16 @@ pub const STOP_POLL: Duration = Duration::from_millis(50);
 /// How long a replica takes no updates after its start: some round trips on any network.
 pub const START_GRACE: Duration = Duration::from_millis(300);
 
-/// How many errors of the socket in a row, with no datagram and no empty wait between them, are taken for
-/// passing ones: a second of them.
+/// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
-/// How long to wait after each.
+/// The pause after a socket error.
 pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// How long a [`session`] waits for an answer in all.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
-/// Time since it was made.
+/// A clock that measures the time since its creation.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock(Instant);
 
@@ -58,7 +57,7 @@ impl Clock for SystemClock {
 /// Why a replica stopped serving.
 #[derive(Debug)]
 pub enum ServeError {
-    /// The node cannot go on.
+    /// The replica cannot continue.
     Host(HostError),
     /// The socket or the configuration does not allow it.
     Socket(io::Error),
@@ -105,7 +104,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     let host = HostConfig { node, codec, gossip_every, grace, durability, acknowledged_by };
     let mut host = Host::open(host, storage, observer, clock.now())?;
     let run = getrandom::u32().map_err(|error| StorageError::Io {
-        doing: "draw a number for this process",
+        doing: "generate a random number for this process",
         path: replica.data_dir.clone(),
         error: io::Error::other(error),
     })?;
@@ -155,7 +154,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
                 Err(error) => {
                     host.note(DropReason::NotReceived);
                     if let Some(count) = warnings.count("receive", clock.now()) {
-                        warn!(count, "the system received nothing: {error}");
+                        warn!(count, "cannot receive a datagram: {error}");
                     }
                     thread::sleep(RECEIVE_PAUSE);
                     break;
@@ -183,7 +182,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             if let Err(error) = transport.send(*to, bytes) {
                 host.note(DropReason::NotSent);
                 if let Some(count) = warnings.count("send", clock.now()) {
-                    warn!(count, "the system did not send to {to}: {error}");
+                    warn!(count, "cannot send to {to}: {error}");
                 }
                 host.note_obstacle(clock.now(), *to, Obstacle::Unreachable);
             }
@@ -230,9 +229,9 @@ pub fn client_transport<'a>(
 
 /// The socket of a replica, whose datagrams are sealed if the configuration names keys.
 ///
-/// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that somebody
-/// must correct the configuration or the key ring. All other kinds can pass by themselves: the address does
-/// not exist yet, another process still uses it, or the key ring cannot be read.
+/// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
+/// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
+/// exist yet, another process still uses it, or the key ring cannot be read.
 pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<UdpTransport>> {
     let name = replica.listen.as_ref().unwrap_or(&config.replicas[usize::from(replica.id)]);
     let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
@@ -241,7 +240,7 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
     })?;
     if !address.ip().is_loopback() && config.keys.is_none() {
         let why = format!(
-            "{address}: without keys, anyone who can send to it would be believed. Make a key ring with \
+            "{address}: without keys, the replica would trust every sender. Make a key ring with \
              `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
         );
         return Err(problem(ErrorKind::InvalidInput, why));

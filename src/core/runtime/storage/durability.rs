@@ -10,12 +10,12 @@ use std::{fmt, time::Duration};
 /// diverge, and no number is used twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Durability {
-    /// It is synced: it survives power loss.
+    /// The update is synced, and survives power loss.
     #[default]
     Fsync,
-    /// It is handed to the system: it survives the end of the process, and after this long power loss, too.
+    /// The update survives a process crash at once, and power loss after this interval.
     Interval(Duration),
-    /// It is handed to the system, which writes it when it likes.
+    /// The update survives a process crash. The operating system chooses when to write it to disk.
     Memory,
 }
 
@@ -34,7 +34,7 @@ pub enum Level {
 }
 
 impl Durability {
-    /// Without its interval.
+    /// Returns the level without its interval.
     pub fn level(self) -> Level {
         match self {
             Self::Fsync => Level::Fsync,
@@ -69,10 +69,10 @@ impl fmt::Display for Level {
 pub struct DurabilityConfig {
     /// How durable an acknowledged update is.
     pub level: Level,
-    /// How long it takes at most before it is synced, if the level is [`Level::Interval`]: milliseconds, 1 to
+    /// The maximum time until an update is synced, if the level is [`Level::Interval`]: milliseconds, 1 to
     /// [`INTERVAL_MS_MAX`](crate::runtime::INTERVAL_MS_MAX).
     pub interval_ms: u64,
-    /// How many replicas hold it.
+    /// How many replicas must hold an update before it is acknowledged.
     #[serde(rename = "ack_replicas", alias = "acknowledged_by")]
     pub acknowledged_by: u16,
 }

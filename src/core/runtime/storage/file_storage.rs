@@ -86,7 +86,8 @@ impl FileStorage {
 }
 
 impl<D: Disk> FileStorage<D> {
-    /// The same on any disk. `first` is given at the first start only: a number that no other directory has.
+    /// Opens the storage on any disk. `first` is given at the first start only: a number that no other
+    /// directory has.
     pub fn on(mut disk: D, identity: &Identity, first: Option<u64>) -> Result<Self, StorageError> {
         let path = disk.path(IDENTITY);
         let found = disk.read(IDENTITY).map_err(io_error("read it", &path))?;
@@ -189,7 +190,7 @@ impl<D: Disk> FileStorage<D> {
     fn finish_becoming(&mut self) -> Result<(), StorageError> {
         let path = self.disk.path(JOURNAL_NEXT);
         let found = self.disk.read(JOURNAL_NEXT).map_err(io_error("read it", &path))?;
-        // One that was left by an attempt that came to nothing was written for another identity.
+        // A file that a failed attempt left behind was written for another identity.
         if found.is_some_and(|bytes| Header::read(&self.header, &bytes).is_ok()) {
             self.certain("rename it", JOURNAL_NEXT, |disk| disk.rename(JOURNAL_NEXT, JOURNAL))?;
             self.certain("sync its directory", JOURNAL, D::sync_directory)?;

@@ -4,7 +4,7 @@
 //! payload`, numbers little-endian, CRC-32 (IEEE). Zeros follow the last frame. Two things about it:
 //!
 //! The length has a checksum of its own: were it only covered by the payload's, one flipped bit in it could
-//! make every later frame look like a torn end. Both checksums go on from a seed, the payloads' from one
+//! make every later frame look like a torn end. Both checksums continue from a seed, the payloads' from one
 //! frame to the next, so that a frame from elsewhere never fits.
 //!
 //! `unsynced` counts the frames just before this one that were not known to be synced when it was written. So
@@ -23,7 +23,7 @@ pub(in crate::runtime) const FRAME_OVERHEAD: usize = FRAME_HEADER + 4;
 /// Where the next frame goes, in numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) struct Chain {
-    /// Of the file.
+    /// The checksum seed of the file.
     pub seed: u32,
     /// The last payload's checksum.
     pub crc: u32,
@@ -95,8 +95,8 @@ pub(in crate::runtime) fn read_frames(bytes: &[u8], mut chain: Chain) -> Result<
 
 /// Does anything in the rest say that the frame at its start was synced? The broken frame's own bytes are
 /// left out: all if its length can be trusted, else those of the shortest frame. Without the latter, a
-/// payload of 16 bytes in a journal's first frame would be taken for a header: its checksum goes on from the
-/// same seed.
+/// payload of 16 bytes in a journal's first frame would be taken for a header: its checksum continues from
+/// the same seed.
 fn is_known_synced(rest: &[u8], chain: Chain) -> bool {
     let expected = chain.sequence + 1;
     let first = FrameHeader::read(chain.seed, rest);

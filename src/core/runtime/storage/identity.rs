@@ -13,7 +13,7 @@ pub(in crate::runtime) const HEADER_BYTES: usize = 36;
 
 const MAGIC: &[u8; 4] = b"CWJ\n";
 
-/// Whose directory it is.
+/// Identifies the cluster, service and replica of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's name.
@@ -94,10 +94,10 @@ impl Identity {
             return Err(StorageError::Version { path: path.into(), found });
         }
         let written: Written = toml::from_str(&text)
-            .map_err(|_| corrupt("it does not say whose directory this is"))?;
+            .map_err(|_| corrupt("it does not name the replica of this directory"))?;
         let number = |text: &str| {
             let number = u64::from_str_radix(text, 16);
-            number.map_err(|_| corrupt("it has a number that is none"))
+            number.map_err(|_| corrupt("it contains an invalid number"))
         };
         let (directory, cluster_id) = (number(&written.directory)?, number(&written.cluster_id)?);
         let types = number(&written.service_types)?;
@@ -116,7 +116,7 @@ impl Identity {
         Ok((identity, Numbers { own: directory, peers: written.peers }))
     }
 
-    /// In a few words, for messages.
+    /// Returns a short description for messages.
     pub fn describe(&self) -> String {
         let Self { cluster, service, cluster_id, group, replica, types } = self;
         let Group { updatable, replicas, .. } = *group;

@@ -18,14 +18,14 @@ use std::{
 /// The readable content of a data directory.
 #[derive(Debug)]
 pub struct Inspection {
-    /// Whose it is.
+    /// The identity of the directory.
     pub identity: Identity,
     /// The last checkpoint and its number among the batches, as far as it can be read. Empty: there was
     /// none yet.
     pub image: Option<(u64, Vec<u8>)>,
     /// The batches after it.
     pub batches: Vec<FoundBatch>,
-    /// Bytes of a torn last batch. Recovery drops it; nobody was told of it.
+    /// The size of an incomplete last batch, in bytes. Recovery discards it.
     pub torn_bytes: u64,
     /// The first damage. Data after it was not read.
     pub damage: Option<StorageError>,
@@ -34,7 +34,7 @@ pub struct Inspection {
 /// A batch of the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundBatch {
-    /// Its number.
+    /// The sequence number of the batch.
     pub sequence: u64,
     /// Where its frame starts in the file.
     pub offset: u64,

@@ -52,18 +52,18 @@ pub struct Saved {
     pub image: Option<Vec<u8>>,
     /// The batches after it.
     pub batches: Vec<Vec<u8>>,
-    /// Bytes of a torn last batch that were dropped. Nobody was told of it.
+    /// The size of an incomplete last batch that was discarded, in bytes.
     pub torn_bytes: u64,
 }
 
-/// Why a replica cannot be read or written. The node must not go on.
+/// Why a replica cannot be read or written. The node must not continue.
 #[derive(Debug)]
 pub enum StorageError {
     /// The system refused.
     Io {
         /// The failed operation.
         doing: &'static str,
-        /// With which file.
+        /// The affected file.
         path: PathBuf,
         /// The error of the system.
         error: io::Error,
@@ -72,12 +72,12 @@ pub enum StorageError {
     Corrupt {
         /// Which file.
         path: PathBuf,
-        /// From which byte on.
+        /// The offset of the damage, in bytes.
         offset: u64,
         /// The damage.
         problem: &'static str,
     },
-    /// Nothing is there, and nobody said that this is the first start.
+    /// The directory contains no replica, and initialisation was not requested.
     Uninitialised {
         /// The directory.
         path: PathBuf,
@@ -87,7 +87,7 @@ pub enum StorageError {
         /// The path.
         path: PathBuf,
     },
-    /// Something is there, and somebody said that this is the first start.
+    /// Initialisation was requested, but the directory already contains a replica.
     Initialised {
         /// The directory.
         path: PathBuf,
@@ -117,7 +117,7 @@ pub enum StorageError {
         /// The types of the service.
         expected: ServiceTypes,
     },
-    /// It was written by another version of this program.
+    /// The directory has another disk format version.
     Version {
         /// The file that says so.
         path: PathBuf,
@@ -129,7 +129,7 @@ pub enum StorageError {
         /// Which file should have grown.
         path: PathBuf,
     },
-    /// It failed earlier in this process, and is not tried again.
+    /// The disk failed earlier in this process, and is not tried again.
     FailedBefore {
         /// Which file should have been written.
         path: PathBuf,
@@ -147,9 +147,9 @@ impl fmt::Display for StorageError {
             Self::Io { doing, path, error } => write!(f, "{}: {doing}: {error}", path.display()),
             Self::Corrupt { path, offset, problem } => write!(
                 f,
-                "{}: corrupt at byte {offset}: {problem}. This replica must not go on without it. \
-                 Put back the newest undamaged copy of the whole directory; its peers refuse it if that is \
-                 too old. `chinwag dump` shows what can be read",
+                "{}: corrupt at byte {offset}: {problem}. This replica cannot run with damaged \
+                 data. Put back the newest undamaged copy of the whole directory; its peers \
+                 refuse it if that is too old. `chinwag dump` shows the readable part",
                 path.display()
             ),
             Self::Uninitialised { path } => write!(
@@ -170,7 +170,7 @@ impl fmt::Display for StorageError {
             }
             Self::NotEmpty { path } => write!(
                 f,
-                "{}: is there, and only an empty data directory can be restored to. Nothing was \
+                "{}: already exists, but a restore needs an empty data directory. Nothing was \
                  changed. Move the directory away first",
                 path.display()
             ),
@@ -203,14 +203,14 @@ impl fmt::Display for StorageError {
             }
             Self::Version { path, found } => write!(
                 f,
-                "{}: written in form {found}, and this program knows form {} only. Use the program that \
-                 wrote it, or one of its form; nothing was changed",
+                "{}: written in format {found}, and this program reads format {} only. Use the \
+                 program that wrote it; nothing was changed",
                 path.display(),
                 crate::runtime::FORMAT_VERSION
             ),
             Self::NoSpace { path } => write!(f, "{}: no space is left for it", path.display()),
             Self::FailedBefore { path } => {
-                write!(f, "{}: not written, since the disk failed before", path.display())
+                write!(f, "{}: not written, because of an earlier disk failure", path.display())
             }
             Self::Locked { path } => {
                 write!(f, "{}: another process uses this directory", path.display())

@@ -3,7 +3,7 @@
 use crate::ReplicaId;
 use crate::runtime::{Clock, Saved, Storage, StorageError, watch::metrics::Disk};
 
-/// Another storage, timed.
+/// A storage wrapper that measures the duration of disk operations.
 #[derive(Debug)]
 pub struct TimedStorage<D, C> {
     storage: D,
@@ -12,7 +12,7 @@ pub struct TimedStorage<D, C> {
 }
 
 impl<D: Storage, C: Clock> TimedStorage<D, C> {
-    /// Tells these metrics how long it takes.
+    /// Wraps a storage, and reports its durations to these metrics.
     pub fn new(storage: D, clock: C, metrics: &crate::runtime::Metrics) -> Self {
         Self { storage, clock, times: metrics.disk.clone() }
     }

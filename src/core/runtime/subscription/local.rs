@@ -25,7 +25,7 @@ pub const SUBSCRIBERS_MAX: usize = 20_000;
 /// again.
 pub const MAILBOX_MAX: usize = 8;
 
-/// So many subscribers that have left may be remembered at least.
+/// The number of departed subscribers that may always remain before a clean-up.
 const LEFT_MAX: usize = 256;
 
 /// Accepts subscribers inside the process of a replica.
@@ -92,7 +92,7 @@ pub(in crate::runtime) struct Desk<S: Service> {
     /// `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<Newcomer<S>>>>,
     count: AtomicUsize,
-    /// The number of subscribers that have left, and of whom the replica has not heard yet.
+    /// The number of departed subscribers that the replica has not removed yet.
     left: AtomicUsize,
 }
 
@@ -106,9 +106,9 @@ pub(in crate::runtime) struct Newcomer<S: Service> {
 /// Where a subscriber is.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) enum From {
-    /// It gets an answer that reflects these updates.
+    /// The subscriber gets an answer that reflects these updates.
     Session(Timestamp),
-    /// It has been told of everything up to here.
+    /// The subscriber has received all updates up to this place.
     Place(Place),
 }
 

@@ -16,10 +16,10 @@ use std::sync::Arc;
 /// Where a subscription begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Since {
-    /// With the current answer, and then every later change.
+    /// Start with the current answer, and then every later change.
     #[default]
     Now,
-    /// With an answer that reflects everything that this session has seen, and then every later change.
+    /// Start with an answer that reflects everything that this session has seen, and then every later change.
     Session(SessionToken),
     /// After the notification with this position, which can be from another replica.
     Position(Position),
@@ -40,7 +40,7 @@ pub struct Notification<S: Service> {
     /// The answer now. It reflects all updates that were reported so far. `None` only for
     /// [`NotificationKind::Progress`].
     pub answer: Option<S::Answer>,
-    /// To resume after this notification, at any replica: see [`Since::Position`].
+    /// The position from which to resume after this notification, at any replica: see [`Since::Position`].
     pub position: Position,
 }
 

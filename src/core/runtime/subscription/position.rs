@@ -10,9 +10,9 @@ use std::{fmt, str::FromStr};
 
 /// The position of a subscriber after a notification, as one word.
 ///
-/// It is valid at every replica, and stays valid as long as the replica has the later updates. It is more
-/// than a [`SessionToken`]: a session covers the updates that it depends on, and a position exactly those
-/// that the subscriber has been told of.
+/// A position is valid at every replica, and stays valid as long as the replica has the later updates. It is
+/// more than a [`SessionToken`]: a session covers the updates that it depends on, and a position exactly
+/// those that the subscriber has received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Position {

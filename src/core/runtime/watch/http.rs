@@ -53,11 +53,11 @@ const NOT_ALLOWED: &str = "405 Method Not Allowed";
 /// The sources of a replica's pages.
 #[derive(Clone, Debug)]
 pub struct Pages {
-    /// Its metrics.
+    /// The metrics of the replica.
     pub metrics: Metrics,
-    /// Its condition, and its picture for the live view.
+    /// The condition of the replica, and its snapshot for the live view.
     pub health: Arc<Health>,
-    /// Its clock.
+    /// The clock of the replica.
     pub clock: SystemClock,
 }
 
@@ -103,7 +103,7 @@ impl Pages {
                 Response::text("200 OK", "alive")
             }
             Ok("/healthz") => {
-                Response::text("503 Service Unavailable", "it hangs, or has not started")
+                Response::text("503 Service Unavailable", "the replica hangs, or has not started")
             }
             Ok("/readyz") => match self.health.condition() {
                 // A replica without contact to a peer, or with a full log, stays ready: all others are in

@@ -1,7 +1,6 @@
 //! A snapshot of a replica for the live view, without keys and values.
 //!
-//! Nothing is made unless someone asked of late, so a replica that nobody looks at pays nothing but
-//! a count of its gossip.
+//! A replica makes snapshots only after a recent request. Otherwise it only counts its gossip.
 
 use crate::runtime::host::lag::lags;
 use crate::{
@@ -18,13 +17,14 @@ use std::{
     time::Duration,
 };
 
-/// Rows of each list (log, executed table, held-back queries) that are shown. The numbers of all are told.
+/// Rows of each list (log, deduplication table, blocked queries) that are shown. The totals are always
+/// reported.
 pub const ROWS_MAX: usize = 40;
 
 /// Pictures are made for so long after the last time that one was asked for.
 pub const WANTED_FOR: Duration = Duration::from_secs(5);
 
-/// How often, at most, a picture is made.
+/// The minimum interval between snapshots.
 pub const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 /// The look of the page, which the explorer has too.

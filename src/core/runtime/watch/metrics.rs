@@ -28,8 +28,8 @@ pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; char
 pub(in crate::runtime) struct Counts {
     label: &'static str,
     family: Family<Label, Counter>,
-    /// Those that were counted before, without a lock or a search in the family. A text that is in two places
-    /// has two entries here, and one counter.
+    /// A cache of counters, which avoids a lock or a search in the family. A text that is in two places has
+    /// two entries here, and one counter.
     known: Vec<(&'static str, Counter)>,
 }
 
@@ -59,7 +59,7 @@ pub(in crate::runtime) struct Disk {
     pub checkpoint: Histogram,
 }
 
-/// All figures. Clones share them; the text may be asked for from any thread.
+/// The metrics of a replica. Clones share them, and any thread can read them.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Arc<Registry>,
@@ -104,25 +104,25 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("chinwag");
         let r = &mut registry;
         let mut counts = |name, label, help| counts(r, name, label, help);
-        let received = counts("datagrams_received", "kind", "Datagrams that could be read");
-        let received_bytes = counts("bytes_received", "kind", "Bytes of them");
+        let received = counts("datagrams_received", "kind", "Datagrams received and decoded");
+        let received_bytes = counts("bytes_received", "kind", "Total size of received datagrams");
         let sent = counts("datagrams_sent", "kind", "Datagrams handed to the system");
-        let sent_bytes = counts("bytes_sent", "kind", "Bytes of them");
-        let dropped = counts("dropped", "reason", "Datagrams dropped, or not made");
+        let sent_bytes = counts("bytes_sent", "kind", "Total size of sent datagrams");
+        let dropped = counts("dropped", "reason", "Datagrams dropped on arrival or before sending");
         let (disk, gauges) = (disk(r), gauges(r));
         let (updates, queries, held_back) = requests(r);
         let (batch_records, batch_bytes) = batches(r);
         let held_for = seconds();
-        let help = "How long answered queries had been held back";
+        let help = "Time for which answered queries were blocked";
         r.register_with_unit("query_held_back", help, Unit::Seconds, held_for.clone());
         let oldest = Real::default();
-        let help = "How long the oldest query that is held back has been";
+        let help = "Age of the oldest blocked query";
         r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
         let checkpoint_bytes = Gauge::default();
         let help = "Size of the last checkpoint";
         r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
         let torn_bytes = Counter::default();
-        let help = "Bytes of a torn last batch that the start dropped";
+        let help = "Bytes of an incomplete last batch, discarded at the start";
         r.register("torn_bytes", help, torn_bytes.clone());
         let system_drops = SystemDrops::default();
         r.register_collector(Box::new(system_drops.clone()));
@@ -161,7 +161,7 @@ fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
         r.register(name, help, counter.clone());
         counter
     };
-    let updates = counter("updates", "Updates recorded here for front ends");
+    let updates = counter("updates", "Updates recorded here for clients");
     let queries = counter("queries", "Queries answered");
     (updates, queries, counter("queries_held_back", "Queries that had to wait"))
 }
@@ -184,11 +184,11 @@ fn disk(r: &mut Registry) -> Disk {
 
 fn gauges(r: &mut Registry) -> Gauges {
     let all = Gauges::default();
-    r.register("queries_waiting", "Queries that are held back", all.waiting.clone());
+    r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
     r.register("log_records", "Records in the log", all.log.clone());
-    r.register("pending_records", "Of these, how many wait for their past", all.pending.clone());
-    r.register("dedup_entries", "Identifiers in the executed table", all.executed.clone());
-    r.register("replica_state", "1 for what it is: joining, full or ready", all.condition.clone());
+    r.register("pending_records", "Records blocked on missing dependencies", all.pending.clone());
+    r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
+    r.register("replica_state", "1 for the current state of the replica", all.condition.clone());
     let help = "Updates held here that a peer is not known to hold";
     r.register("replication_lag_updates", help, all.lag.clone());
     let help = "How long a peer has not answered; 0 while there is contact";
@@ -198,7 +198,7 @@ fn gauges(r: &mut Registry) -> Gauges {
 }
 
 impl Metrics {
-    /// In OpenMetrics' text form.
+    /// Returns all metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
         let mut text = String::new();
         text::encode(&mut text, &self.registry).expect("a string takes everything");
@@ -207,7 +207,7 @@ impl Metrics {
 
     /// Also reports datagrams that the system drops at the socket with this address.
     pub fn watch_socket(&self, at: SocketAddr) {
-        // There is one socket; a second one would be told of under the first one's name.
+        // There is one socket; a second one would be reported under the first one's name.
         let _ = self.system_drops.0.set(at);
     }
 

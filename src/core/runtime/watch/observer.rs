@@ -88,7 +88,7 @@ pub trait Observer<S: Service> {
     /// All steps since the last time are about to be journalled, and then to be sent.
     fn about_to_commit(&mut self) {}
 
-    /// The node has something to tell its operator.
+    /// Reports an event that concerns the operator.
     fn event(&mut self, event: &Event<S>) {
         let _ = event;
     }
@@ -236,14 +236,14 @@ impl<S: Service> Observer<S> for () {}
 /// Why a datagram was dropped, or none was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DropReason {
-    /// It could not be read.
+    /// The datagram could not be decoded.
     Undecodable(DecodeError),
-    /// It says that it comes from this very replica.
+    /// The datagram names this replica as its sender.
     Mine,
-    /// It holds something that a replica has no use for.
+    /// The datagram contains a message that replicas do not handle.
     Useless,
-    /// The receiver's address is not known: a peer's name was not resolved yet, or a front end has not been
-    /// heard of, or not for too long.
+    /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
+    /// recently.
     NoAddress,
     /// The message cannot be encoded.
     Unencodable,
@@ -270,7 +270,7 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// In a few words, for counters.
+    /// Returns a short label for counters.
     pub fn reason(self) -> &'static str {
         match self {
             Self::Impossible => "implausible timestamp",
@@ -292,7 +292,7 @@ impl DropReason {
     }
 }
 
-/// Counts.
+/// An observer that only counts events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Bytes of a torn last batch that recovery dropped.

@@ -39,7 +39,7 @@ pub struct Recorder {
     /// Whole lines of the batch that is not written yet.
     lines: Vec<u8>,
     steps: u64,
-    /// Of them, how many are in the file.
+    /// The number of steps in the file.
     steps_written: u64,
     commit: u64,
     last: Option<TraceState>,
@@ -96,7 +96,7 @@ impl Recorder {
         })
     }
 
-    /// The same, with another limit than [`TRACE_BYTES_MAX`].
+    /// Sets a size limit other than [`TRACE_BYTES_MAX`].
     pub fn with_bytes_max(self, bytes_max: u64) -> Self {
         Self { bytes_max, ..self }
     }
@@ -138,7 +138,7 @@ impl Recorder {
         self.lines.clear();
     }
 
-    /// The node goes on; its log ends, and says so if it still can.
+    /// Ends the trace, and records the reason if possible. The replica continues.
     fn give_up(&mut self, why: String) {
         let (steps, why) = (self.steps_written, self.failed.insert(why).clone());
         let line = TraceLine::<NoService>::Incomplete { steps, why };
@@ -169,7 +169,7 @@ impl<S: Service> Observer<S> for Recorder {
                 TraceInput::Message { from: *from, message: message.clone() }
             }
             StepInput::Handled(Input::Timer(timer)) => TraceInput::Timer(*timer),
-            // Of front ends only.
+            // Only clients get this input.
             StepInput::Handled(Input::Request(_)) => return,
             StepInput::TurnedAway(from, message) => {
                 TraceInput::TurnedAway { from, message: message.clone() }

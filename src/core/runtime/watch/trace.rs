@@ -52,9 +52,9 @@ pub struct TraceHeader {
     pub updatable: u16,
     /// How many replicas there are.
     pub replicas: u16,
-    /// Which one this is.
+    /// The number of this replica.
     pub node: u16,
-    /// How often it was started before, with this directory to record to.
+    /// The number of earlier starts that were recorded in this directory.
     pub boot: u32,
     /// The gossip partners.
     pub partners: Vec<ReplicaId>,
@@ -107,7 +107,7 @@ impl TraceHeader {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "", deny_unknown_fields)]
 pub struct TraceStep<S: Service> {
-    /// Its place among the steps since the start, from 0.
+    /// The index of the step since the start, from 0.
     pub seq: u64,
     /// The batch of steps that became durable together, from 0. All of a batch is written before any of it
     /// is journalled, and all of it is journalled before anything of it is sent.
@@ -132,7 +132,7 @@ pub struct TraceStep<S: Service> {
 pub enum TraceInput<S: Service> {
     /// The start, with the recovered data.
     Start {
-        /// Of the replica that was recovered.
+        /// The digest of the recovered replica.
         replica: Digest,
     },
     /// A message arrives.
@@ -163,19 +163,19 @@ pub enum TraceInput<S: Service> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TraceState {
-    /// Of the whole durable replica, the value included.
+    /// The digest of the whole durable replica, the value included.
     pub replica: Digest,
     /// The replica timestamp.
     pub replica_ts: Timestamp,
     /// The value timestamp.
     pub value_ts: Timestamp,
-    /// Up to where records have left its log.
+    /// The timestamp up to which log records were discarded.
     pub discarded: Timestamp,
     /// Records in the log.
     pub log: u64,
-    /// Of these, how many wait.
+    /// The number of records that are blocked on missing dependencies.
     pub pending: u64,
-    /// Identifiers in the executed table.
+    /// Identifiers in the deduplication table.
     pub executed: u64,
     /// The timestamp table.
     pub table: Vec<Timestamp>,
@@ -185,7 +185,7 @@ pub struct TraceState {
     pub unsent: u32,
     /// Queries that are held back.
     pub waiting: u64,
-    /// Of these queries.
+    /// The digest of the blocked queries.
     pub queries: Digest,
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// How often the same is warned of at most.
+/// The minimum interval between two equal warnings.
 pub const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The time of the last warning of each kind. The number of kinds is fixed.
@@ -12,7 +12,8 @@ pub struct Warnings {
 }
 
 impl Warnings {
-    /// It happened. Of how many times a warning is due now, this one included; none if it is too soon.
+    /// Counts an occurrence. Returns the number of occurrences to report, or `None` if the last warning is
+    /// too recent.
     pub fn count(&mut self, what: &'static str, now: Duration) -> Option<u64> {
         let Some((warned, silent)) = self.last.get_mut(what) else {
             self.last.insert(what, (now, 0));

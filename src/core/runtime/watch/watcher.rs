@@ -21,7 +21,7 @@ use std::{
 };
 use tracing::{debug, error, info, warn};
 
-/// How often the figures that are read off the state are read.
+/// How often metrics are sampled from the state.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A replica that has committed nothing for so long hangs: it commits every
@@ -35,7 +35,7 @@ pub const REMIND_EVERY: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub struct Health {
     condition: AtomicUsize,
-    /// In milliseconds of its clock; zero before the first commit.
+    /// The time of the last commit, in milliseconds; zero before the first commit.
     committed_at: AtomicU64,
     lost: Mutex<Vec<LostPeer>>,
     pub(in crate::runtime) live: Live,
@@ -155,7 +155,7 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
         let (me, torn) = (self.me, saved.torn_bytes);
         self.metrics.torn_bytes.inc_by(torn);
         if torn > 0 {
-            warn!("{me:?}: dropped a batch of {torn} bytes that was being written at the end");
+            warn!("{me:?}: dropped a batch of {torn} bytes that was only partly written");
         }
     }
 
@@ -286,7 +286,7 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
     fn event(&mut self, event: &Event<S>) {
         if let Event::StateLost { known, remembered } = event {
             let me = self.me;
-            error!(known, remembered, "{me:?}: others know of more than is remembered here");
+            error!(known, remembered, "{me:?}: peers report that this replica has lost updates");
         }
     }
 }

@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
         Ok(op)
     }
 
-    /// The same of a query.
+    /// Reads a query.
     pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
         let Some(earlier) = self.earlier::<S>()? else { return self.take() };
         let (query, rest) = (earlier.query)(self.rest).ok_or(DecodeError::ServiceVersion)?;
@@ -257,7 +257,7 @@ impl<'a> Reader<'a> {
         Ok(*array)
     }
 
-    /// All that is left.
+    /// Returns the remaining bytes.
     pub fn remainder(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
         self.ascending(|reader, _| reader.record())
     }
 
-    /// The same, each read by a function that gets the one before.
+    /// Reads ascending records, each with a function that gets the previous one.
     pub fn ascending<S: Service>(
         &mut self,
         read: impl Fn(&mut Self, Option<&LogRecord<S>>) -> Result<LogRecord<S>, DecodeError>,

@@ -9,13 +9,13 @@ use crate::runtime::{
 use crate::{FrontEndId, LogRecord, RecordKey, ReplicaId, RequestId, Service, Update};
 use std::sync::Arc;
 
-/// Its number is the next one of the same origin.
+/// The record's number is the next one of the same origin.
 const NEXT: u8 = 0x10;
-/// Its front end is that of the record before.
+/// The record has the same client as the previous one.
 const SAME_FRONT_END: u8 = 0x20;
 /// The record acknowledges all earlier requests of its client, because the client waited for each reply.
 const WAITED: u8 = 0x40;
-/// Its past is that of the record before.
+/// The record has the same dependencies as the previous one.
 const SAME_PAST: u8 = 0x80;
 
 const ORIGIN: u8 = 0x0f;

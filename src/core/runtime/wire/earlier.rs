@@ -56,7 +56,7 @@ impl<S: Service> Earlier<S> {
         all.map(Self::after).collect()
     }
 
-    /// The same for a service that wraps this one.
+    /// Adapts the earlier version to a service that wraps this one.
     pub fn wrapped<W>(self, wrap: fn(S) -> W) -> Earlier<W>
     where
         W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
@@ -68,7 +68,7 @@ impl<S: Service> Earlier<S> {
         Earlier { version, types, op, query, answer, replica }
     }
 
-    /// The same version, one migration further.
+    /// Extends an earlier version by one more migration.
     fn after<Old: Service>(old: Earlier<Old>) -> Self
     where
         S: MigrateFrom<Old>,

@@ -10,28 +10,28 @@ pub enum DecodeError {
     TooLong,
     /// Shorter than a header.
     TooShort,
-    /// Not ours at all.
+    /// The bytes are not a chinwag datagram.
     Magic,
-    /// Of a version that this program does not speak.
+    /// The protocol version is not supported.
     Version,
-    /// Of another cluster, or of one with another service or size.
+    /// The datagram belongs to a cluster with another name, service or size.
     Cluster,
-    /// With data of another version of the service, which this version cannot read.
+    /// The datagram has data of another version of the service, which this version cannot read.
     ServiceVersion,
-    /// From a replica with the same version of the service, but with other types.
+    /// The sender has the same version of the service, but other types.
     Types {
         /// The types of the sender.
         theirs: ServiceTypes,
         /// The types of this program.
         ours: ServiceTypes,
     },
-    /// Of a kind that this version does not have.
+    /// The kind of datagram is unknown.
     Kind,
-    /// From a sender that the cluster does not have, or that may not send this.
+    /// The sender is not a member of the cluster, or may not send this kind of datagram.
     Sender,
     /// Ends early, or is not the encoding of anything.
     Malformed,
-    /// Goes on after its end.
+    /// Extra bytes follow the message.
     Trailing,
     /// A count or number beyond [`COUNT_MAX`](super::COUNT_MAX).
     Count,
@@ -48,7 +48,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// In a few words, for counters.
+    /// Returns a short label for counters.
     pub fn reason(self) -> &'static str {
         match self {
             Self::TooLong => "longer than a datagram",
@@ -83,11 +83,11 @@ impl std::error::Error for DecodeError {}
 /// Why something cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncodeError {
-    /// It takes more bytes than there are.
+    /// The encoded message exceeds the size limit.
     TooLarge {
-        /// That it takes.
+        /// The size of the message, in bytes.
         bytes: usize,
-        /// That there are.
+        /// The limit, in bytes.
         limit: usize,
     },
     /// The service's own encoding failed.

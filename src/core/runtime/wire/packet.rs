@@ -118,7 +118,7 @@ pub enum Packet<S: Service> {
     },
     /// The updates that the receiver must have, according to its peer.
     Known {
-        /// It holds at least this, or it has lost state.
+        /// The receiver holds at least this, or it has lost state.
         replica_ts: Timestamp,
         /// The request that made the last of its own updates, if the peer still has the record.
         newest: Option<RequestId>,
@@ -134,16 +134,16 @@ pub struct Proposal {
     pub start: u64,
     /// All have agreed on it, so updates may have followed.
     pub agreed: bool,
-    /// The sender wants to hear the same of its peer.
+    /// The sender requests the same information in return.
     pub asks: bool,
 }
 
 /// A piece of a copy of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CopyPart {
-    /// Of which image.
+    /// The digest of the image.
     pub digest: [u8; COPY_DIGEST_BYTES],
-    /// How long the image is.
+    /// The size of the image, in bytes.
     pub total: u64,
     /// Where the piece begins.
     pub offset: u64,
@@ -171,9 +171,9 @@ pub struct AnswerPart {
 /// Writes and reads the datagrams of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Codec {
-    /// Which cluster.
+    /// The identifier of the cluster.
     pub cluster: ClusterId,
-    /// How large it is.
+    /// The size of the cluster.
     pub group: Group,
     /// The version of the service that answers are written for. `None`: that of the service itself.
     pub(in crate::runtime) service_version: Option<u32>,

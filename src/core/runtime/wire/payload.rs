@@ -214,7 +214,7 @@ fn read_gossip<S: Service>(
         return Err(DecodeError::Table);
     }
     let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<Vec<_>, _>>()?;
-    // Nobody knows of more than he holds himself, or sends more than he claims.
+    // A sender never reports more of a peer than it holds itself, or sends more than it claims.
     if table.iter().any(|row| !ts.covers(row)) {
         return Err(DecodeError::Table);
     }

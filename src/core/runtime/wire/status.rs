@@ -13,31 +13,31 @@ pub struct Status {
     pub replica_ts: Timestamp,
     /// The updates that it has applied.
     pub value_ts: Timestamp,
-    /// Up to where records have left its log.
+    /// The timestamp up to which log records were discarded.
     pub discarded: Timestamp,
     /// Records in the log.
     pub log: u64,
-    /// Of these, how many wait for their past.
+    /// The number of log records that are blocked on missing dependencies.
     pub pending: u64,
     /// Queries that are held back.
     pub waiting: u64,
-    /// Identifiers in the executed table.
+    /// Identifiers in the deduplication table.
     pub executed: u64,
     /// Number of dropped datagrams, for any reason.
     pub dropped: u64,
-    /// Of these, how many were of another version of the wire format or of the service.
+    /// The number of dropped datagrams with another version of the protocol or the service.
     pub other_versions: u64,
     /// The meaning of its acknowledgements.
     pub durability: Level,
     /// How many replicas hold an update when it is acknowledged.
     pub acknowledged_by: u16,
-    /// Its disk is full: it refuses updates.
+    /// Whether the replica refuses updates because its disk is full.
     pub full: bool,
-    /// Its log is full of records that an absent replica lacks: it refuses updates.
+    /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.
     pub log_full: bool,
     /// Whether it has refused an update within the last minute because its disk was full.
     pub was_full: bool,
-    /// It has started, and refuses updates until its peers have answered.
+    /// Whether the replica refuses updates until its peers have answered after a start.
     pub joining: bool,
     /// Whether it leads the vote on ordered updates, as far as it knows.
     pub leads: bool,

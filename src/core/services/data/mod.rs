@@ -154,7 +154,7 @@ impl<T: Datum> Register<T> {
 
 /// A number to which updates add.
 ///
-/// It remembers every addition, so that a removal from a [`Map`] can take back those that its client had
+/// A sum remembers every addition, so that a removal from a [`Map`] can take back those that its client had
 /// seen. For a number that is never removed, use a plain integer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Sum(Changes<i64>);

@@ -12,7 +12,7 @@ pub enum StoreOp {
     Put {
         /// The key.
         key: String,
-        /// Its new text.
+        /// The new text.
         value: String,
     },
     /// Deletes everything under this key that the client had seen.
@@ -44,7 +44,7 @@ pub enum StoreOp {
         key: String,
         /// The name of the field.
         field: String,
-        /// Its new text.
+        /// The new text.
         value: String,
     },
     /// Deletes a field of a map.

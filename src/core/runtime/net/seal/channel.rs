@@ -32,7 +32,7 @@ pub struct Channel<T> {
 }
 
 impl<T: Transport> Channel<T> {
-    /// Over this transport, sealed by this sealer if there is one.
+    /// Wraps a transport, and encrypts its datagrams if there is a sealer.
     pub fn new(inner: T, sealer: Option<Sealer>) -> Self {
         let buffer = vec![0; SEALED_BYTES_MAX + 1];
         Self {
@@ -62,7 +62,7 @@ impl<T: Transport> Channel<T> {
         &self.inner
     }
 
-    /// What it is over, for changes.
+    /// Returns the underlying transport for writing.
     pub fn inner_mut(&mut self) -> &mut T {
         &mut self.inner
     }

@@ -52,7 +52,7 @@ pub(super) const NUMBER_MAX: u64 = (1 << 48) - 1;
 /// The plain header of an encrypted datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Of the form of the plain datagram.
+    /// The format version of the unencrypted datagram.
     pub version: u8,
     pub key: u16,
     pub boot: u64,

@@ -49,11 +49,11 @@ impl fmt::Display for KeyUse {
 /// One key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its number, which every datagram names.
+    /// The number of the key, which every datagram names.
     pub id: u16,
     /// The processes that may use it.
     pub used_by: KeyUse,
-    /// Is it the one of its use that is sealed with?
+    /// Whether this key encrypts outgoing datagrams of its kind.
     pub primary: bool,
     pub(super) secret: [u8; 32],
 }
@@ -66,7 +66,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys that somebody holds.
+/// The keys of a replica or client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRing {
     keys: Vec<Key>,
@@ -75,12 +75,12 @@ pub struct KeyRing {
 /// An error in a key ring.
 #[derive(Debug)]
 pub struct KeyRingError {
-    /// Its file.
+    /// The file of the key ring.
     pub path: PathBuf,
     /// The error and its remedy.
     pub problem: String,
-    /// [`ErrorKind::InvalidData`] if somebody must correct the file; else the error of the system, which can
-    /// pass.
+    /// [`ErrorKind::InvalidData`] if the operator must correct the file; else the error of the system, which
+    /// may be temporary.
     pub kind: ErrorKind,
 }
 
@@ -188,7 +188,7 @@ impl KeyRing {
         // The parser's own message would show the line, and with it perhaps a secret.
         let written: Written = toml::from_str(text).map_err(|e| {
             let at = e.span().map_or(1, |span| text[..span.start].lines().count().max(1));
-            format!("line {at} is not of a key ring: {}", e.message())
+            format!("line {at} is not valid in a key ring: {}", e.message())
         })?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);

@@ -1,4 +1,4 @@
-//! Sealed datagrams: nobody without a key reads or writes them, and none counts twice.
+//! Encrypts and authenticates datagrams, and rejects replayed ones.
 //!
 //! This layer is between nodes and sockets, and neither the protocol nor the host knows of it. SECURITY.md
 //! describes its guarantees and their limits. Sans I/O.
@@ -32,7 +32,7 @@ use cipher::{Cipher, Class, HEADER, Header, NUMBER_MAX, ProofKey, TAG};
 use senders::Senders;
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-/// By how much sealing lengthens a datagram.
+/// The number of bytes that encryption adds to a datagram.
 pub const SEAL_OVERHEAD: usize = HEADER + 1 + TAG - wire::HEADER_BYTES;
 
 /// The longest datagram on the wire: with the headers of IPv6 and UDP, the 1,280 bytes that every path of
@@ -108,7 +108,7 @@ pub enum Opened {
     Answer(Vec<u8>, Option<SealError>),
 }
 
-/// Whose datagrams are sealed.
+/// The sender of encrypted datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Party {
     /// A replica.
@@ -120,7 +120,7 @@ pub enum Party {
 /// An address to which requests or gossip are sent.
 #[derive(Default)]
 struct Route {
-    /// Its proof of our address; zero: none yet.
+    /// The other side's proof of our address; zero: none yet.
     proof: u64,
     /// The last plain datagram to it, to be sent once there is a proof.
     last: Vec<u8>,
@@ -145,7 +145,8 @@ impl fmt::Debug for Sealer {
 }
 
 impl Sealer {
-    /// One that starts. `random` must never come again: it names the boot, and makes its secret.
+    /// Creates a sealer. `random` must be unique, because it identifies this process start and provides its
+    /// secret.
     pub fn new(party: Party, cluster: ClusterId, ring: KeyRing, random: [u8; 40]) -> Self {
         let (secret, boot) = random.split_first_chunk::<32>().expect("40 bytes are more than 32");
         let boot = u64::from_le_bytes(boot.try_into().expect("8 bytes are left"));
@@ -184,7 +185,7 @@ impl Sealer {
         none_left
     }
 
-    /// Goes on with these keys.
+    /// Switches to this key ring.
     pub fn change_keys(&mut self, ring: KeyRing) {
         let kept = |id: u16| ring.keys().iter().find(|key| key.id == id).map(|key| key.secret);
         let gone = self.ring.keys().iter().filter(|key| kept(key.id) != Some(key.secret));
@@ -295,7 +296,7 @@ impl Sealer {
         self.take(from, &header, class, &inside, new)
     }
 
-    /// It is authentic. Is it fresh, and allowed?
+    /// Checks that an authenticated datagram is fresh and allowed.
     fn take(
         &mut self,
         from: SocketAddr,

@@ -1,6 +1,6 @@
 //! Which datagrams of one sender came already.
 
-/// How far a datagram may be overtaken before it is dropped as if it had been lost: datagrams of its sender.
+/// The number of later datagrams of the same sender that may overtake a datagram before it is dropped.
 pub const REPLAY_WINDOW: u64 = 1_024;
 
 const WORDS: usize = (REPLAY_WINDOW / 64) as usize;
@@ -20,7 +20,7 @@ impl Window {
             || self.next - number <= REPLAY_WINDOW && self.seen[word(number)] & bit(number) == 0
     }
 
-    /// It has come.
+    /// Marks this number as received.
     pub fn mark(&mut self, number: u64) {
         if number >= self.next {
             let passed = (number - self.next).saturating_add(1).min(REPLAY_WINDOW);
