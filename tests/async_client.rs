@@ -39,6 +39,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         service: "counter".into(),
         replicas: sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect(),
         replaced: Vec::new(),
+        value_bytes_max: None,
         updatable: None,
         keys: None,
         replica: None,

@@ -127,12 +127,13 @@ fn update_without_session_replaces_the_value() {
 #[test]
 fn dash_stands_for_standard_input() {
     let one = One::serving("kv");
+    let text = "open\nwide".repeat(20_000);
     let mut put = one.command(&["update", "put", "door", "-"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    put.stdin.take().unwrap().write_all(b"open\nwide\n").unwrap();
+    put.stdin.take().unwrap().write_all(format!("{text}\n").as_bytes()).unwrap();
     assert!(put.wait().unwrap().success());
 
-    assert_eq!(one.says(&["query", "get", "door"]).1, "open\nwide");
+    assert!(one.says(&["query", "get", "door"]).1 == text);
 }
 
 #[test]

@@ -259,7 +259,7 @@ fn unknown_request_gets_an_error_code_of_maelstrom() {
         (json!({ "type": "txn", "txn": [["r", 1]] }), 12, "txn: not a list of"),
         (json!({ "type": "init", "node_id": "n7", "node_ids": ["n0"] }), 12, "node_ids: the names"),
         (
-            json!({ "type": "txn", "txn": [["w", 1, "x".repeat(5_000)]] }),
+            json!({ "type": "txn", "txn": [["w", 1, "x".repeat(100_000)]] }),
             12,
             "the request is too large",
         ),

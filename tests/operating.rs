@@ -62,6 +62,7 @@ impl Site {
             service: "kv".into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
+            value_bytes_max: None,
             updatable: None,
             keys: None,
             replica: None,

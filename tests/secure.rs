@@ -9,7 +9,7 @@ use chinwag::{
         ClientConfig, Config, KeyRing, KeyUse, ReplicaConfig, Status,
         udp::{self, UdpClient},
     },
-    services::Counter,
+    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use std::{
     fs,
@@ -42,6 +42,7 @@ impl Cluster {
             service: "counter".into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
+            value_bytes_max: None,
             updatable: None,
             keys: Some(directory.path().join("ring")),
             replica: None,
@@ -313,4 +314,19 @@ fn session_moves_between_blocking_and_async_clients() {
     let mut stranger = awaited(&in_the_open, Duration::from_millis(300));
     runtime.block_on(stranger.update(100)).unwrap_err();
     assert_eq!(later.query(()).unwrap(), 3);
+}
+
+#[test]
+fn large_value_reaches_sealed_peers_and_survives_crashes() {
+    let mut cluster = crate::processes::Cluster::start_sealed::<Store>(2);
+    let value = "v".repeat(100_000);
+
+    let put = StoreOp::Put { key: "large".into(), value: value.clone() };
+    cluster.client::<Store>(PATIENCE).update(put).unwrap();
+    (0..2).for_each(|id| cluster.kill(id));
+    (0..2).for_each(|id| cluster.run(id, false));
+    cluster.wait_until_all_agree::<Store>();
+
+    let expected = StoreAnswer::Values(vec![value.as_str().into()]);
+    assert!(cluster.answers::<Store>(&StoreQuery::Get("large".into())) == vec![expected; 2]);
 }

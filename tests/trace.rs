@@ -48,6 +48,7 @@ impl Cluster {
             service: S::name().into(),
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
+            value_bytes_max: None,
             updatable: None,
             keys: None,
             replica: None,

@@ -6,13 +6,15 @@ use chinwag::{
     FrontEndId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Serial, Timestamp,
     Update,
     runtime::{
-        ANSWER_PARTS_MAX, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart,
-        Counters, DATAGRAM_BYTES_MAX, DecodeError, GOSSIP_FRAGMENTS_MAX, Host, HostConfig,
-        HostError, Input, MARK_BYTES, MemoryStorage, Packet, QUERY_PATIENCE,
+        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart, Counters,
+        DATAGRAM_BYTES_MAX, DecodeError, Direction, GOSSIP_FRAGMENTS_MAX, Host, HostConfig,
+        HostError, Input, MARK_BYTES, MemoryStorage, Packet, QUERY_PATIENCE, Topic, Transfer,
+        TransferOffer,
     },
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use proptest::{collection::vec, prelude::*};
+use sha2::{Digest, Sha256};
 use std::{sync::Arc, time::Duration};
 
 #[path = "common/packets.rs"]
@@ -167,40 +169,101 @@ fn limited_gossip_ends_with_a_complete_fragment() {
 }
 
 #[test]
-fn the_largest_update_that_is_admitted_fits_into_gossip() {
-    let update = |length| record_of_lengths(&[length])[0].update.clone();
-    let admitted = |length: &usize| codec().admit(&update(*length)).is_ok();
-    let largest = (0..DATAGRAM_BYTES_MAX).filter(admitted).max().unwrap();
-    assert!(largest > 1_000, "little room is left: {largest}");
-
-    let prev = Timestamp::from_iter([0, COUNT_MAX, COUNT_MAX]);
-    let mut update = update(largest - 20);
-    update.prev = prev.clone();
-    update.id.front_end = FrontEndId(u64::MAX);
-    codec().admit(&update).unwrap();
-    let ts = prev.with(ReplicaId(0), COUNT_MAX);
-    let record = Arc::new(LogRecord { origin: ReplicaId(0), ts: ts.clone(), update });
-    let (complete, asks, table) = (true, true, Vec::new());
-    let gossip = Gossip { log: vec![record], ts, complete, asks, table, epoch: 0 };
+fn gossip_with_long_records_is_one_limited_message() {
+    let (log, ts) = (record_of_lengths(&[1, 600_000, 1, 600_000]), Timestamp::from_iter([4, 0, 0]));
+    let mut gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
     let sender = Sender::Replica(ReplicaId(2));
-    assert_eq!(codec().datagrams(sender, &Message::Gossip(gossip)).unwrap().len(), 1);
+
+    let sent = codec().datagrams(sender, &Message::Gossip(gossip.clone())).unwrap();
+
+    gossip.log.pop();
+    let read: Vec<_> = sent.iter().map(|bytes| codec().decode_long(bytes).unwrap().1).collect();
+    assert!(read == [Packet::Message(Message::Gossip(gossip))]);
 }
 
 #[test]
-fn a_long_answer_travels_in_parts_and_too_long_a_one_is_reported() {
-    let reply = |count| {
-        let answer = StoreAnswer::Keys(vec!["0123456789".into(); count]);
-        let id = RequestId { front_end: FrontEndId(1), serial: Serial::default() };
-        Message::<Store>::QueryReply { id, ts: GROUP.zero(), answer }
+fn answer_beyond_the_limit_is_reported() {
+    let codec = codec().with_value_bytes_max(100_000);
+    let is_reported = |count| {
+        let answer = StoreAnswer::Keys(vec!["k".repeat(100_000); count]);
+        let reply =
+            Message::<Store>::QueryReply { id: hosts::request(1), ts: GROUP.zero(), answer };
+        let sent = codec.datagrams(Sender::Replica(ReplicaId(0)), &reply).unwrap();
+        matches!(codec.decode_long::<Store>(&sent[0]).unwrap().1, Packet::AnswerTooLarge { .. })
     };
-    let sender = Sender::Replica(ReplicaId(0));
-    let parts = |count| codec().datagrams(sender, &reply(count)).unwrap();
 
-    assert_eq!(parts(1).len(), 1);
-    assert!((10..usize::from(ANSWER_PARTS_MAX)).contains(&parts(1_000).len()));
-    let too_long = parts(1_000_000);
-    let read = codec().decode::<Store>(&too_long[0]).unwrap().1;
-    assert!(matches!(read, Packet::AnswerTooLarge { .. }) && too_long.len() == 1);
+    assert_eq!([4, 5].map(is_reported), [false, true]);
+}
+
+/// Hands a datagram of a client's transfer to the host.
+fn upload(host: &mut Host<Store, MemoryStorage, Counters>, transfer: Transfer) {
+    let packet = Packet::<Store>::Transfer(Direction::ToReplica, transfer);
+    let bytes = &codec().encode(Sender::FrontEnd(FrontEndId(7)), &packet).unwrap();
+    host.handle(Duration::ZERO, Input::Datagram { from: hosts::address(7), bytes }).unwrap();
+}
+
+#[test]
+fn offer_allocates_little_and_has_a_limit() {
+    let (mut host, limit) = (host(), codec().request_bytes_max() as u64);
+
+    for (total, dropped) in [(limit, 0), (limit + 1, 1)] {
+        let offer = TransferOffer {
+            digest: [1; COPY_DIGEST_BYTES],
+            total,
+            topic: Topic::Other,
+            is_eager: false,
+        };
+        let used = allocation_counter::measure(|| upload(&mut host, Transfer::Offer(offer)));
+
+        assert!(used.bytes_max < 20_000, "{used:?}");
+        assert_eq!(host.status().dropped, dropped);
+    }
+}
+
+#[test]
+fn client_cannot_send_gossip_inside_a_transfer() {
+    let update = record_of_lengths(&[1_500])[0].update.clone();
+    let (origin, ts) = (ReplicaId(1), Timestamp::from_iter([0, 1, 0]));
+    let log = vec![Arc::new(LogRecord { origin, ts: ts.clone(), update: update.clone() })];
+    let gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
+    let records_after = |sender, message| {
+        let (mut host, whole) = (host(), codec().datagrams(sender, &message).unwrap().remove(0));
+        let (digest, total) = (*Sha256::digest(&whole).first_chunk().unwrap(), whole.len() as u64);
+        upload(
+            &mut host,
+            Transfer::Offer(TransferOffer { digest, total, topic: Topic::Other, is_eager: false }),
+        );
+        for (offset, bytes) in [0, 1_000].into_iter().zip(whole.chunks(1_000).map(Vec::from)) {
+            upload(&mut host, Transfer::Piece(CopyPart { digest, total, offset, bytes }));
+        }
+        host.status().log
+    };
+
+    assert_eq!(records_after(Sender::FrontEnd(FrontEndId(7)), Message::Update(update)), 1);
+    assert_eq!(records_after(Sender::Replica(origin), Message::Gossip(gossip)), 0);
+}
+
+#[test]
+fn deeply_nested_request_is_malformed() {
+    #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Nest(Option<Box<Nest>>);
+    impl chinwag::Service for Nest {
+        type Op = ();
+        type Query = Self;
+        type Answer = ();
+        fn apply(&mut self, _: chinwag::AppliedUpdate<'_, ()>) {}
+        fn answer(&self, _: &Self) {}
+    }
+    let (id, prev) = (hosts::request(1), GROUP.zero());
+    let query = Packet::<Nest>::Message(Message::Query { id, prev, query: Nest(None) });
+    let flat = codec().encode(Sender::FrontEnd(id.front_end), &query).unwrap();
+    let (head, query_and_types) = flat.split_at(flat.len() - 5);
+
+    let read = |depth| {
+        codec().decode_long::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err()
+    };
+
+    assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Malformed)]);
 }
 
 #[test]
@@ -352,7 +415,7 @@ fn a_query_that_builds_on_what_never_was_is_dropped_in_time() {
 fn pieces_outside_of_a_copy_are_rejected() {
     let read = |total, offset| {
         let (digest, bytes) = ([1; COPY_DIGEST_BYTES], vec![0; 10]);
-        let part = CopyPart { digest, total, offset, last: true, bytes };
+        let part = CopyPart { digest, total, offset, bytes };
         let packet = Packet::<Store>::CopyPart(part);
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode::<Store>(&bytes).map(|_| ())

@@ -15,8 +15,9 @@ pub fn bytes_of<S: Service>(
         return Err("it speaks of replicas that the cluster does not have".into());
     }
     let packet = Packet::Message(message.clone());
-    let bytes = codec.encode(from, &packet).map_err(|error| format!("no datagram: {error}"))?;
-    match codec.decode::<S>(&bytes) {
+    let bytes =
+        codec.encode_long(from, &packet).map_err(|error| format!("no datagram: {error}"))?;
+    match codec.decode_long::<S>(&bytes) {
         Ok((sender, same)) if sender == from && same == packet => Ok(bytes),
         Ok(_) => Err("no datagram says just this".into()),
         Err(error) => Err(format!("no datagram: {error}")),

@@ -44,7 +44,8 @@ pub struct Weather {
 #[derive(Debug)]
 pub struct Network {
     seed: u64,
-    set: Setting,
+    /// The delays and the probabilities of faults.
+    pub set: Setting,
     counts: BTreeMap<(Place, Place), u64>,
     cut: BTreeMap<(Place, Place), u64>,
     clogged: BTreeMap<(Place, Place), u64>,

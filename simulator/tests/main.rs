@@ -3,6 +3,7 @@
 mod support;
 
 mod client;
+mod large;
 mod ordered;
 mod program;
 mod recovery;

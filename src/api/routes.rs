@@ -28,9 +28,6 @@ use serde_json::json;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// Bytes of the body of a request.
-pub const BODY_BYTES_MAX: usize = 2 << 20;
-
 /// How long a client can take to send the body of a request.
 pub const BODY_WITHIN: Duration = Duration::from_secs(10);
 
@@ -84,7 +81,7 @@ async fn update<S: Syntax>(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let op = json::parse(&content(body).await?).map_err(Problem::invalid)?;
+    let op = json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     change(&api, &rights, &head.headers, op).await
 }
 
@@ -94,7 +91,8 @@ async fn query<S: Syntax>(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let query = json::parse(&content(body).await?).map_err(Problem::invalid)?;
+    let query =
+        json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
     Ok(seen.respond([b"{\"answer\":", &written(&answer)?[..], b"}"].concat()))
 }
@@ -149,7 +147,7 @@ async fn write<S: Syntax>(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let value = String::from_utf8(content(body).await?.to_vec())
+    let value = String::from_utf8(content(body, api.body_bytes_max()).await?.to_vec())
         .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
     let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
     change(&api, &rights, &head.headers, op).await
@@ -232,11 +230,11 @@ fn written(value: &impl serde::Serialize) -> Result<Vec<u8>> {
     })
 }
 
-async fn content(body: Body) -> Result<axum::body::Bytes> {
-    match timeout(BODY_WITHIN, to_bytes(body, BODY_BYTES_MAX)).await {
+async fn content(body: Body, bytes_max: usize) -> Result<axum::body::Bytes> {
+    match timeout(BODY_WITHIN, to_bytes(body, bytes_max)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => {
-            let why = format!("the body is not whole, or has more than {BODY_BYTES_MAX} bytes");
+            let why = format!("the body is not whole, or has more than {bytes_max} bytes");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
         }
         Err(_) => {

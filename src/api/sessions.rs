@@ -8,7 +8,7 @@ use crate::problem::Problem;
 use axum::http::StatusCode;
 use chinwag::{
     FrontEndId, Order, RequestId, Serial, Service,
-    runtime::{AsyncClient, ClientError, Config, Latest, udp},
+    runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
 };
 use std::{
     ops::{Deref, DerefMut},
@@ -62,6 +62,11 @@ impl<S: Service> Sessions<S> {
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster
+    }
+
+    /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.
+    pub fn body_bytes_max(&self) -> usize {
+        2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
     }
 
     /// Borrows a session. Its next request has the identifier `id`, or else a new one.

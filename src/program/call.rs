@@ -4,7 +4,8 @@ use crate::{Failure, config_with, output::program_name, stop_flag, with};
 use chinwag::{
     FrontEndId, Order, Refusal, ReplicaId, Timestamp,
     runtime::{
-        Acknowledged, ClientError, Config, Route, SessionError, SessionFile, SessionToken,
+        Acknowledged, ClientError, Config, MESSAGE_BYTES_MAX, Route, SessionError, SessionFile,
+        SessionToken,
         command::{Services, Syntax, WithService},
         udp::{self, UdpClient},
     },
@@ -20,7 +21,7 @@ use std::{
 };
 
 /// How much of standard input is read. No update may be that long, so the rest makes no difference.
-const INPUT_BYTES_MAX: u64 = 64 << 10;
+const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
 
 /// How often to look whether another process has released a session file.
 const SESSION_POLL: Duration = Duration::from_millis(5);

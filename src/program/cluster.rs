@@ -262,6 +262,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         service: service.into(),
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
         replaced: Vec::new(),
+        value_bytes_max: None,
         updatable: Some(args.replicas.unwrap_or(REPLICAS)),
         keys: Some(KEYS.into()),
         replica: None,

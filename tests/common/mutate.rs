@@ -5,8 +5,8 @@ use chinwag::{
     FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Serial,
     Timestamp, Update,
     runtime::{
-        AnswerPart, COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Level, LostPeer,
-        Obstacle, Packet, Proposal, Rejection, Status,
+        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, Level, LostPeer,
+        Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -55,9 +55,12 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
-    let part = AnswerPart { id, ts: ts.clone(), part: 1, parts: 3, bytes: vec![7; 40] };
     let (digest, bytes) = ([3; COPY_DIGEST_BYTES], vec![7; 40]);
-    let copy = CopyPart { digest, total: 1_000, offset: 900, last: true, bytes };
+    let copy = CopyPart { digest, total: 1_000, offset: 900, bytes };
+    let wanted = Wanted { digest, first: 900, mask: 0b1101 };
+    let offer =
+        TransferOffer { digest, total: 1 << 20, topic: Topic::Request(300), is_eager: false };
+    let between = |transfer| Packet::Transfer(Direction::BetweenReplicas, transfer);
     let proposal = Proposal { backup: 1 << 60, start: 1 << 51, agreed: false, asks: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { why: Rejection::SecondProcess, other };
@@ -77,23 +80,18 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("gossip-empty", replica, message(Message::Gossip(gossip(0, false)))),
         ("pull", replica, message(Message::Pull { replica_ts: ts.clone() })),
         ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
-        ("answer-part", replica, Packet::AnswerPart(part)),
+        ("offer", client, Packet::Transfer(Direction::ToReplica, Transfer::Offer(offer))),
+        ("request", replica, Packet::Transfer(Direction::ToClient, Transfer::Request(wanted))),
+        ("piece", replica, between(Transfer::Piece(copy.clone()))),
+        ("end", replica, between(Transfer::End(digest))),
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest),
         ("status", replica, Packet::Status(status(&ts))),
         ("joining", replica, Packet::Joining { replica_ts: ts.clone() }),
         ("known", replica, Packet::Known { replica_ts: ts, newest: Some(id) }),
-        (
-            "copy-request",
-            replica,
-            Packet::CopyRequest { digest: [3; COPY_DIGEST_BYTES], offset: 900 },
-        ),
+        ("copy-request", replica, Packet::CopyRequest(wanted)),
         ("copy-part", replica, Packet::CopyPart(copy.clone())),
-        (
-            "backup-request",
-            client,
-            Packet::BackupRequest { digest: [3; COPY_DIGEST_BYTES], offset: 900 },
-        ),
+        ("backup-request", client, Packet::BackupRequest(wanted)),
         ("backup-part", replica, Packet::BackupPart(copy)),
         ("restored", replica, Packet::Restored(proposal)),
         ("replaced", replica, Packet::Replaced),
@@ -183,7 +181,7 @@ pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
     }
     // Sometimes, the kind of the message changes.
     if chance.below(8) == 0 && bytes.len() > 3 {
-        bytes[3] = chance.below(20) as u8;
+        bytes[3] = chance.below(32) as u8;
     }
     // Sometimes, the version of the format changes.
     if chance.below(8) == 0 && bytes.len() > 3 {

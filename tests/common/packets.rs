@@ -5,7 +5,8 @@ use chinwag::{
     Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
     runtime::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Level, LostPeer, Obstacle, Packet, Proposal, Rejection, Status,
+        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, Proposal, Rejection, Status, Topic,
+        Transfer, TransferOffer, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -190,8 +191,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             .prop_map(|(replica_ts, newest)| Packet::Known { replica_ts, newest }),
     ];
     let copy = prop_oneof![
-        (any::<[u8; COPY_DIGEST_BYTES]>(), count())
-            .prop_map(|(digest, offset)| Packet::CopyRequest { digest, offset }),
+        wanted().prop_map(Packet::CopyRequest),
+        transfer().prop_map(|sent| Packet::Transfer(Direction::BetweenReplicas, sent)),
         copy_part().prop_map(Packet::CopyPart),
         copy_part().prop_map(Packet::BackupPart),
         (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
@@ -207,18 +208,30 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         .boxed()
 }
 
+fn wanted() -> impl Strategy<Value = Wanted> {
+    any::<([u8; COPY_DIGEST_BYTES], u32, u64)>().prop_map(|(digest, first, mask)| Wanted {
+        digest,
+        first,
+        mask,
+    })
+}
+
+fn transfer() -> BoxedStrategy<Transfer> {
+    let offer = (any::<([u8; COPY_DIGEST_BYTES], bool)>(), 1_201..2_000_000u64).prop_map(
+        |((digest, is_eager), total)| {
+            Transfer::Offer(TransferOffer { digest, total, topic: Topic::Vote, is_eager })
+        },
+    );
+    prop_oneof![offer, wanted().prop_map(Transfer::Request), copy_part().prop_map(Transfer::Piece)]
+        .boxed()
+}
+
 pub fn copy_part() -> impl Strategy<Value = CopyPart> {
     let bytes = vec(any::<u8>(), 0..COPY_PART_BYTES);
-    (
-        any::<[u8; COPY_DIGEST_BYTES]>(),
-        0..COPY_BYTES_MAX / 2,
-        0..COPY_BYTES_MAX / 4,
-        any::<bool>(),
-        bytes,
-    )
-        .prop_map(|(digest, offset, beyond, last, bytes)| {
+    (any::<[u8; COPY_DIGEST_BYTES]>(), 0..COPY_BYTES_MAX / 2, 0..COPY_BYTES_MAX / 4, bytes)
+        .prop_map(|(digest, offset, beyond, bytes)| {
             let total = offset + bytes.len() as u64 + beyond;
-            CopyPart { digest, total, offset, last, bytes }
+            CopyPart { digest, total, offset, bytes }
         })
 }
 
@@ -231,8 +244,8 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
         Just(Packet::StatusRequest),
-        (any::<[u8; COPY_DIGEST_BYTES]>(), count())
-            .prop_map(|(digest, offset)| Packet::BackupRequest { digest, offset }),
+        wanted().prop_map(Packet::BackupRequest),
+        transfer().prop_map(|sent| Packet::Transfer(Direction::ToReplica, sent)),
     ]
 }
 

@@ -65,6 +65,7 @@ impl Cluster {
             service: OrSet::name().into(),
             replicas: addresses.iter().map(SocketAddr::to_string).collect(),
             replaced: Vec::new(),
+            value_bytes_max: None,
             updatable: None,
             keys,
             replica: None,

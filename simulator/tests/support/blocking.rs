@@ -2,7 +2,9 @@
 
 use chinwag::{
     Message, ReplicaId, Service,
-    runtime::{Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Route, Transport},
+    runtime::{
+        Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Route, Transfer, Transport,
+    },
 };
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
@@ -28,7 +30,7 @@ pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
 
 struct World<S: Service> {
     cluster: Cluster<Unjudged<S>>,
-    /// The updates, queries and status requests of all clients, by replica.
+    /// The updates, queries and status requests of all clients, by replica. A long query counts as an update.
     sent: [Vec<u64>; 3],
 }
 
@@ -144,6 +146,16 @@ impl<S: Service> Shared<S> {
         Client::new(setup, Socket(self.clone(), seat.address), self.clone())
     }
 
+    /// Changes the delays or the faults of all links.
+    pub fn set_network(&self, change: fn(&mut Setting)) {
+        change(&mut self.0.borrow_mut().cluster.network.set);
+    }
+
+    /// Returns the number of all datagrams so far.
+    pub fn datagrams(&self) -> u64 {
+        self.0.borrow().cluster.network.weather.sent
+    }
+
     /// Time passes.
     pub fn pass(&self, time: Duration) {
         let cluster = &mut self.0.borrow_mut().cluster;
@@ -178,12 +190,17 @@ impl<S: Service> Transport for Socket<S> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
         let codec = cluster.common.codec(false);
         let kind = match codec.decode::<S>(bytes).expect("a client sends what can be read").1 {
-            Packet::Message(Message::Update(_)) => 0,
-            Packet::Message(Message::Query { .. }) => 1,
-            Packet::StatusRequest => 2,
+            Packet::Message(Message::Update(_)) | Packet::Transfer(_, Transfer::Offer(_)) => {
+                Some(0)
+            }
+            Packet::Message(Message::Query { .. }) => Some(1),
+            Packet::StatusRequest => Some(2),
+            Packet::Transfer(..) => None,
             other => panic!("a client sends {other:?}"),
         };
-        sent[kind][usize::from(to.port() - 4_000)] += 1;
+        if let Some(kind) = kind {
+            sent[kind][usize::from(to.port() - 4_000)] += 1;
+        }
         cluster.send(self.1, to, bytes.to_vec());
         Ok(())
     }

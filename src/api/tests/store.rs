@@ -75,3 +75,15 @@ fn description_has_every_path_and_method() {
     let found = cluster.ask(0, "GET nothing", &[], "").body;
     assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
 }
+
+#[test]
+fn value_can_have_a_megabyte() {
+    let (cluster, value) = (Cluster::start::<Store>(2, &open_to_all()), "v".repeat(1 << 20));
+
+    let put = cluster.ask(0, "PUT kv/large", &[], &value);
+    let too_large = cluster.ask(0, "PUT kv/large", &[], &"v".repeat(1_100_000));
+    let get = cluster.ask(1, "GET kv/large", &[("Chinwag-Session", &put.session)], "");
+
+    assert_eq!([put.status, too_large.status, get.status], [200, 413, 200]);
+    assert!(get.body == json!({ "values": [{ "text": value }] }));
+}

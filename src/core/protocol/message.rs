@@ -117,7 +117,7 @@ impl<S: Service> Gossip<S> {
     /// Cuts a message into fragments, in order, so that the sizes of the records in each add up to at most
     /// `room`.
     ///
-    /// A larger record gets a fragment of its own. Replicas refuse such updates before they reach the log.
+    /// A larger record gets a fragment of its own. The runtime does not cut gossip with such a record.
     pub fn fragments(self, room: usize, size: impl Fn(&LogRecord<S>) -> usize) -> Vec<Self> {
         let (mut cut, mut log, mut taken) = (Vec::new(), Vec::new(), 0_usize);
         for record in &self.log {

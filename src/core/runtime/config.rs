@@ -4,6 +4,7 @@
 //! only that address's kind. Of a name with several addresses, the first is used.
 
 use super::{ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes};
+use super::{VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 use crate::{Group, REPLACEABLE_MAX, ReplicaId, Service};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -51,6 +52,9 @@ pub struct Config {
     /// and nobody listens or asks anywhere but on loopback.
     #[serde(rename = "key_file", alias = "keys", skip_serializing_if = "Option::is_none")]
     pub keys: Option<PathBuf>,
+    /// The size of the largest value, in bytes: in [`VALUE_BYTES_RANGE`]. The default is 1 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_bytes_max: Option<usize>,
     /// The section `[replica]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaConfig>,
@@ -213,10 +217,11 @@ impl Config {
         if updatable == 0 || usize::from(updatable) > most {
             return found("writable_replicas", format!("use 1 to {most}, not {updatable}"));
         }
-        if let Some(problem) = self.replacement_problem() {
-            return Some(problem);
+        if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
+            let (least, most) = VALUE_BYTES_RANGE.into_inner();
+            return found("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
         }
-        if let Some(problem) = self.client.problem() {
+        if let Some(problem) = self.replacement_problem().or_else(|| self.client.problem()) {
             return Some(problem);
         }
         self.replica.as_ref().and_then(|replica| replica.problem(count))
@@ -233,6 +238,7 @@ impl Config {
     pub fn codec(&self) -> Codec {
         let group = self.group();
         Codec::new(ClusterId::of(&self.cluster, &self.service, group), group)
+            .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
     }
 
     /// Whose the data directory of a replica is, with the types of this service.
@@ -364,6 +370,7 @@ mod tests {
                 "f.toml: writable_replicas: use 1 to 2, not 0",
             ),
             ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
+            ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
             ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
             ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
             ("id = 1", "id = 1\ndurability.acknowledged_by = 3", "ack_replicas: use 1 to 2"),

@@ -61,7 +61,8 @@ impl<S: Service> Node<S> {
         let me = names.iter().position(|name| name == own).ok_or_else(names_needed)?;
 
         let group = Group::of(names.len() as u16);
-        let codec = Codec::new(ClusterId(0), group);
+        // Each datagram is a line for Maelstrom to route, so values stay small.
+        let codec = Codec::new(ClusterId(0), group).with_value_bytes_max(64 << 10);
         let config = HostConfig {
             node: ReplicaManager::new(ReplicaId(me as u16), group),
             codec,

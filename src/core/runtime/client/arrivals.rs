@@ -3,7 +3,7 @@
 use super::Session;
 use crate::{
     Input, Message, Refusal, RequestId, Sender, Service,
-    runtime::{Condition, Packet, Route, Status},
+    runtime::{Condition, Direction, Packet, Route, Status},
 };
 use std::time::Duration;
 
@@ -11,16 +11,14 @@ impl<S: Service> Session<S> {
     /// Handles a datagram. Datagrams for other receivers are dropped.
     pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
         let Ok((sender, packet)) = self.setup.codec.decode::<S>(bytes) else { return };
+        self.on_packet(now, sender, packet);
+    }
+
+    pub(super) fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>) {
         let message = match packet {
             Packet::Message(message) => message,
-            Packet::AnswerPart(part) => {
-                if !self.state.in_flight.contains_key(&part.id.serial.number) {
-                    return;
-                }
-                let (id, ts) = (part.id, part.ts.clone());
-                let Some(bytes) = self.parts.add(part) else { return };
-                let Ok(answer) = self.setup.codec.decode_answer::<S>(&bytes) else { return };
-                Message::QueryReply { id, ts, answer }
+            Packet::Transfer(Direction::ToClient, transfer) => {
+                return self.on_transfer(now, sender, transfer);
             }
             Packet::AnswerTooLarge { id, bytes } => {
                 let asked = id == self.id(id.serial.number)
@@ -33,11 +31,12 @@ impl<S: Service> Session<S> {
             | Packet::OtherVersion { .. }
             | Packet::Joining { .. }
             | Packet::Known { .. }
-            | Packet::CopyRequest { .. }
+            | Packet::CopyRequest(_)
             | Packet::CopyPart(_)
-            | Packet::BackupRequest { .. }
+            | Packet::BackupRequest(_)
             | Packet::BackupPart(_)
             | Packet::Restored(_)
+            | Packet::Transfer(..)
             | Packet::Replaced
             | Packet::Rejected { .. } => return,
         };

@@ -218,16 +218,20 @@ impl<S: Service> AsyncClient<S> {
         self.core.statuses().to_vec()
     }
 
+    fn send_datagrams(&mut self) {
+        for (to, bytes) in self.core.take_datagrams() {
+            // A datagram that cannot be sent counts as lost, because timers repeat it.
+            let _ = self.transport.send(to, &bytes);
+        }
+    }
+
     /// Handles due timers, then waits for a datagram or for `end`. Each step between two awaits is
     /// complete, so dropping the future loses nothing.
     async fn advance(&mut self, end: Duration) {
         let now = self.clock.now();
         self.core.look_up(now, &mut self.lookups);
         self.core.handle_time(now);
-        for (to, bytes) in self.core.take_datagrams() {
-            // A lost datagram is a lost datagram; the timers run.
-            let _ = self.transport.send(to, &bytes);
-        }
+        self.send_datagrams();
         if !self.take() {
             let wake_at = self.core.wake_by(end);
             let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
@@ -244,6 +248,11 @@ impl<S: Service> AsyncClient<S> {
                 if self.transport.take_back(&self.core.addresses(ticket)) =>
             {
                 Some(Err(self.core.retract(ticket)))
+            }
+            Some(Ok(event)) => {
+                // The replica keeps a long answer until it hears that the transfer has ended.
+                self.send_datagrams();
+                Some(Ok(event))
             }
             result => result,
         }

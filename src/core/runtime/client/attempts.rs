@@ -28,6 +28,8 @@ pub(super) struct Attempts {
     /// The caller has given up. Later replies say nothing about response times, because they may have
     /// waited in the socket.
     pub abandoned: bool,
+    /// The request or its reply needs a transfer, so its duration says nothing about the replica.
+    pub is_long: bool,
     /// Since when it has been asked for.
     pub since: Duration,
     /// When to send it to one more.
@@ -58,6 +60,7 @@ impl Attempts {
             room_by: None,
             no_room: false,
             abandoned: false,
+            is_long: false,
             since: now,
             hedge_at: None,
             look_at,

@@ -4,7 +4,7 @@ use super::Client;
 use crate::{
     ReplicaId, Sender, Service,
     runtime::{
-        Backup, BackupError, Clock, Config, DATAGRAM_BYTES_MAX, Packet, Transport,
+        Backup, BackupError, Clock, Config, DATAGRAM_BYTES_MAX, Packet, Transport, Wanted,
         wire::pieces::Pieces,
     },
 };
@@ -34,8 +34,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         while self.clock.now() < until {
             let now = self.clock.now();
-            while let Some((digest, offset)) = pieces.ask(now) {
-                let request = Packet::<S>::BackupRequest { digest, offset };
+            while let Some(wanted) = pieces.ask(now) {
+                let request = Packet::<S>::BackupRequest(wanted);
                 let _ = self.transport.send(address, &codec.encode(me, &request).ok()?);
             }
             let wait = pieces.ask_at().min(until).saturating_sub(now);
@@ -50,7 +50,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
             };
             if let Some(image) = pieces.take(now, &part) {
                 // It need not keep the image for us. If this is lost, it forgets it by itself.
-                let over = Packet::<S>::BackupRequest { digest: part.digest, offset: part.total };
+                let over =
+                    Packet::<S>::BackupRequest(Wanted { digest: part.digest, first: 0, mask: 0 });
                 let _ = self.transport.send(address, &codec.encode(me, &over).ok()?);
                 return Some(image);
             }

@@ -2,7 +2,6 @@
 
 use super::{
     attempts::Attempts,
-    parts::Parts,
     sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Probes},
 };
 use crate::{
@@ -10,7 +9,7 @@ use crate::{
     Routing, Serial, Service, Timer, Timestamp, Update,
     runtime::{
         COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Packet, Route, SessionError, SessionToken,
-        Status, client::nearest::Nearest,
+        Status, client::nearest::Nearest, wire::long::check_length, wire::transfers::Transfers,
     },
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
@@ -72,7 +71,7 @@ pub struct Session<S: Service> {
     pub(super) probes: Probes,
     /// Budget for additional copies of late requests. Each request adds one.
     pub(super) hedges: u32,
-    pub(super) parts: Parts,
+    pub(super) transfers: Transfers,
     pub(super) too_large: Option<u64>,
     /// The status of each replica since [`Session::forget_statuses`].
     pub(super) statuses: Vec<Option<Status>>,
@@ -105,7 +104,7 @@ impl<S: Service> Session<S> {
             first_choice: None,
             probes: Probes::new(setup.replicas.len()),
             hedges: HEDGES_AT_ONCE * HEDGE_ONE_IN,
-            parts: Parts::default(),
+            transfers: Transfers::default(),
             too_large: None,
             statuses: vec![None; setup.replicas.len()],
             asks_all: false,
@@ -141,7 +140,9 @@ impl<S: Service> Session<S> {
     pub fn query(&mut self, now: Duration, query: S::Query) -> Result<RequestId, ClientError> {
         let (id, prev) = (self.id(COUNT_MAX), self.state.ts.clone());
         let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
-        self.setup.codec.encode(self.me(), &packet).map_err(ClientError::TooLarge)?;
+        let codec = self.setup.codec;
+        let bytes = codec.encode_long(self.me(), &packet).map_err(ClientError::TooLarge)?;
+        check_length(bytes.len(), codec.request_bytes_max()).map_err(ClientError::TooLarge)?;
         Ok(self.request(now, Request::Query(query)))
     }
 
@@ -202,6 +203,7 @@ impl<S: Service> Session<S> {
 
     /// Repeats late requests, and measures response times when it is time for it.
     pub fn handle_time(&mut self, now: Duration) {
+        self.continue_transfers(now);
         for number in due(self.timers.iter().map(|(number, at)| (*number, *at)), now) {
             self.timers.remove(&number);
             self.penalise(number);
@@ -228,7 +230,8 @@ impl<S: Service> Session<S> {
         let attempts = self.attempts.values();
         let of_attempts =
             attempts.flat_map(|a| a.hedge_at.into_iter().chain(a.room_by).chain([a.look_at]));
-        self.timers.values().copied().chain(of_attempts).chain(self.probe_at()).min()
+        let others = self.probe_at().into_iter().chain(self.transfers.wake_at());
+        self.timers.values().copied().chain(of_attempts).chain(others).min()
     }
 
     pub(super) fn step(&mut self, now: Duration, input: Input<S>) {
@@ -247,7 +250,7 @@ impl<S: Service> Session<S> {
             if let Timer::Retry { number } = timer {
                 self.timers.remove(&number);
                 self.attempts.remove(&number);
-                self.parts.clear();
+                self.continue_transfers(now);
             }
         }
         self.events.append(&mut fx.events);

@@ -78,8 +78,9 @@ impl fmt::Display for ClientError {
             Self::AnswerTooLarge { bytes } => {
                 write!(
                     f,
-                    "the answer takes {bytes} bytes, but an answer can have about 64,000. Ask for less. If \
-                     many values of one key are the reason, an update without a session replaces them"
+                    "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask \
+                     for less, or increase this setting. If many values of one key are the reason, an \
+                     update without a session replaces them"
                 )
             }
             Self::OutcomeUnknown { id, refused, missing } => {

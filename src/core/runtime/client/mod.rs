@@ -15,13 +15,13 @@ mod error;
 mod latest;
 mod missing;
 mod nearest;
-mod parts;
 mod refusals;
 #[cfg(feature = "tokio")]
 mod restart;
 mod sending;
 mod session;
 mod setup;
+mod transfers;
 mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};
@@ -250,10 +250,22 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
                 {
                     return Err(self.core.retract(ticket));
                 }
+                Some(Ok(event)) => {
+                    // The replica keeps a long answer until it hears that the transfer has ended.
+                    self.send_datagrams();
+                    return Ok(event);
+                }
                 Some(result) => return result,
                 None => {}
             }
             self.advance(Session::<S>::end_of(ticket));
+        }
+    }
+
+    fn send_datagrams(&mut self) {
+        for (to, bytes) in self.core.take_datagrams() {
+            // A datagram that cannot be sent counts as lost, because timers repeat it.
+            let _ = self.transport.send(to, &bytes);
         }
     }
 
@@ -262,9 +274,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         let now = self.clock.now();
         self.core.look_up(now, &mut self.lookups);
         self.core.handle_time(now);
-        for (to, bytes) in self.core.take_datagrams() {
-            let _ = self.transport.send(to, &bytes);
-        }
+        self.send_datagrams();
         let wake_at = self.core.wake_by(end);
         let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
         let wait = wake_at.saturating_sub(now);

@@ -15,6 +15,6 @@ impl<S: Service> Session<S> {
         self.events.clear();
         self.timers.clear();
         self.attempts.clear();
-        self.parts.clear();
+        self.drop_ended_transfers();
     }
 }

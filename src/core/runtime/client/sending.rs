@@ -3,7 +3,7 @@
 use super::{Session, attempts::Attempts};
 use crate::{
     Destination, Message, ReplicaId, Sender, Service,
-    runtime::{COPIES_MAX, Hedge, Packet, Route},
+    runtime::{COPIES_MAX, DATAGRAM_BYTES_MAX, Hedge, Packet, Route, Topic},
 };
 use std::time::Duration;
 
@@ -90,8 +90,15 @@ impl<S: Service> Session<S> {
         let Some(address) = self.setup.replicas[replica.index()] else { return };
         let Some(attempts) = self.attempts.get_mut(&number) else { return };
         attempts.asks(replica, address, now);
-        let datagrams = attempts.datagrams.iter().cloned();
-        self.outgoing.extend(datagrams.map(|bytes| (address, bytes)));
+        for bytes in attempts.datagrams.iter().cloned() {
+            if bytes.len() <= DATAGRAM_BYTES_MAX {
+                self.outgoing.push((address, bytes));
+            } else {
+                // Without room, the request counts as lost, and its timer repeats it.
+                self.transfers.send(now, Sender::Replica(replica), Topic::Request(number), bytes);
+            }
+        }
+        self.continue_transfers(now);
     }
 
     /// Sends all requests in progress to a replica as well, because it has another address.
@@ -180,6 +187,9 @@ impl<S: Service> Session<S> {
             return; // It may have lain in the socket for long.
         }
         self.must_look_up = false;
+        if attempts.is_long {
+            return self.nearest.answered(replica, None);
+        }
         for (asked, time) in &attempts.asked {
             let took = now.saturating_sub(time.last);
             if *asked != replica {

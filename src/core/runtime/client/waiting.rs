@@ -154,7 +154,7 @@ impl<S: Service> Session<S> {
         self.state.in_flight.remove(&number);
         self.timers.remove(&number);
         self.attempts.remove(&number);
-        self.parts.clear();
+        self.drop_ended_transfers();
     }
 
     /// When to call [`Session::handle_time`] and [`Session::poll`] at the latest, if nothing arrives.

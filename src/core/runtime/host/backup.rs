@@ -4,10 +4,7 @@
 use super::{Host, HostError};
 use crate::{
     FrontEndId, Service,
-    runtime::{
-        COPY_DIGEST_BYTES, DropReason, Observer, Packet, Storage, wire::payload,
-        wire::pieces::Given,
-    },
+    runtime::{DropReason, Observer, Packet, Storage, Wanted, wire::payload, wire::pieces::Given},
 };
 use std::{net::SocketAddr, time::Duration};
 
@@ -21,8 +18,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self,
         now: Duration,
         (client, from): (FrontEndId, SocketAddr),
-        digest: [u8; COPY_DIGEST_BYTES],
-        offset: u64,
+        wanted: Wanted,
     ) -> Result<(), HostError> {
         if !self.may_take_updates(now) {
             // The data may be old or incomplete.
@@ -35,7 +31,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Some((_, given)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
             return self.drop(DropReason::Busy);
         };
-        let parts = given.answer(now, digest, offset);
+        let parts = given.answer(now, wanted);
         if parts.is_empty() {
             self.backup = None;
         }

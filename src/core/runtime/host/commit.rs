@@ -7,10 +7,10 @@ use super::{
     subscribers::{self, Subscribers},
 };
 use crate::{
-    Change, Destination, Effects, Feed, Message, Replica, ReplicaId, ReplicaManager, Service,
-    Timestamp,
+    Change, Destination, Effects, Feed, Message, Replica, ReplicaId, ReplicaManager, Sender,
+    Service, Timestamp,
     runtime::{
-        Condition, DropReason, Observer, Packet, Storage, StorageError, decode_changes,
+        Condition, DropReason, Observer, Packet, Storage, StorageError, Topic, decode_changes,
         encode_changes, host::held_replies::is_held_by, subscription::Desk, wire::payload,
     },
 };
@@ -30,6 +30,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             tells_peers || !self.packets.is_empty() || !self.notices.is_empty(),
         )?;
         let mut datagrams = Vec::new();
+        // A peer must hear of the end of a transfer before the request for more records.
+        self.release_transfers(now, &mut datagrams);
         for (to, message) in sends {
             match message {
                 Message::UpdateReply { id, ts, .. } if !self.is_acknowledged(&ts) => {
@@ -39,20 +41,23 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 // protocol knows.
                 Message::Gossip(_) if !self.may_take_updates(now) => {}
                 Message::Gossip(mut gossip) => {
+                    // Further gossip would repeat or overtake the records of an unfinished transfer.
                     if let Destination::Replica(peer) = to
-                        && !self.pacing.trim(peer, &mut gossip, now)
+                        && (self.peer_transfers.offer_again(Sender::Replica(peer), Topic::Gossip)
+                            || !self.pacing.trim(peer, &mut gossip, now))
                     {
                         continue;
                     }
-                    self.release(to, &Message::Gossip(gossip), &mut datagrams);
+                    self.release(now, to, &Message::Gossip(gossip), &mut datagrams);
                 }
-                message => self.release(to, &message, &mut datagrams),
+                message => self.release(now, to, &message, &mut datagrams),
             }
         }
         self.release_held(now, &mut datagrams);
         let has_news = self.sync_at.is_none() && self.notify_subscribers()?;
         self.is_joining = !self.may_take_updates(now);
-        self.release_packets(&mut datagrams);
+        self.release_packets(now, &mut datagrams);
+        self.release_transfers(now, &mut datagrams);
         datagrams.append(&mut self.notices);
         let is_long = self.journal_bytes > self.image_bytes.max(CHECKPOINT_BYTES_MIN);
         if (is_long || self.may_free_space()) && now >= self.room.checkpoint_from {
@@ -66,6 +71,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let timers = self.timers.values().min().copied();
         let asks = [self.pull_at(), self.joining.ask_at(), self.copy_at()];
         let asks = asks.into_iter().chain([self.contacts.ask_at(), self.ask_restored_at()]);
+        let asks = asks.chain([self.peer_transfers.wake_at(), self.client_transfers.wake_at()]);
         let wakes = [timers, self.sync_at.flatten()].into_iter().chain(asks);
         let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();
         self.look_at_log(now);
@@ -142,23 +148,28 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         for (id, ts) in ready {
             let to = Destination::FrontEnd(id.front_end);
             let decided = self.state.replica.decided(id).cloned();
-            self.release(to, &Message::UpdateReply { id, ts, decided }, datagrams);
+            self.release(now, to, &Message::UpdateReply { id, ts, decided }, datagrams);
         }
     }
 
-    fn release_packets(&mut self, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
+    fn release_packets(&mut self, now: Duration, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let packets = std::mem::take(&mut self.packets);
         let asked = std::mem::take(&mut self.status_to);
         if packets.is_empty() && asked.is_empty() {
             return;
         }
         let status = Packet::<S>::Status(self.status());
-        let known = packets.into_iter().map(|(peer, packet)| (self.peers[peer.index()], packet));
-        let asked = asked.into_iter().map(|to| (Some(to), status.clone()));
+        let known = packets
+            .into_iter()
+            .map(|(peer, packet)| (Some(peer), self.peers[peer.index()], packet));
+        let asked = asked.into_iter().map(|to| (None, Some(to), status.clone()));
         let all: Vec<_> = known.chain(asked).collect();
-        for (to, packet) in all {
-            let encoded = self.config.codec.encode(self.me(), &packet);
-            if let Some((to, bytes)) = to.zip(encoded.ok()) {
+        for (peer, to, packet) in all {
+            let (Some(to), codec) = (to, self.config.codec) else { continue };
+            if let (Some(peer), Packet::Message(message)) = (peer, &packet) {
+                let Ok(bytes) = codec.encode_long(self.me(), &packet) else { continue };
+                self.emit(now, (Sender::Replica(peer), to), message, bytes, datagrams);
+            } else if let Ok(bytes) = codec.encode(self.me(), &packet) {
                 self.observer.left(payload::name(&packet), bytes.len());
                 datagrams.push((to, bytes));
             }
@@ -167,29 +178,38 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     fn release(
         &mut self,
+        now: Duration,
         to: Destination,
         message: &Message<S>,
         datagrams: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
         let codec = self.config.codec;
         let found = match to {
-            Destination::Replica(peer) => self.peers[peer.index()].map(|to| (to, codec)),
+            Destination::Replica(peer) => {
+                self.peers[peer.index()].map(|to| (Sender::Replica(peer), to, codec))
+            }
             Destination::FrontEnd(front_end) => {
                 let place = self.front_ends.place(front_end);
-                place.map(|(to, version)| (to, codec.towards(version)))
+                place.map(|(to, version)| (Sender::FrontEnd(front_end), to, codec.towards(version)))
             }
             Destination::AnyReplica | Destination::AnyUpdatable => None,
         };
-        let Some((address, codec)) = found else {
+        let Some((receiver, address, codec)) = found else {
             return drop(self.drop(DropReason::NoAddress));
         };
-        match codec.datagrams(self.me(), message) {
+        let encoded = match (receiver, message) {
+            (Sender::Replica(peer), Message::Gossip(gossip)) => {
+                codec.gossip(self.me(), gossip, Some(self.pacing.held_by(peer)))
+            }
+            _ => codec.datagrams(self.me(), message),
+        };
+        match encoded {
             Ok(encoded) => {
                 self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
                 self.observer.sent(to, message, encoded.len());
-                let kind = message.kind();
-                encoded.iter().for_each(|bytes| self.observer.left(kind, bytes.len()));
-                datagrams.extend(encoded.into_iter().map(|bytes| (address, bytes)));
+                for bytes in encoded {
+                    self.emit(now, (receiver, address), message, bytes, datagrams);
+                }
             }
             Err(_) => drop(self.drop(DropReason::Unencodable)),
         }

@@ -33,8 +33,8 @@ impl<S: Service> Copying<S> {
         if self.pieces.is_hopeless() {
             (self.turn, self.pieces) = (self.turn + 1, Pieces::default());
         }
-        let (digest, offset) = self.pieces.ask(now)?;
-        Some((members[self.turn % members.len()], Packet::CopyRequest { digest, offset }))
+        let wanted = self.pieces.ask(now)?;
+        Some((members[self.turn % members.len()], Packet::CopyRequest(wanted)))
     }
 
     /// Handles a piece. Returns the image when it is complete, its digest is correct, and it belongs to
@@ -67,7 +67,7 @@ pub(in crate::runtime) fn decode<S: Service>(image: &[u8]) -> Option<Replica<S>>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::{COPY_PART_BYTES, COPY_PARTS, wire::pieces::Given};
+    use crate::runtime::{COPY_PART_BYTES, Wanted, wire::pieces::Given};
     use crate::{
         FrontEndId, Group, Input, Message, ReplicaManager, RequestId, Sender, Serial, Update,
         services::Counter,
@@ -99,9 +99,9 @@ mod tests {
         let copy = loop {
             now += COPY_ASK_EVERY;
             let asked = copying.ask(now, &MEMBERS);
-            let Some((to, Packet::CopyRequest { digest, offset })) = asked else { continue };
+            let Some((to, Packet::CopyRequest(wanted))) = asked else { continue };
             assert_eq!(to, MEMBERS[0], "it has answered");
-            let mut parts = given.answer(now, digest, offset).into_iter();
+            let mut parts = given.answer(now, wanted).into_iter();
             let done = parts.find_map(|part| {
                 assert!(copying.take(now, MEMBERS[1], &MEMBERS, &part, 3).is_none());
                 copying.take(now, to, &MEMBERS, &part, 3)
@@ -135,27 +135,24 @@ mod tests {
         let now = Duration::ZERO;
         let pieces = |updates| {
             let mut given = Given::of(&replica(updates), now).unwrap();
-            given.answer(now, Default::default(), 0)
+            given.answer(now, Wanted { digest: given.name(), first: 0, mask: u64::MAX })
         };
-        // Of one range each.
         let (old, new) = (pieces(300), pieces(301));
-        assert!(old.len() > 3 && old.len() < COPY_PARTS && old[0].bytes.len() == COPY_PART_BYTES);
+        assert!(old.len() > 3 && old[0].bytes.len() == COPY_PART_BYTES);
         let mut copying = Copying::<Counter>::new(now);
         let take = |copying: &mut Copying<Counter>, part: &CopyPart| {
+            copying.pieces.ask(now);
             copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
         };
-        copying.ask(now, &MEMBERS);
         assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
         // The other one's second piece changes nothing; its first one begins again.
         assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
-        copying.ask(now, &MEMBERS);
         let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
         assert_eq!(done, 1, "the new image, whole");
 
         let mut altered = new;
         // The value comes first, so this is a sound replica with another one: only the digest tells.
         altered[0].bytes[0] ^= 2;
-        copying.ask(now + COPY_ASK_EVERY, &MEMBERS);
         assert_eq!(altered.iter().filter_map(|part| take(&mut copying, part)).count(), 0);
     }
 }

@@ -3,12 +3,13 @@
 //! A replica that exceeds its memory limit is killed, and its restart needs as much memory again. So it
 //! refuses updates before that. The limits are known only on Linux.
 
+use crate::{Replica, Service, runtime::wire::codec::record_bytes};
 use std::{fs, path::Path, time::Duration};
 
 /// How often the use of memory is read.
 pub const MEMORY_LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// A log with fewer records is never the reason why memory is short.
+/// A log with fewer short records is never the reason why memory is short.
 pub const LOG_RECORDS_MIN: u64 = 10_000;
 
 /// The part of each memory limit that may be in use while the log grows, in percent. Checkpoints and
@@ -47,8 +48,23 @@ impl Memory {
         Self { limits: limits.collect(), least: (i64::MAX, 0) }
     }
 
-    /// Returns the maximum length of the log, given its current length.
-    pub fn log_records_max(&mut self, records: u64) -> u64 {
+    /// Returns the maximum length of the log of this replica.
+    pub fn log_records_max<S: Service>(&mut self, replica: &Replica<S>) -> u64 {
+        // A longer log is compared with the memory in any case, so further sizes are not needed.
+        let first = replica.log().take(LOG_RECORDS_MIN as usize);
+        let extra = first
+            .map(|record| record_bytes(record, true).unwrap_or(0) as u64 / RECORD_BYTES as u64);
+        self.weighted_records_max(replica.log().len() as u64, extra.sum())
+    }
+
+    /// Counts a long record as several short ones: `extra` more in the whole log.
+    fn weighted_records_max(&mut self, records: u64, extra: u64) -> u64 {
+        let short = u128::from(self.short_records_max(records + extra));
+        let scaled = (short * u128::from(records)).checked_div((records + extra).into());
+        scaled.unwrap_or(short) as u64
+    }
+
+    fn short_records_max(&mut self, records: u64) -> u64 {
         if records < LOG_RECORDS_MIN {
             return u64::MAX;
         }
@@ -105,6 +121,15 @@ fn kilobytes(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn few_long_records_can_fill_the_memory() {
+        let mut memory = Memory { limits: vec![("VmSize:", 0)], least: (i64::MAX, 0) };
+
+        assert_eq!(memory.weighted_records_max(100, 0), u64::MAX);
+        assert!(memory.weighted_records_max(100, 200_000) < 100);
+    }
 
     #[test]
     fn log_may_grow_as_far_as_memory_is_left() {

@@ -5,12 +5,13 @@
 //! levels of [`Durability`] relax this for replies to clients, but never for messages to replicas.
 
 use super::{
-    Codec, DecodeError, DropReason, Observer, Packet, Step, StepInput, Storage, UnknownPast,
-    payload, wire::VERSION_AT, wire::pieces::Given, wire::versions::service_version,
+    Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, Observer, Packet, Step,
+    StepInput, Storage, UnknownPast, payload, wire::VERSION_AT, wire::pieces::Given,
+    wire::transfers::Transfers, wire::versions::service_version,
 };
 use crate::{
-    Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message, Phase,
-    Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
+    Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message, Refusal,
+    ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
 };
 use contacts::Contacts;
 use copy::Copying;
@@ -49,6 +50,8 @@ mod start;
 mod status;
 mod subscribers;
 mod suspicion;
+mod timers;
+mod transfers;
 pub use admission::SPACE_RETRY_EVERY;
 pub(super) use commit::{recorded_by, recover};
 pub use condition::*;
@@ -117,6 +120,8 @@ pub struct Host<S: Service, D, O = ()> {
     /// The encodings before each replacement, to inform replicas that still use them.
     earlier: Vec<Codec>,
     notices: Vec<(SocketAddr, Vec<u8>)>,
+    peer_transfers: Transfers,
+    client_transfers: Transfers,
     held_replies: HeldReplies,
     subscribers: subscribers::Subscribers<S>,
     unknown_past: UnknownPast,
@@ -156,7 +161,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn take(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         match input {
-            Input::Datagram { from, bytes } => self.datagram(now, from, bytes),
+            Input::Datagram { from, bytes } => {
+                self.on_decoded(now, from, bytes, self.config.codec.decode(bytes))
+            }
             Input::Tick => self.fire(now),
         }
     }
@@ -166,8 +173,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.step(now, None, NodeInput::Timer(timer))
     }
 
-    fn datagram(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) -> Result<(), HostError> {
-        let (sender, packet) = match self.config.codec.decode::<S>(bytes) {
+    /// Handles a datagram, or a long message whose transfer is complete.
+    fn on_decoded(
+        &mut self,
+        now: Duration,
+        from: SocketAddr,
+        bytes: &[u8],
+        decoded: Result<(Sender, Packet<S>), DecodeError>,
+    ) -> Result<(), HostError> {
+        let (sender, packet) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 if error == DecodeError::Cluster {
@@ -182,7 +196,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if sender == Sender::Replica(self.config.node.id) {
             return self.drop(DropReason::Mine);
         }
-        self.observer.arrived(payload::name(&packet), bytes.len());
+        if bytes.len() <= DATAGRAM_BYTES_MAX {
+            self.observer.arrived(payload::name(&packet), bytes.len());
+        }
         if let Sender::Replica(peer) = sender {
             if let Some(why) = self.doubt(now, peer, (from, bytes), &packet)? {
                 match why {
@@ -202,10 +218,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             Packet::Message(_) if self.ignores(sender) => self.drop(DropReason::Starting),
             Packet::Message(message) => {
-                if let Sender::FrontEnd(front_end) = sender {
-                    let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::VERSION);
-                    self.front_ends.heard(front_end, (from, version));
-                }
+                self.note_client(sender, from, bytes);
                 if let Some(why) = self.impossible(sender, &message) {
                     return self.drop(why);
                 }
@@ -227,13 +240,17 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.note_missing(now, sender, news);
                 Ok(())
             }
+            Packet::Transfer(Direction::ToReplica | Direction::BetweenReplicas, transfer) => {
+                self.note_client(sender, from, bytes);
+                self.on_transfer(now, (sender, from), transfer)
+            }
             // The state of this replica is not confirmed yet.
             Packet::Joining { .. } | Packet::Known { .. } if self.restoring.is_some() => {
                 self.drop(DropReason::Starting)
             }
-            Packet::Joining { .. } => {
+            Packet::Joining { replica_ts } => {
                 if let Sender::Replica(peer) = sender {
-                    self.tell_votes(peer);
+                    self.tell_votes(peer, &replica_ts);
                     self.packets.push((peer, joining::answer(&self.state, peer)));
                 }
                 Ok(())
@@ -245,18 +262,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 }
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
-            Packet::CopyRequest { digest, offset } => match sender {
-                Sender::Replica(peer) => self.on_copy_request(now, peer, digest, offset),
+            Packet::CopyRequest(wanted) => match sender {
+                Sender::Replica(peer) => self.on_copy_request(now, peer, wanted),
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
             Packet::CopyPart(part) => match sender {
                 Sender::Replica(peer) => self.on_copy_part(now, peer, &part),
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
-            Packet::BackupRequest { digest, offset } => match sender {
-                Sender::FrontEnd(client) => {
-                    self.on_backup_request(now, (client, from), digest, offset)
-                }
+            Packet::BackupRequest(wanted) => match sender {
+                Sender::FrontEnd(client) => self.on_backup_request(now, (client, from), wanted),
                 Sender::Replica(_) => self.drop(DropReason::Useless),
             },
             Packet::Restored(proposal) => match sender {
@@ -279,11 +294,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.status_to.push(from);
                 Ok(())
             }
-            Packet::AnswerPart(_)
+            Packet::Transfer(Direction::ToClient, _)
             | Packet::AnswerTooLarge { .. }
             | Packet::BackupPart(_)
             | Packet::Status(_)
             | Packet::Rejected { .. } => self.drop(DropReason::Useless),
+        }
+    }
+
+    fn note_client(&mut self, sender: Sender, from: SocketAddr, bytes: &[u8]) {
+        if let Sender::FrontEnd(front_end) = sender {
+            let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::VERSION);
+            self.front_ends.heard(front_end, (from, version));
         }
     }
 
@@ -301,33 +323,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             )
         );
         self.other_versions += u64::from(is_version);
-        Ok(())
-    }
-
-    fn fire(&mut self, now: Duration) -> Result<(), HostError> {
-        let due: Vec<_> =
-            self.timers.iter().filter(|(_, at)| **at <= now).map(|(timer, _)| *timer).collect();
-        // This replica may have an old copy of its data. Its messages would claim that it still has
-        // everything.
-        let is_silent = !self.may_take_updates(now);
-        for timer in due {
-            self.timers.remove(&timer);
-            let rests = match timer {
-                Timer::Gossip { to } => self.pacing.rests(to, now),
-                Timer::Order | Timer::Retry { .. } => !self.reserve_for_step(now, 0)?,
-            };
-            match is_silent || rests {
-                true => drop(self.timers.insert(timer, now + self.config.gossip_every)),
-                false => self.step(now, None, NodeInput::Timer(timer))?,
-            }
-        }
-        if now >= self.look_at {
-            self.drop_old_queries(now);
-            self.identities.forget_old_conflicts(now);
-        }
-        self.try_full_disk(now)?;
-        self.forget_images(now);
-        self.ask_what_peers_know(now);
         Ok(())
     }
 
@@ -372,17 +367,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.queued.processed.append(&mut fx.processed);
         self.queued.sends.append(&mut fx.sends);
         Ok(())
-    }
-
-    /// How long a timer runs.
-    fn duration(&self, timer: Timer) -> Duration {
-        match (timer, &self.state.sequencer.phase) {
-            (Timer::Order, Phase::Follower) => {
-                LEADER_PATIENCE + LEADER_STAGGER * u32::from(self.config.node.id.0)
-            }
-            (Timer::Order, _) => VOTE_RETRY_EVERY,
-            _ => self.config.gossip_every,
-        }
     }
 
     fn tell_of(&mut self, input: StepInput<'_, S>, fx: &Effects<S>) {

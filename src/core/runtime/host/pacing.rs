@@ -45,6 +45,8 @@ struct Sent {
     before: Timestamp,
     /// Earlier.
     overdue: Timestamp,
+    /// The records that the peer has, according to its latest message.
+    held: Timestamp,
     period_ends: Duration,
     /// The peer has requested its missing records.
     asked: bool,
@@ -62,6 +64,7 @@ impl Pacing {
             upto: zero.clone(),
             before: zero.clone(),
             overdue: zero.clone(),
+            held: zero.clone(),
             period_ends: Duration::ZERO,
             asked: false,
             unanswered: None,
@@ -130,6 +133,11 @@ impl Pacing {
         self.is_silent(peer, now) && now < told + TELL_SILENT_EVERY
     }
 
+    /// Returns the records that the peer has, according to its latest message.
+    pub fn held_by(&self, peer: ReplicaId) -> &Timestamp {
+        &self.peers[peer.index()].held
+    }
+
     fn asked(&mut self, peer: ReplicaId) {
         self.peers[peer.index()].asked = true;
     }
@@ -164,9 +172,15 @@ impl Sent {
 }
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Notes a request for missing records, so that the answer contains all of them.
+    /// Notes which records a peer has. If it requests the others, the answer contains all of them.
     pub(super) fn note_pull(&mut self, from: Sender, message: &Message<S>) {
-        if let (Sender::Replica(peer), Message::Pull { replica_ts }) = (from, message)
+        let Sender::Replica(peer) = from else { return };
+        if let Message::Pull { replica_ts: ts }
+        | Message::Gossip(Gossip { ts, complete: true, .. }) = message
+        {
+            self.pacing.peers[peer.index()].held.clone_from(ts);
+        }
+        if let Message::Pull { replica_ts } = message
             && !replica_ts.covers(self.state.replica.replica_ts())
         {
             self.pacing.asked(peer);

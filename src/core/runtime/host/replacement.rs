@@ -3,9 +3,9 @@
 
 use super::{Host, HostError};
 use crate::{
-    Effects, Message, ReplicaId, Sender, Sequencing, Service, Votes,
+    Effects, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Votes,
     runtime::{
-        COPY_DIGEST_BYTES, Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError,
+        Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError, Wanted,
         wire::pieces::Given,
     },
 };
@@ -39,8 +39,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Tells a replacement replica which promises this replica has made in the vote on ordered updates.
-    pub(super) fn tell_votes(&mut self, peer: ReplicaId) {
-        if self.config.node.group.is_newcomer(peer) {
+    /// A replica that holds updates has its copy already, and the promises can contain a long proposal.
+    pub(super) fn tell_votes(&mut self, peer: ReplicaId, held: &Timestamp) {
+        if self.config.node.group.is_newcomer(peer) && held.entries().all(|(_, count)| count == 0) {
             let Votes { view, accepted, barrier } = self.state.replica.votes().clone();
             let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
             self.packets.push((peer, Packet::Message(joined)));
@@ -92,8 +93,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self,
         now: Duration,
         from: ReplicaId,
-        digest: [u8; COPY_DIGEST_BYTES],
-        offset: u64,
+        wanted: Wanted,
     ) -> Result<(), HostError> {
         let group = self.config.node.group;
         if !group.is_newcomer(from) || self.has_no_copy() {
@@ -103,7 +103,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.given = Given::of(&self.state.replica, now);
         }
         let Some(given) = &mut self.given else { return self.drop(DropReason::Unencodable) };
-        let parts = given.answer(now, digest, offset);
+        let parts = given.answer(now, wanted);
         self.packets.extend(parts.into_iter().map(|part| (from, Packet::CopyPart(part))));
         Ok(())
     }

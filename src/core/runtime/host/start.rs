@@ -61,6 +61,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             restoring: None,
             earlier: Vec::new(),
             notices: Vec::new(),
+            peer_transfers: Default::default(),
+            client_transfers: Default::default(),
             held_replies: HeldReplies::default(),
             subscribers: super::subscribers::Subscribers::new(feed),
             unknown_past: UnknownPast::default(),

@@ -172,8 +172,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             host.note_obstacle(clock.now(), from, obstacle);
         }
         if clock.now() >= look_at {
-            let records = host.state().replica.log().len() as u64;
-            host.set_log_records_fit(memory.log_records_max(records));
+            host.set_log_records_fit(memory.log_records_max(&host.state().replica));
             look_at = clock.now() + MEMORY_LOOK_EVERY;
         }
         host.take(clock.now(), Input::Tick)?;

@@ -259,6 +259,10 @@ pub enum DropReason {
     NoSpace,
     /// An update came, and the log is full of records that an absent peer lacks.
     LogFull,
+    /// A client offered a request that is larger than `value_bytes_max` allows.
+    TooLarge,
+    /// A long message was dropped, because too many others are in transfer or wait.
+    TransfersFull,
     /// The system did not take a datagram that was to be sent: no route, no buffer, a filter.
     NotSent,
     /// The system reported an error where a datagram was awaited.
@@ -284,6 +288,8 @@ impl DropReason {
             Self::Starting => "recovering",
             Self::NoSpace => "the disk is full",
             Self::LogFull => "the log is full",
+            Self::TooLarge => "request_too_large",
+            Self::TransfersFull => "transfers_full",
             Self::NotSent => "send failed",
             Self::NotReceived => "the system failed to receive",
             Self::Unconfirmed => "unconfirmed_peer",

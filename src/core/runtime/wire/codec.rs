@@ -5,6 +5,7 @@
 
 use crate::runtime::wire::earlier::{Earlier, earlier};
 pub(in crate::runtime) use crate::runtime::wire::error::{DecodeError, EncodeError};
+use crate::runtime::wire::nesting;
 use crate::{
     FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, ServiceTypes,
     Timestamp, Update,
@@ -150,11 +151,6 @@ impl Writer {
         }
     }
 
-    /// How many bytes were put so far.
-    pub fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
     pub fn finish(self) -> Result<Vec<u8>, EncodeError> {
         assert!(!self.left_out, "a number of ordered updates was left out: use `with_order`");
         if self.failed { Err(EncodeError::Service) } else { Ok(self.bytes) }
@@ -172,11 +168,20 @@ pub(in crate::runtime) struct Reader<'a> {
     is_changed: bool,
     /// Whether each timestamp has the number of ordered updates.
     ordered: bool,
+    /// Bytes of the stack that decoding an operation or a query may use.
+    stack_bytes_max: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(rest: &'a [u8], group: Group) -> Self {
-        Self { rest, group, types: None, is_changed: false, ordered: false }
+        let stack_bytes_max = usize::MAX;
+        Self { rest, group, types: None, is_changed: false, ordered: false, stack_bytes_max }
+    }
+
+    /// Refuses deeply nested data from here on. This is only for requests, because a record that one replica
+    /// has accepted must be readable everywhere.
+    pub fn limit_nesting(&mut self) {
+        self.stack_bytes_max = nesting::REQUEST_STACK_BYTES_MAX;
     }
 
     /// The members of the cluster.
@@ -215,16 +220,18 @@ impl<'a> Reader<'a> {
 
     /// An operation, also of an earlier version of the service.
     pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
-        let Some(earlier) = self.earlier::<S>()? else { return self.take() };
-        let (op, rest) = (earlier.op)(self.rest).ok_or(DecodeError::Malformed)?;
+        let Some(earlier) = self.earlier::<S>()? else { return self.nested() };
+        let (op, rest) =
+            (earlier.op)(self.rest, self.stack_bytes_max).ok_or(DecodeError::Malformed)?;
         self.rest = rest;
         Ok(op)
     }
 
     /// The same of a query.
     pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
-        let Some(earlier) = self.earlier::<S>()? else { return self.take() };
-        let (query, rest) = (earlier.query)(self.rest).ok_or(DecodeError::ServiceVersion)?;
+        let Some(earlier) = self.earlier::<S>()? else { return self.nested() };
+        let (query, rest) =
+            (earlier.query)(self.rest, self.stack_bytes_max).ok_or(DecodeError::ServiceVersion)?;
         self.rest = rest;
         Ok(query)
     }
@@ -240,6 +247,13 @@ impl<'a> Reader<'a> {
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
         let (value, rest) =
             postcard::take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(value)
+    }
+
+    fn nested<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let (value, rest) =
+            nesting::take(self.rest, self.stack_bytes_max).ok_or(DecodeError::Malformed)?;
         self.rest = rest;
         Ok(value)
     }
@@ -363,12 +377,12 @@ mod tests {
             let update: Update<Store> = Update { id, acknowledged: serial, prev, op };
             let mut out = Writer::default();
             out.update(&update);
-            assert_eq!(update_bytes(&update), Ok(out.len()));
+            assert_eq!(update_bytes(&update), Ok(out.bytes.len()));
             let ts = update.prev.with(ReplicaId(1), 4);
             let record = LogRecord { origin: ReplicaId(1), ts, update };
             let mut out = Writer::default();
             out.record(&record);
-            assert_eq!(record_bytes(&record, false), Ok(out.len()));
+            assert_eq!(record_bytes(&record, false), Ok(out.bytes.len()));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Reads data that an earlier version of a service has written.
 
-use crate::runtime::{HostError, ServiceTypes, host::recover};
+use crate::runtime::{HostError, ServiceTypes, host::recover, wire::nesting};
 use crate::{MigrateFrom, Replica, ReplicaManager, Service};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use std::sync::Arc;
 
-/// Reads the beginning of some bytes. Returns the value and the rest.
-type Read<T> = Arc<dyn for<'a> Fn(&'a [u8]) -> Option<(T, &'a [u8])> + Send + Sync>;
+/// Reads the beginning of some bytes, with at most the given bytes of stack. Returns the value and the rest.
+type Read<T> = Arc<dyn for<'a> Fn(&'a [u8], usize) -> Option<(T, &'a [u8])> + Send + Sync>;
 
 /// Writes an answer. `None`: the earlier version has no such answer.
 type Write<T> = Arc<dyn Fn(&T) -> Option<Vec<u8>> + Send + Sync>;
@@ -30,10 +30,6 @@ pub(crate) struct Earlier<S: Service> {
     pub replica: Recover<S>,
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
-    postcard::take_from_bytes(bytes).ok()
-}
-
 fn write<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     postcard::to_allocvec(value).ok()
 }
@@ -47,8 +43,8 @@ impl<S: Service> Earlier<S> {
         let own = Earlier::<Old> {
             version: Old::VERSION,
             types: crate::runtime::fingerprint::<Old>(),
-            op: Arc::new(read),
-            query: Arc::new(read),
+            op: Arc::new(nesting::take),
+            query: Arc::new(nesting::take),
             answer: Arc::new(write),
             replica: Arc::new(|node, image, batches| recover(node, image, batches)),
         };
@@ -77,9 +73,11 @@ impl<S: Service> Earlier<S> {
         Self {
             version,
             types,
-            op: Arc::new(move |bytes| op(bytes).map(|(op, rest)| (S::migrate_op(op), rest))),
-            query: Arc::new(move |bytes| {
-                let (query, rest) = query(bytes)?;
+            op: Arc::new(move |bytes, stack| {
+                op(bytes, stack).map(|(op, rest)| (S::migrate_op(op), rest))
+            }),
+            query: Arc::new(move |bytes, stack| {
+                let (query, rest) = query(bytes, stack)?;
                 Some((S::migrate_query(query)?, rest))
             }),
             answer: Arc::new(move |new| answer(&S::migrate_answer(new.clone())?)),

@@ -43,8 +43,6 @@ pub enum DecodeError {
     Table,
     /// An update that acknowledges itself or later requests.
     Acknowledged,
-    /// An update that no gossip could carry.
-    Unsendable,
 }
 
 impl DecodeError {
@@ -67,7 +65,6 @@ impl DecodeError {
             Self::Order => "records out of order",
             Self::Table => "a table of another size",
             Self::Acknowledged => "acknowledges the future",
-            Self::Unsendable => "an update too large to gossip",
         }
     }
 }

@@ -4,6 +4,8 @@ pub(in crate::runtime) mod codec;
 mod compact;
 pub(in crate::runtime) mod earlier;
 pub(in crate::runtime) mod error;
+pub(in crate::runtime) mod long;
+mod nesting;
 mod packet;
 pub(in crate::runtime) mod payload;
 pub(in crate::runtime) mod pieces;
@@ -11,16 +13,22 @@ pub(in crate::runtime) mod sequencing;
 mod shape;
 mod status;
 pub(in crate::runtime) mod status_payload;
+#[cfg(test)]
+mod tests;
+pub(in crate::runtime) mod transfers;
 pub(in crate::runtime) mod versions;
 
 pub use codec::COUNT_MAX;
 pub(crate) use earlier::Earlier;
 pub use error::{DecodeError, EncodeError};
+pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use packet::*;
+pub use payload::Direction;
 pub use pieces::{
     COPY_ASK_EVERY, COPY_ASK_EVERY_MAX, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
-    COPY_PART_BYTES, COPY_PARTS, COPY_RANGES_MAX, COPY_TRIES_MAX,
+    COPY_PART_BYTES, COPY_TRIES_MAX, Wanted,
 };
 pub use shape::{ServiceTypes, fingerprint};
 pub use status::*;
+pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};
 pub use versions::{SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};

@@ -7,18 +7,20 @@
 
 use crate::Hashable;
 use crate::runtime::{
-    COPY_DIGEST_BYTES, ClusterId, EncodeError, MARK_BYTES, Mark, Rejection, Status,
-    wire::codec::{DecodeError, Reader, Writer, record_bytes, update_bytes},
+    COPY_DIGEST_BYTES, ClusterId, EncodeError, MARK_BYTES, MESSAGE_BYTES_MAX, Mark, Rejection,
+    Status, Transfer, Wanted,
+    wire::codec::{DecodeError, Reader, Writer, record_bytes},
     wire::earlier::earlier,
+    wire::long::check_length,
     wire::payload::{self, Direction, direction},
     wire::versions::{service_version, version_byte},
 };
 use crate::{
     FrontEndId, GOSSIP_ANSWER_MAX, Gossip, Group, LogRecord, Message, ReplicaId, RequestId, Sender,
-    Service, ServiceTypes, Timestamp, Update,
+    Service, ServiceTypes, Timestamp,
 };
 use derive_where::derive_where;
-use std::net::SocketAddr;
+use std::{cell::Cell, net::SocketAddr};
 
 /// The longest datagram that is sent or accepted: fits every path without fragmentation.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
@@ -29,9 +31,6 @@ pub const GOSSIP_FRAGMENTS_MAX: usize = 64;
 
 /// Records of one gossip message that are looked at. Bounds the work of cutting.
 pub const GOSSIP_RECORDS_MAX: usize = GOSSIP_ANSWER_MAX;
-
-/// Into how many datagrams an answer is cut at most.
-pub const ANSWER_PARTS_MAX: u16 = 64;
 
 /// Replicas whose lag a status tells, so that it fits a datagram.
 pub const LAGS_MAX: u16 = 64;
@@ -52,9 +51,6 @@ const HAS_ORDER: u8 = 2;
 /// Bytes of the fingerprint of the sender's types.
 const TYPES_BYTES: usize = 4;
 
-/// Room for all of an answer's part but its bytes: header, identity, part numbers, length.
-const PART_OVERHEAD: usize = 100;
-
 /// The content of a datagram: a message of the protocol or of the runtime.
 #[expect(clippy::large_enum_variant, reason = "each is decoded, handled and dropped at once")]
 #[derive(Clone, Debug, PartialEq)]
@@ -62,9 +58,9 @@ const PART_OVERHEAD: usize = 100;
 pub enum Packet<S: Service> {
     /// One of the protocol's.
     Message(Message<S>),
-    /// A piece of an answer that is too long for one datagram.
-    AnswerPart(AnswerPart),
-    /// An answer is too long for [`ANSWER_PARTS_MAX`] datagrams.
+    /// A datagram of the transfer of a message that is too long for one datagram.
+    Transfer(Direction, Transfer),
+    /// An answer is longer than [`Codec::answer_bytes_max`].
     AnswerTooLarge {
         /// The query.
         id: RequestId,
@@ -87,22 +83,12 @@ pub enum Packet<S: Service> {
         /// The updates that it has.
         replica_ts: Timestamp,
     },
-    /// A newcomer asks for a piece of a copy of the whole replica.
-    CopyRequest {
-        /// Of which image, by its digest; zeros if it has none yet.
-        digest: [u8; COPY_DIGEST_BYTES],
-        /// From which byte on.
-        offset: u64,
-    },
+    /// A newcomer asks for pieces of a copy of the whole replica.
+    CopyRequest(Wanted),
     /// A piece of a copy.
     CopyPart(CopyPart),
-    /// A client asks for pieces of a backup, as a newcomer asks for a copy.
-    BackupRequest {
-        /// Of which image, by its digest; zeros if it has none yet.
-        digest: [u8; COPY_DIGEST_BYTES],
-        /// From which byte on. The end: it has all, and the image is not needed any more.
-        offset: u64,
-    },
+    /// A client asks for pieces of a backup. A request for no pieces frees the image.
+    BackupRequest(Wanted),
     /// A piece of a backup.
     BackupPart(CopyPart),
     /// A replica of a restored cluster says how it begins.
@@ -138,7 +124,7 @@ pub struct Proposal {
     pub asks: bool,
 }
 
-/// A piece of a copy of a replica.
+/// A piece of a copy of a replica, or of a long message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CopyPart {
     /// Of which image.
@@ -147,23 +133,6 @@ pub struct CopyPart {
     pub total: u64,
     /// Where the piece begins.
     pub offset: u64,
-    /// No further one comes unless it is asked for.
-    pub last: bool,
-    /// The piece.
-    pub bytes: Vec<u8>,
-}
-
-/// A piece of an answer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct AnswerPart {
-    /// The query.
-    pub id: RequestId,
-    /// The updates in the answer.
-    pub ts: Timestamp,
-    /// Which piece, from zero.
-    pub part: u16,
-    /// Of how many.
-    pub parts: u16,
     /// The piece.
     pub bytes: Vec<u8>,
 }
@@ -181,26 +150,38 @@ pub struct Codec {
     pub(in crate::runtime) types: u32,
     /// Records that one datagram of gossip carries at most.
     pub(in crate::runtime) records_max: usize,
+    /// The size of the largest value, from which the limits of requests and answers follow.
+    pub(in crate::runtime) value_bytes_max: usize,
     /// The sender's data directory and process, at the end of datagrams between replicas.
     pub(in crate::runtime) mark: Mark,
 }
 
 impl Codec {
-    /// The datagrams that carry a message: one, or as many as a long one takes.
+    /// Encodes a message, and cuts gossip into fragments. A result that is longer than
+    /// [`DATAGRAM_BYTES_MAX`] needs a [`Transfer`].
     pub fn datagrams<S: Service>(
         &self,
         sender: Sender,
         message: &Message<S>,
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
         match message {
-            Message::Gossip(gossip) => self.gossip(sender, gossip),
+            Message::Gossip(gossip) => self.gossip(sender, gossip, None),
             Message::QueryReply { id, ts, answer } => self.answer::<S>(sender, *id, ts, answer),
-            message => Ok(vec![self.encode(sender, &Packet::Message(message.clone()))?]),
+            message => Ok(vec![self.encode_long(sender, &Packet::Message(message.clone()))?]),
         }
     }
 
     /// One datagram.
     pub fn encode<S: Service>(
+        &self,
+        sender: Sender,
+        packet: &Packet<S>,
+    ) -> Result<Vec<u8>, EncodeError> {
+        within(self.encode_long(sender, packet)?, DATAGRAM_BYTES_MAX)
+    }
+
+    /// Encodes a packet of up to [`MESSAGE_BYTES_MAX`] bytes.
+    pub fn encode_long<S: Service>(
         &self,
         sender: Sender,
         packet: &Packet<S>,
@@ -217,7 +198,7 @@ impl Codec {
         if direction == Some(Direction::BetweenReplicas) {
             out.raw(&self.mark.bytes());
         }
-        within(out.finish()?)
+        within(out.finish()?, MESSAGE_BYTES_MAX)
     }
 
     /// Writes everything before the payload. `ordered`: timestamps have the number of ordered updates.
@@ -250,7 +231,6 @@ impl Codec {
             self.header(out, sender, (payload::KIND_ANSWER, ordered), version);
             out.request_id(id).timestamp(ts);
         });
-        let start = out.len();
         if version == S::VERSION {
             out.put(answer);
         } else {
@@ -258,47 +238,44 @@ impl Codec {
             out.raw(&written.ok_or(EncodeError::Service)?);
         }
         let whole = out.finish()?;
-        if whole.len() <= DATAGRAM_BYTES_MAX {
+        if whole.len() <= self.answer_bytes_max() {
             return Ok(vec![whole]);
         }
-        let answer = &whole[start..];
-        let piece = DATAGRAM_BYTES_MAX - PART_OVERHEAD - self.timestamp_bytes_max();
-        let pieces: Vec<_> = answer.chunks(piece).collect();
-        if pieces.len() > ANSWER_PARTS_MAX.into() {
-            let bytes = answer.len() as u64;
-            return Ok(vec![self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })?]);
-        }
-        let parts = pieces.len() as u16;
-        let datagram = |(part, bytes): (usize, &&[u8])| {
-            let (part, bytes) = (part as u16, bytes.to_vec());
-            let part = AnswerPart { id, ts: ts.clone(), part, parts, bytes };
-            let (mut out, part) = (Writer::default(), Packet::<S>::AnswerPart(part));
-            out.with_order(|out, ordered| {
-                self.header(out, sender, (payload::KIND_ANSWER_PART, ordered), version);
-                payload::write(out, &part);
-            });
-            within(out.finish()?)
-        };
-        pieces.iter().enumerate().map(datagram).collect()
+        let bytes = whole.len() as u64;
+        Ok(vec![self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })?])
     }
 
-    fn gossip<S: Service>(
+    /// Encodes gossip. A long message omits the records in `held`, which the receiver has reported.
+    pub(in crate::runtime) fn gossip<S: Service>(
         &self,
         sender: Sender,
-        gossip: &Gossip<S>,
+        whole: &Gossip<S>,
+        held: Option<&Timestamp>,
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
-        let room = DATAGRAM_BYTES_MAX.saturating_sub(self.gossip_overhead(gossip.table.len()));
-        let log: Vec<_> = gossip.log.iter().take(GOSSIP_RECORDS_MAX).cloned().collect();
-        let (ts, table) = (gossip.ts.clone(), gossip.table.clone());
-        let gossip = Gossip { log, ts, table, ..*gossip };
+        let room = DATAGRAM_BYTES_MAX.saturating_sub(self.gossip_overhead(whole.table.len()));
+        let beyond = |held: Option<&Timestamp>| {
+            let new =
+                whole.log.iter().filter(|r| held.is_none_or(|ts| r.key().seq > ts.get(r.origin)));
+            let mut log = Vec::with_capacity(whole.log.len().min(GOSSIP_RECORDS_MAX));
+            log.extend(new.take(GOSSIP_RECORDS_MAX).cloned());
+            Gossip { log, ts: whole.ts.clone(), table: whole.table.clone(), ..*whole }
+        };
+        let (gossip, longest) = (beyond(None), Cell::new(0));
         // One more than that many would be too large together.
         let least = room / self.records_max.saturating_add(1) + 1;
         let stamps =
             gossip.table.iter().chain([&gossip.ts]).chain(gossip.log.iter().map(|r| &r.ts));
         let has_order = stamps.into_iter().any(|ts| ts.ordered() > 0);
         // One that cannot be encoded has no size, and is refused when it is written.
-        let size = |record: &LogRecord<S>| record_bytes(record, has_order).unwrap_or(0).max(least);
+        let size = |record: &LogRecord<S>| {
+            let bytes = record_bytes(record, has_order).unwrap_or(0);
+            longest.set(bytes.max(longest.get()));
+            bytes.max(least)
+        };
         let cut = gossip.fragments(room, size);
+        if longest.get() > room {
+            return Ok(vec![self.long_gossip(sender, beyond(held))?]);
+        }
         // The last fragment is always sent, because it alone contains the complete timestamp and requests
         // the acknowledgement.
         let last = cut.len().saturating_sub(1);
@@ -306,16 +283,6 @@ impl Codec {
         let kept = kept.filter(|(i, _)| *i < GOSSIP_FRAGMENTS_MAX - 1 || *i == last);
         kept.map(|(_, fragment)| self.encode(sender, &Packet::Message(Message::Gossip(fragment))))
             .collect()
-    }
-
-    /// Can this update get into every log? One that no gossip could carry must not get into any. (The
-    /// runtime's replicas do not relay tables, so there is room for none.)
-    pub fn admit<S: Service>(&self, update: &Update<S>) -> Result<(), EncodeError> {
-        // The rest of a record: origin, its number, the front end; each at its longest.
-        let bytes = update_bytes(update)? + 3 + 10 + 10;
-        let overhead = self.gossip_overhead(0);
-        let limit = DATAGRAM_BYTES_MAX.saturating_sub(overhead);
-        if bytes <= limit { Ok(()) } else { Err(EncodeError::TooLarge { bytes, limit }) }
     }
 
     fn timestamp_bytes_max(&self) -> usize {
@@ -332,6 +299,14 @@ impl Codec {
         if bytes.len() > DATAGRAM_BYTES_MAX {
             return Err(DecodeError::TooLong);
         }
+        self.decode_long(bytes)
+    }
+
+    /// Reads a packet of any length. Never panics, and allocates in proportion to it.
+    pub fn decode_long<S: Service>(
+        &self,
+        bytes: &[u8],
+    ) -> Result<(Sender, Packet<S>), DecodeError> {
         let mut reader = Reader::new(bytes, self.group);
         if reader.array()? != MAGIC {
             return Err(DecodeError::Magic);
@@ -361,6 +336,9 @@ impl Codec {
             return Err(DecodeError::Types { theirs, ours });
         }
         reader.of_types(theirs, is_changed);
+        if direction == Some(Direction::ToReplica) {
+            reader.limit_nesting();
+        }
         let packet = payload::read(self, &mut reader, sender, kind)?;
         reader.end()?;
         Ok((sender, packet))
@@ -380,16 +358,12 @@ impl Codec {
         }
     }
 
-    /// Reads an answer that came in pieces.
-    pub fn decode_answer<S: Service>(&self, bytes: &[u8]) -> Result<S::Answer, DecodeError> {
-        let mut reader = Reader::new(bytes, self.group);
-        let answer = reader.take()?;
-        reader.end()?;
-        Ok(answer)
+    /// Reads only the sender of an encoded packet.
+    pub(in crate::runtime) fn sender_of(&self, bytes: &[u8]) -> Result<Sender, DecodeError> {
+        self.sender(&mut Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default(), self.group))
     }
 }
 
-fn within(datagram: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
-    let (bytes, limit) = (datagram.len(), DATAGRAM_BYTES_MAX);
-    if bytes <= limit { Ok(datagram) } else { Err(EncodeError::TooLarge { bytes, limit }) }
+fn within(bytes: Vec<u8>, limit: usize) -> Result<Vec<u8>, EncodeError> {
+    check_length(bytes.len(), limit).map(|()| bytes)
 }

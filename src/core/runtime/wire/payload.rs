@@ -1,7 +1,8 @@
 //! The content of a datagram after its header, for each kind.
 
 use crate::runtime::{
-    ANSWER_PARTS_MAX, AnswerPart, COPY_BYTES_MAX, Codec, CopyPart, Packet, Proposal,
+    COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX,
+    Packet, Proposal, Transfer, TransferOffer,
     wire::codec::{DecodeError, Reader, Writer},
     wire::status_payload::{read_status, write_status},
     wire::{compact, sequencing},
@@ -17,7 +18,7 @@ const KIND_REFUSED: u8 = 4;
 const KIND_GOSSIP: u8 = 5;
 const KIND_PULL: u8 = 6;
 const KIND_TELL: u8 = 7;
-pub(in crate::runtime) const KIND_ANSWER_PART: u8 = 8;
+const KIND_TRANSFER_TO_CLIENT: u8 = 8;
 const KIND_ANSWER_TOO_LARGE: u8 = 9;
 const KIND_STATUS_REQUEST: u8 = 10;
 const KIND_STATUS: u8 = 11;
@@ -32,13 +33,18 @@ const KIND_BACKUP_REQUEST: u8 = 19;
 const KIND_BACKUP_PART: u8 = 20;
 const KIND_SEQUENCING: u8 = 21;
 const KIND_DECIDED: u8 = 22;
-const KIND_LAST: u8 = KIND_DECIDED;
+const KIND_TRANSFER_TO_REPLICA: u8 = 23;
+const KIND_TRANSFER_TO_PEER: u8 = 24;
+const KIND_LAST: u8 = KIND_TRANSFER_TO_PEER;
 
-/// The sender and receiver of a kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Direction {
+/// The sender and the receiver of a datagram. They decide which key seals it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// From a replica to a peer.
     BetweenReplicas,
+    /// From a client to a replica.
     ToReplica,
+    /// From a replica to a client.
     ToClient,
 }
 
@@ -53,6 +59,8 @@ pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
         }
+        KIND_TRANSFER_TO_PEER => Some(Direction::BetweenReplicas),
+        KIND_TRANSFER_TO_REPLICA => Some(Direction::ToReplica),
         0..=KIND_LAST => Some(Direction::ToClient),
         _ => None,
     }
@@ -70,7 +78,9 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Message(Message::Pull { .. }) => KIND_PULL,
         Packet::Message(Message::Tell { .. }) => KIND_TELL,
         Packet::Message(Message::Sequencing(_)) => KIND_SEQUENCING,
-        Packet::AnswerPart(_) => KIND_ANSWER_PART,
+        Packet::Transfer(Direction::ToClient, _) => KIND_TRANSFER_TO_CLIENT,
+        Packet::Transfer(Direction::ToReplica, _) => KIND_TRANSFER_TO_REPLICA,
+        Packet::Transfer(Direction::BetweenReplicas, _) => KIND_TRANSFER_TO_PEER,
         Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
         // It is never sent. A request with data of another version of the service is read as this.
         Packet::OtherVersion { .. } => KIND_QUERY,
@@ -78,9 +88,9 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Status(_) => KIND_STATUS,
         Packet::Joining { .. } => KIND_JOINING,
         Packet::Known { .. } => KIND_KNOWN,
-        Packet::CopyRequest { .. } => KIND_COPY_REQUEST,
+        Packet::CopyRequest(_) => KIND_COPY_REQUEST,
         Packet::CopyPart(_) => KIND_COPY_PART,
-        Packet::BackupRequest { .. } => KIND_BACKUP_REQUEST,
+        Packet::BackupRequest(_) => KIND_BACKUP_REQUEST,
         Packet::BackupPart(_) => KIND_BACKUP_PART,
         Packet::Restored(_) => KIND_RESTORED,
         Packet::Replaced => KIND_REPLACED,
@@ -92,16 +102,16 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
 pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
     match packet {
         Packet::Message(message) => message.kind(),
-        Packet::AnswerPart(_) => "answer part",
+        Packet::Transfer(..) => "transfer",
         Packet::AnswerTooLarge { .. } => "answer too large",
         Packet::OtherVersion { .. } => "request of another version",
         Packet::StatusRequest => "status request",
         Packet::Status(_) => "status",
         Packet::Joining { .. } => "joining",
         Packet::Known { .. } => "known",
-        Packet::CopyRequest { .. } => "copy request",
+        Packet::CopyRequest(_) => "copy request",
         Packet::CopyPart(_) => "copy part",
-        Packet::BackupRequest { .. } => "backup request",
+        Packet::BackupRequest(_) => "backup request",
         Packet::BackupPart(_) => "backup part",
         Packet::Restored(_) => "restored",
         Packet::Replaced => "replaced",
@@ -126,7 +136,6 @@ pub(in crate::runtime) fn read<S: Service>(
                 }
                 update => update?,
             };
-            codec.admit(&update).map_err(|_| DecodeError::Unsendable)?;
             Message::Update(update)
         }
         (KIND_QUERY, Sender::FrontEnd(front_end)) => {
@@ -163,8 +172,10 @@ pub(in crate::runtime) fn read<S: Service>(
         (KIND_GOSSIP, Sender::Replica(_)) => Message::Gossip(read_gossip(codec, reader)?),
         (KIND_SEQUENCING, Sender::Replica(_)) => Message::Sequencing(sequencing::read(reader)?),
         (KIND_PULL, Sender::Replica(_)) => Message::Pull { replica_ts: reader.timestamp()? },
-        (KIND_ANSWER_PART, Sender::Replica(_)) => {
-            return read_part(reader).map(Packet::AnswerPart);
+        (KIND_TRANSFER_TO_CLIENT | KIND_TRANSFER_TO_PEER, Sender::Replica(_))
+        | (KIND_TRANSFER_TO_REPLICA, Sender::FrontEnd(_)) => {
+            let direction = direction(kind).ok_or(DecodeError::Kind)?;
+            return Ok(Packet::Transfer(direction, read_transfer(reader)?));
         }
         (KIND_ANSWER_TOO_LARGE, Sender::Replica(_)) => {
             let (id, bytes) = (reader.request_id()?, reader.take()?);
@@ -180,13 +191,11 @@ pub(in crate::runtime) fn read<S: Service>(
             return Ok(Packet::Known { replica_ts, newest });
         }
         (KIND_COPY_REQUEST, Sender::Replica(_)) => {
-            let (digest, offset) = (reader.array()?, reader.count()?);
-            return Ok(Packet::CopyRequest { digest, offset });
+            return Ok(Packet::CopyRequest(reader.take()?));
         }
         (KIND_COPY_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::CopyPart),
         (KIND_BACKUP_REQUEST, Sender::FrontEnd(_)) => {
-            let (digest, offset) = (reader.array()?, reader.count()?);
-            return Ok(Packet::BackupRequest { digest, offset });
+            return Ok(Packet::BackupRequest(reader.take()?));
         }
         (KIND_BACKUP_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::BackupPart),
         (KIND_RESTORED, Sender::Replica(_)) => {
@@ -244,9 +253,7 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::Message(Message::Gossip(gossip)) => write_gossip(out, gossip),
         Packet::Message(Message::Pull { replica_ts }) => out.timestamp(replica_ts),
         Packet::Message(Message::Tell { ts, body }) => out.timestamp(ts).raw(body),
-        Packet::AnswerPart(AnswerPart { id, ts, part, parts, bytes }) => {
-            out.request_id(*id).timestamp(ts).put(part).put(parts).raw(bytes)
-        }
+        Packet::Transfer(_, transfer) => write_transfer(out, transfer),
         Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
         Packet::StatusRequest => out,
         Packet::OtherVersion { .. } => out,
@@ -259,16 +266,11 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
                 None => out,
             }
         }
-        Packet::CopyRequest { digest, offset } | Packet::BackupRequest { digest, offset } => {
-            out.raw(digest).put(offset)
-        }
+        Packet::CopyRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
         Packet::Restored(Proposal { backup, start, agreed, asks }) => {
             out.put(backup).put(start).put(agreed).put(asks)
         }
-        Packet::CopyPart(part) | Packet::BackupPart(part) => {
-            let CopyPart { digest, total, offset, last, bytes } = part;
-            out.raw(digest).put(total).put(offset).put(last).put(bytes)
-        }
+        Packet::CopyPart(part) | Packet::BackupPart(part) => write_copy(out, part),
         Packet::Replaced => out,
         Packet::Rejected { why, other } => out.put(why).put(other),
     };
@@ -283,20 +285,46 @@ fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a 
     compact::write_records(out, log)
 }
 
-fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
-    let (digest, total, offset) = (reader.array()?, reader.count()?, reader.count()?);
-    let (last, bytes): (_, Vec<u8>) = (reader.take()?, reader.take()?);
-    if total > COPY_BYTES_MAX || offset > total || bytes.len() as u64 > total - offset {
-        return Err(DecodeError::Count);
-    }
-    Ok(CopyPart { digest, total, offset, last, bytes })
+fn write_copy<'a>(out: &'a mut Writer, part: &CopyPart) -> &'a mut Writer {
+    let CopyPart { digest, total, offset, bytes } = part;
+    out.raw(digest).put(total).put(offset).put(&(bytes.len() as u64)).raw(bytes)
 }
 
-fn read_part(reader: &mut Reader<'_>) -> Result<AnswerPart, DecodeError> {
-    let (id, ts) = (reader.request_id()?, reader.timestamp()?);
-    let (part, parts): (u16, u16) = (reader.take()?, reader.take()?);
-    if parts > ANSWER_PARTS_MAX || part >= parts {
+fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
+    let (digest, total, offset) = (reader.array()?, reader.count()?, reader.count()?);
+    let (length, bytes) = (reader.count()?, reader.remainder());
+    if length != bytes.len() as u64 || bytes.len() > COPY_PART_BYTES {
+        return Err(DecodeError::Malformed);
+    }
+    if total > COPY_BYTES_MAX || offset + length > total {
         return Err(DecodeError::Count);
     }
-    Ok(AnswerPart { id, ts, part, parts, bytes: reader.remainder().to_vec() })
+    Ok(CopyPart { digest, total, offset, bytes: bytes.to_vec() })
+}
+
+fn write_transfer<'a>(out: &'a mut Writer, transfer: &Transfer) -> &'a mut Writer {
+    match transfer {
+        Transfer::Offer(offer) => out.put(&0u8).put(offer),
+        Transfer::Request(wanted) => out.put(&1u8).put(wanted),
+        Transfer::Piece(piece) => write_copy(out.put(&2u8), piece),
+        Transfer::End(digest) => out.put(&3u8).raw(digest),
+    }
+}
+
+fn read_transfer(reader: &mut Reader<'_>) -> Result<Transfer, DecodeError> {
+    match reader.take::<u8>()? {
+        0 => {
+            let offer: TransferOffer = reader.take()?;
+            // Every datagram of a transfer is shorter, so transfers cannot be nested.
+            let lengths = DATAGRAM_BYTES_MAX as u64 + 1..=MESSAGE_BYTES_MAX as u64;
+            lengths
+                .contains(&offer.total)
+                .then_some(Transfer::Offer(offer))
+                .ok_or(DecodeError::Count)
+        }
+        1 => reader.take().map(Transfer::Request),
+        2 => read_copy(reader).map(Transfer::Piece),
+        3 => reader.array().map(Transfer::End),
+        _ => Err(DecodeError::Malformed),
+    }
 }

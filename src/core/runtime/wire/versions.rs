@@ -3,7 +3,7 @@
 //! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
 //! service's version, from which a program of a near version infers the whole number.
 
-use crate::runtime::{ClusterId, Codec, Mark, fingerprint};
+use crate::runtime::{ClusterId, Codec, Mark, VALUE_BYTES_DEFAULT, fingerprint};
 use crate::{Group, Service};
 
 /// The version of the wire format. Datagrams of other versions are dropped and counted.
@@ -19,7 +19,8 @@ impl Codec {
     /// Reads and writes the datagrams of a cluster.
     pub const fn new(cluster: ClusterId, group: Group) -> Self {
         let (records_max, mark) = (usize::MAX, Mark { directory: 0, run: 0 });
-        Self { cluster, group, service_version: None, types: 0, records_max, mark }
+        let value_bytes_max = VALUE_BYTES_DEFAULT;
+        Self { cluster, group, value_bytes_max, service_version: None, types: 0, records_max, mark }
     }
 
     /// Marks datagrams with the types of this service, so that replicas with other types refuse them.

@@ -1,0 +1,107 @@
+//! Tests of transfers over a network that loses and repeats pieces.
+
+use super::{
+    pieces::{Given, Pieces},
+    transfers::{Progress, Transfers},
+    *,
+};
+use crate::{ReplicaId, Sender};
+use std::{collections::VecDeque, time::Duration};
+
+const START: Duration = Duration::ZERO;
+const TRIP: Duration = Duration::from_millis(20);
+const PEER: Sender = Sender::Replica(ReplicaId(1));
+
+fn image(length: usize) -> Vec<u8> {
+    (0..length).map(|i| (i / 7) as u8).collect()
+}
+
+/// Transfers an image. The `n`-th piece that is sent arrives `arrivals(n)` times. Returns the duration and
+/// the number of sent pieces.
+fn fetch(length: usize, arrivals: fn(usize) -> usize) -> (Duration, usize) {
+    let mut given = Given::new(image(length), START);
+    let (mut pieces, mut flying, mut now, mut sent) =
+        (Pieces::default(), VecDeque::new(), START, 0);
+    loop {
+        assert!(sent < 100_000 && !pieces.is_hopeless(), "the transfer makes no progress");
+        while let Some(wanted) = pieces.ask(now) {
+            for part in given.answer(now, wanted) {
+                flying.extend(vec![(now + TRIP, part); arrivals(sent)]);
+                sent += 1;
+            }
+        }
+        now = flying.front().map_or(Duration::MAX, |(at, _)| *at).min(pieces.ask_at());
+        while let Some((_, part)) = flying.pop_front_if(|(at, _)| *at <= now) {
+            if let Some(image) = pieces.take(now, &part) {
+                assert!(given.holds(&image));
+                return (now, sent);
+            }
+        }
+    }
+}
+
+#[test]
+fn image_arrives_although_pieces_are_lost_and_repeated() {
+    for length in [1, COPY_PART_BYTES, 64 * COPY_PART_BYTES, 300_001] {
+        fetch(length, |n| n % 3);
+    }
+}
+
+#[test]
+fn window_grows_without_loss() {
+    assert_eq!(fetch(1_000 * COPY_PART_BYTES, |_| 1), (TRIP * 7, 1_000));
+}
+
+#[test]
+fn only_lost_pieces_are_sent_again() {
+    let (_, sent) = fetch(200 * COPY_PART_BYTES, |n| usize::from(![3, 5, 150].contains(&n)));
+
+    assert_eq!(sent, 203);
+}
+
+#[test]
+fn loss_narrows_the_window() {
+    let mut pieces = Pieces::of([1; COPY_DIGEST_BYTES], 1 << 20);
+
+    let requests = [0, 1, 2].map(|n| pieces.ask(COPY_ASK_EVERY_MAX * n).unwrap());
+
+    assert_eq!(requests.map(|wanted| wanted.mask.count_ones()), [40, 20, 16]);
+}
+
+#[test]
+fn repeated_message_continues_its_transfer() {
+    let (mut sender, mut receiver) = (Transfers::default(), Transfers::default());
+    let carry = |from: &mut Transfers, to: &mut Transfers| -> Vec<_> {
+        from.poll(START).into_iter().map(|(_, sent)| to.take(START, PEER, sent)).collect()
+    };
+
+    let mut arrived = Vec::new();
+    for _ in 0..2 {
+        sender.send(START, PEER, Topic::Vote, image(1_500));
+        arrived.extend(carry(&mut sender, &mut receiver));
+    }
+    for _ in 0..2 {
+        carry(&mut receiver, &mut sender);
+        arrived.extend(carry(&mut sender, &mut receiver));
+    }
+
+    let advanced = || Progress::Advanced(Topic::Vote);
+    assert_eq!(arrived, [advanced(), Progress::None, advanced(), Progress::Complete(image(1_500))]);
+    assert!(sender.is_idle() && receiver.is_idle());
+}
+
+#[test]
+fn abandoned_offers_hold_limited_room_for_limited_time() {
+    let mut transfers = Transfers::default();
+    let mut is_taken = |(n, now)| {
+        let (digest, total) = ([n; COPY_DIGEST_BYTES], TRANSFERS_BYTES_MAX / 2);
+        let offer = TransferOffer { digest, total, topic: Topic::Gossip, is_eager: false };
+        transfers.take(now, PEER, Transfer::Offer(offer)) != Progress::NoRoom
+    };
+
+    let taken = [(1, START), (2, START), (3, START), (3, COPY_KEEP / 2)].map(&mut is_taken);
+    transfers.poll(COPY_KEEP * 2);
+
+    assert_eq!(taken, [true, true, false, true]);
+    assert!(transfers.is_idle());
+}
