@@ -176,6 +176,28 @@ fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
     assert_eq!(late.query(()).unwrap(), 5);
 }
 
+#[test]
+fn revoking_a_name_excludes_only_that_client() {
+    let cluster = Cluster::start();
+    let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
+        let file = cluster.directory.path().join(name);
+        assert!(cluster.keys(&["keys", "issue"], &[name, file.to_str().unwrap()]).status.success());
+        cluster.client_with(Some(file), PATIENCE)
+    });
+    cluster.reload();
+    alice.update(1).unwrap();
+
+    let revoked = cluster.keys(&["keys", "revoke"], &["alice"]);
+    cluster.reload();
+
+    assert_eq!(revoked.stdout, b"key 3 (client alice, from key 2, revoked)\n");
+    alice.set_timeout(Duration::from_millis(500));
+    wait_until(|| alice.query(()).is_err());
+    bob.merge_token(&alice.token()).unwrap();
+    bob.update(2).unwrap();
+    assert_eq!(bob.query(()).unwrap(), 3);
+}
+
 /// The operator forgot the key ring of rm2 in a rotation.
 #[test]
 fn doctor_names_a_peer_with_an_unknown_key() {

@@ -1,7 +1,7 @@
 //! `chinwag keygen` and `chinwag keys`: the file of pre-shared keys.
 
 use crate::Failure;
-use chinwag::runtime::{Key, KeyRing, KeyUse};
+use chinwag::runtime::{Key, KeyRing, KeyUse, NamedKey};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ pub const ROTATION: &str =
   2  chinwag keys activate RING ID, likewise
   3  chinwag keys remove RING OLD-ID, likewise
 Replicas read the file again on SIGHUP; clients when they start. Clients get what
-`chinwag keys for-clients RING FILE` writes: with the peers' keys they could gossip.";
+`chinwag keys for-clients RING FILE` writes: with the peers' keys they could gossip.
+Clients with named keys need `chinwag keys issue` again between steps 2 and 3.";
 
 /// Options of `chinwag keygen`.
 #[derive(Args)]
@@ -71,6 +72,22 @@ enum Action {
         /// The file to write.
         file: PathBuf,
     },
+    /// Write a key for one client to a file. Replicas accept it when they have read the changed ring.
+    Issue {
+        /// The key ring.
+        ring: PathBuf,
+        /// The name of the client.
+        name: String,
+        /// The file to write.
+        file: PathBuf,
+    },
+    /// Revoke the keys of one client. Replicas refuse them when they have read the changed ring.
+    Revoke {
+        /// The key ring.
+        ring: PathBuf,
+        /// The name of the client.
+        name: String,
+    },
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -114,6 +131,8 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
     | Action::Add { ring: path, .. }
     | Action::Primary { ring: path, .. }
     | Action::Remove { ring: path, .. }
+    | Action::Issue { ring: path, .. }
+    | Action::Revoke { ring: path, .. }
     | Action::ForClients { ring: path, .. }) = &args.action;
     let mut ring = KeyRing::read(path).map_err(Failure::operator)?;
     let problem = |why: String| Failure::operator(format!("{}: {why}", path.display()));
@@ -121,6 +140,7 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
     match &args.action {
         Action::List { .. } => {
             list(ring.keys(), args.json);
+            list_named(ring.named_keys(), args.json);
             return Ok(());
         }
         Action::ForClients { file, .. } => {
@@ -129,6 +149,22 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
                 return Err(problem("there is no client key; `chinwag keys add` makes one".into()));
             }
             return written(&clients, file, args.json, None);
+        }
+        Action::Issue { name, file, .. } => {
+            if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
+                let why =
+                    format!("{}: has the keys of replicas; name another file", file.display());
+                return Err(Failure::operator(why));
+            }
+            let own = ring.issue(name).map_err(problem)?;
+            ring.write(path).map_err(Failure::operator)?;
+            return written(&own, file, args.json, own.keys().first().map(|key| key.id));
+        }
+        Action::Revoke { name, .. } => {
+            ring.revoke(name).map_err(problem)?;
+            ring.write(path).map_err(Failure::operator)?;
+            list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
+            return Ok(());
         }
         Action::Add { used_by, .. } => {
             let used_by = match used_by {
@@ -164,6 +200,15 @@ fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
                 let used_by = key.used_by.to_string();
                 println!("{}", json!({ "id": key.id, "use": used_by, "primary": key.primary }));
             }
+        }
+    }
+}
+
+fn list_named<'a>(keys: impl IntoIterator<Item = &'a NamedKey>, as_json: bool) {
+    for key in keys {
+        match as_json {
+            false => println!("{key:?}"),
+            true => println!("{}", json!(key)),
         }
     }
 }

@@ -248,10 +248,14 @@ impl WithService for LoadCluster<'_> {
         cases(&args.load, name, |load| {
             let socket = udp::client_transport(&addresses).map_err(io)?;
             let mut transport = udp::sealed(&config, Party::Client, socket).map_err(io)?;
-            let first = udp::random_front_end().map_err(io)?.0;
+            let first = udp::random_front_end().map_err(io)?;
+            if transport.begin_session(first) != first {
+                let why = "a named key has one session for each socket: use the shared client key";
+                return Err(Failure::operator(why));
+            }
             let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
             let mut sessions: Sessions<S> =
-                Sessions::new(config.codec(), addresses.clone(), work, first);
+                Sessions::new(config.codec(), addresses.clone(), work, first.0);
             load::drive(&mut transport, &mut sessions, load).map_err(io)
         })
     }

@@ -79,13 +79,14 @@ impl<S: Service> AsyncClient<S> {
             sleep(LOOKUP_POLL).await;
             found.extend(lookups.take());
         }
-        let setup = udp::client_setup(config, name, &found, give_up_after)?;
+        let mut setup = udp::client_setup(config, name, &found, give_up_after)?;
         let is_ipv6 = !setup.replicas.iter().flatten().all(SocketAddr::is_ipv4);
         let socket = match is_ipv6 {
             false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
             true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
         };
-        let transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        let mut transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        setup.front_end = transport.begin_session(setup.front_end);
         let mut core = Session::new(setup, seen);
         core.builds_on_latest = true;
         lookups.is_ipv6 = is_ipv6;
@@ -101,7 +102,10 @@ impl<S: Service> AsyncClient<S> {
     /// `next` is the identifier of its first request, and the following ones count up from there. No other
     /// request may have it, except the same update again: replicas apply that once. An update of the earlier
     /// session that has no reply yet may or may not take effect.
+    ///
+    /// With a named key, the identifiers also depend on the name: see [`Channel::begin_session`].
     pub fn restart(&mut self, next: RequestId) {
+        let next = RequestId { front_end: self.transport.begin_session(next.front_end), ..next };
         self.core.restart(next, self.core.setup.codec.group.zero());
     }
 

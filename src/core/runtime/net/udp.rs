@@ -298,10 +298,11 @@ pub fn connect<S: Service>(
         thread::sleep(LOOKUP_POLL);
         found.extend(lookups.take());
     }
-    let setup = client_setup(config, name, &found, give_up_after)?;
+    let mut setup = client_setup(config, name, &found, give_up_after)?;
     let transport = client_transport(setup.replicas.iter().flatten())?;
     lookups.is_ipv6 = transport.local_addr()?.is_ipv6();
-    let transport = sealed(config, Party::Client, transport)?;
+    let mut transport = sealed(config, Party::Client, transport)?;
+    setup.front_end = transport.begin_session(setup.front_end);
     let mut client = Client::resume(setup, seen, transport, clock);
     client.build_on_latest(true);
     client.continue_lookups(lookups, found);

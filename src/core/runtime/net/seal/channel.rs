@@ -1,6 +1,7 @@
 //! A transport whose datagrams are sealed, if there are keys.
 
 use super::{KeyRing, Opened, SealError, Sealer};
+use crate::FrontEndId;
 use crate::runtime::{Metrics, Obstacle, SEALED_BYTES_MAX, Transport};
 use std::{
     collections::BTreeMap,
@@ -50,6 +51,11 @@ impl<T: Transport> Channel<T> {
     /// keeps the present keys.
     pub fn reload_from(&mut self, path: PathBuf, asked: Arc<AtomicBool>) {
         self.reload = Some((path, asked));
+    }
+
+    /// Begins a session of a client, and returns its identifier: see [`Sealer::begin_session`].
+    pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
+        self.sealer.as_mut().map_or(seed, |sealer| sealer.begin_session(seed))
     }
 
     /// Also counts dropped datagrams in these metrics.

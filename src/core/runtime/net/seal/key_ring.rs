@@ -11,6 +11,7 @@
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every process can then decrypt the datagrams of all others.
 
+use super::{NAMED_KEYS_MAX, NamedKey};
 use crate::runtime::storage::disk::replace_within;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,7 +26,7 @@ use std::{
 pub const KEYS_MAX: usize = 16;
 
 /// Bytes of a key ring's file that are looked at.
-const FILE_BYTES_MAX: u64 = 16_384;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The processes that may use a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -55,6 +56,8 @@ pub struct Key {
     pub used_by: KeyUse,
     /// Is it the one of its use that is sealed with?
     pub primary: bool,
+    /// The name of the only client that has this key. `None` for a shared key.
+    pub name: Option<String>,
     pub(super) secret: [u8; 32],
 }
 
@@ -62,14 +65,16 @@ pub struct Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let primary = if self.primary { ", primary" } else { "" };
-        write!(f, "key {} ({}{primary})", self.id, self.used_by)
+        let name = self.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        write!(f, "key {} ({}{name}{primary})", self.id, self.used_by)
     }
 }
 
 /// The keys that somebody holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRing {
-    keys: Vec<Key>,
+    pub(super) keys: Vec<Key>,
+    pub(super) named: Vec<NamedKey>,
 }
 
 /// An error in a key ring.
@@ -96,6 +101,8 @@ impl std::error::Error for KeyRingError {}
 #[serde(deny_unknown_fields)]
 struct Written {
     keys: Vec<WrittenKey>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    named: Vec<NamedKey>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -106,6 +113,7 @@ struct WrittenKey {
     used_by: KeyUse,
     #[serde(default)]
     primary: bool,
+    name: Option<String>,
     secret: String,
 }
 
@@ -124,10 +132,9 @@ impl KeyRing {
     pub fn add(&mut self, used_by: KeyUse) -> Result<u16, String> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no randomness: {error}"))?;
-        let highest = self.keys.last().map_or(0, |key| key.id);
-        let id = highest.checked_add(1).ok_or("the numbers of keys are used up")?;
+        let id = self.next_id()?;
         let primary = self.primary(used_by).is_none();
-        self.keys.push(Key { id, used_by, primary, secret });
+        self.keys.push(Key { id, used_by, primary, name: None, secret });
         self.problem().map_or(Ok(id), Err)
     }
 
@@ -140,19 +147,28 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Removes a key that is not primary.
+    /// Removes a key that is not primary, and the named keys that are derived from it.
     pub fn remove(&mut self, id: u16) -> Result<(), String> {
         if self.get(id)?.primary {
             return Err(format!("key {id} is primary; make another one primary first"));
         }
         self.keys.retain(|key| key.id != id);
+        self.named.retain(|key| key.from != id);
         Ok(())
     }
 
     /// The part of the key ring for clients.
     pub fn for_clients(&self) -> Self {
         let keys = self.keys.iter().filter(|key| key.used_by == KeyUse::Client).cloned();
-        Self { keys: keys.collect() }
+        Self { keys: keys.collect(), named: Vec::new() }
+    }
+
+    fn ids(&self) -> BTreeSet<u16> {
+        self.keys.iter().map(|key| key.id).chain(self.named.iter().map(|key| key.id)).collect()
+    }
+
+    pub(super) fn next_id(&self) -> Result<u16, &'static str> {
+        self.ids().last().unwrap_or(&0).checked_add(1).ok_or("the numbers of keys are used up")
     }
 
     fn get(&self, id: u16) -> Result<&Key, String> {
@@ -192,13 +208,17 @@ impl KeyRing {
         })?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);
-        let ring = Self { keys };
+        let ring = Self { keys, named: written.named };
         ring.problem().map_or(Ok(ring), Err)
     }
 
-    fn problem(&self) -> Option<String> {
-        let ids: BTreeSet<_> = self.keys.iter().map(|key| key.id).collect();
-        if ids.len() != self.keys.len() {
+    pub(super) fn problem(&self) -> Option<String> {
+        if self.named.len() > NAMED_KEYS_MAX {
+            return Some(format!(
+                "a ring has at most {NAMED_KEYS_MAX} named keys; rotate the client key to drop revoked ones"
+            ));
+        }
+        if self.ids().len() != self.keys.len() + self.named.len() {
             return Some("two keys have the same number".into());
         }
         if self.keys.is_empty() || self.keys.len() > KEYS_MAX {
@@ -218,7 +238,8 @@ impl KeyRing {
     /// its owner and its group, so that the service can still read its keys.
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
         let keys = self.keys.iter().map(written_key).collect();
-        let text = toml::to_string(&Written { keys }).expect("text and numbers can be written");
+        let written = Written { keys, named: self.named.clone() };
+        let text = toml::to_string(&written).expect("text and numbers can be written");
         replace_within(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
             path: path.into(),
             problem: format!("cannot be written: {e}"),
@@ -228,20 +249,20 @@ impl KeyRing {
 }
 
 fn read_key(written: WrittenKey) -> Result<Key, String> {
-    let WrittenKey { id, used_by, primary, secret } = written;
+    let WrittenKey { id, used_by, primary, name, secret } = written;
     let problem = || format!("the secret of key {id} is not 64 hexadecimal digits");
     let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8).ok_or_else(problem);
     let digits = secret.bytes().map(digit).collect::<Result<Vec<u8>, _>>()?;
     let bytes: Vec<u8> =
         digits.chunks(2).map(|pair| pair.iter().fold(0, |b, d| b << 4 | d)).collect();
     let secret = bytes.try_into().ok().filter(|_| digits.len() == 64).ok_or_else(problem)?;
-    Ok(Key { id, used_by, primary, secret })
+    Ok(Key { id, used_by, primary, name, secret })
 }
 
 fn written_key(key: &Key) -> WrittenKey {
-    let Key { id, used_by, primary, secret } = key.clone();
+    let Key { id, used_by, primary, name, secret } = key.clone();
     let secret = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    WrittenKey { id, used_by, primary, secret }
+    WrittenKey { id, used_by, primary, name, secret }
 }
 
 /// The mode of a key ring that other users can read; none if it is private.

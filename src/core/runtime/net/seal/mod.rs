@@ -11,17 +11,22 @@
 
 mod channel;
 mod cipher;
+mod error;
 mod key_ring;
+mod named;
 mod senders;
 #[cfg(test)]
 mod tests;
 mod window;
 
 pub use channel::Channel;
+pub use error::SealError;
 pub use key_ring::{KEYS_MAX, Key, KeyRing, KeyRingError, KeyUse};
+pub use named::{KEY_NAME_LENGTH_MAX, NAMED_KEYS_MAX, NamedKey};
 pub use senders::SENDERS_MAX;
 pub use window::REPLAY_WINDOW;
 
+use crate::FrontEndId;
 use crate::runtime::{
     ClusterId, WIRE_VERSION,
     net::socket::canonical,
@@ -30,7 +35,7 @@ use crate::runtime::{
 };
 use cipher::{Cipher, Class, HEADER, Header, NUMBER_MAX, ProofKey, TAG};
 use senders::Senders;
-use std::{collections::BTreeMap, fmt, net::SocketAddr};
+use std::{borrow::Cow, collections::BTreeMap, fmt, net::SocketAddr};
 
 /// By how much sealing lengthens a datagram.
 pub const SEAL_OVERHEAD: usize = HEADER + 1 + TAG - wire::HEADER_BYTES;
@@ -48,56 +53,6 @@ const ROUTES_MAX: usize = 1_024;
 const KIND_HELLO: u8 = 30;
 const KIND_CHALLENGE: u8 = 31;
 const KIND_BITS: u8 = 5;
-
-/// Why a sealed datagram was dropped. Nothing was changed by it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum SealError {
-    /// It is not sealed.
-    Plain,
-    /// It is too long or too short.
-    Length,
-    /// It names a key that is not in the ring.
-    UnknownKey,
-    /// It was changed, or sealed with another key, for another cluster, or by someone of another kind.
-    Forged,
-    /// It was received before, or it is older than the replay window.
-    Replayed,
-    /// The holder of this key must not send this message.
-    NotAllowed,
-    /// It was sent to an earlier start of this process, or by another address than it claims; the sender was
-    /// asked to prove the address.
-    Unproved,
-    /// It is for another process.
-    NotForUs,
-    /// It is one of our own.
-    Mine,
-    /// To send: there is no key, or the receiver never asked for anything.
-    Unsealable,
-}
-
-impl SealError {
-    /// In a few words, for counters.
-    pub fn reason(self) -> &'static str {
-        match self {
-            Self::Plain => "not sealed",
-            Self::Length => "no sealed datagram's length",
-            Self::UnknownKey => "unknown key",
-            Self::Forged => "authentication failed",
-            Self::Replayed => "replayed",
-            Self::NotAllowed => "not allowed with its key",
-            Self::Unproved => "unvalidated address",
-            Self::NotForUs => "sealed for another process",
-            Self::Mine => "sent by this process",
-            Self::Unsealable => "no key or receiver to seal for",
-        }
-    }
-}
-
-impl fmt::Display for SealError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.reason())
-    }
-}
 
 /// The content of a received datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,6 +86,10 @@ pub struct Sealer {
     party: Party,
     cluster: ClusterId,
     ring: KeyRing,
+    /// The keys that this process accepts, by number.
+    keys: BTreeMap<u16, Key>,
+    /// The seed of the current session, for a client with a named key.
+    seed: u64,
     boot: u64,
     number: u64,
     ciphers: BTreeMap<(u16, Class), Cipher>,
@@ -152,6 +111,8 @@ impl Sealer {
         Self {
             party,
             cluster,
+            keys: accepted(party, &ring),
+            seed: 0,
             ring,
             boot,
             number: 0,
@@ -164,6 +125,21 @@ impl Sealer {
     /// The keys that it has.
     pub fn ring(&self) -> &KeyRing {
         &self.ring
+    }
+
+    /// Begins a session of a client, and returns the identifier that its requests must have.
+    ///
+    /// With the shared key, this is `seed`. With a named key, it is a hash of the name and `seed`, and
+    /// requests of all other sessions are refused from now on.
+    pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
+        self.seed = seed.0;
+        let name = self.ring.primary(KeyUse::Client).and_then(|key| key.name.as_ref());
+        name.map_or(seed, |name| named::session(name, seed.0))
+    }
+
+    /// Returns the name of the client, for a request with a named key.
+    fn client_name(&self, class: Class, key: u16) -> Option<&str> {
+        self.keys.get(&key).filter(|_| class == Class::Request)?.name.as_deref()
     }
 
     /// Does this process send requests or gossip to this address?
@@ -186,12 +162,13 @@ impl Sealer {
 
     /// Goes on with these keys.
     pub fn change_keys(&mut self, ring: KeyRing) {
-        let kept = |id: u16| ring.keys().iter().find(|key| key.id == id).map(|key| key.secret);
-        let gone = self.ring.keys().iter().filter(|key| kept(key.id) != Some(key.secret));
+        let keys = accepted(self.party, &ring);
+        let kept = |id: u16| keys.get(&id).map(|key| key.secret);
+        let gone = self.keys.values().filter(|key| kept(key.id) != Some(key.secret));
         let gone: Vec<_> = gone.map(|key| key.id).collect();
         self.ciphers.retain(|(id, _), _| !gone.contains(id));
         self.senders.forget_keys(&gone);
-        self.ring = ring;
+        (self.ring, self.keys) = (ring, keys);
     }
 
     /// Encrypts a datagram. Returns a hello instead if the receiver has not validated this address yet. The
@@ -226,6 +203,10 @@ impl Sealer {
         proof: u64,
         plain: &[u8],
     ) -> Result<Vec<u8>, SealError> {
+        let mut plain = Cow::Borrowed(plain);
+        if let Some(name) = self.client_name(class, key) {
+            named::write_seed(plain.to_mut(), name, self.seed)?;
+        }
         let rest = plain.get(wire::HEADER_BYTES..).ok_or(SealError::Length)?;
         let padding = HELLO_BYTES.saturating_sub(1 + rest.len());
         let first = plain[wire::KIND_AT] | (padding as u8) << KIND_BITS;
@@ -249,8 +230,7 @@ impl Sealer {
             return Err(SealError::Unsealable);
         }
         if !self.ciphers.contains_key(&(key, class)) {
-            let found =
-                self.ring.keys().iter().find(|k| k.id == key && k.used_by == class.key_use());
+            let found = self.keys.get(&key).filter(|key| key.used_by == class.key_use());
             let secret = found.ok_or(SealError::Unsealable)?;
             let cipher = Cipher::new(secret, self.cluster, class, boot);
             self.ciphers.insert((key, class), cipher);
@@ -272,8 +252,7 @@ impl Sealer {
         if header.boot == self.boot {
             return Err(SealError::Mine);
         }
-        let key = self.ring.keys().iter().find(|key| key.id == header.key);
-        let key = key.ok_or(SealError::UnknownKey)?;
+        let key = self.keys.get(&header.key).ok_or(SealError::UnknownKey)?;
         let class = match (self.party, key.used_by) {
             (Party::Replica, KeyUse::Peer) => Class::Peer,
             (Party::Replica, KeyUse::Client) => Class::Request,
@@ -326,7 +305,11 @@ impl Sealer {
             }
             self.senders.came(name, header.number, from, proof, new);
         }
-        self.plain(header.version, kind, first >> KIND_BITS, rest).map(Opened::Plain)
+        let mut plain = self.plain(header.version, kind, first >> KIND_BITS, rest)?;
+        if let Some(name) = self.client_name(class_of_key, header.key) {
+            named::write_session(&mut plain, name)?;
+        }
+        Ok(Opened::Plain(plain))
     }
 
     fn for_this_boot(&self, header: &Header) -> Result<(), SealError> {
@@ -367,6 +350,13 @@ impl Sealer {
         plain.extend_from_slice(&rest[..end]);
         Ok(plain)
     }
+}
+
+/// A client never accepts the named keys of others, because their holders could then forge replies.
+fn accepted(party: Party, ring: &KeyRing) -> BTreeMap<u16, Key> {
+    let named = ring.named_keys().iter().filter(|_| party == Party::Replica);
+    let all = named.filter_map(|key| ring.derive(key)).chain(ring.keys().iter().cloned());
+    all.map(|key| (key.id, key)).collect()
 }
 
 fn class(kind: u8) -> Option<Class> {

@@ -252,3 +252,61 @@ fn who_was_forgotten_cannot_be_played_back() {
     assert!(matches!(challenge, Ok(Opened::Answer(_, Some(SealError::Unproved)))), "{challenge:?}");
     deliver(&mut c, &mut b, &query(1));
 }
+
+fn request_of(session: FrontEndId) -> Vec<u8> {
+    encode(Sender::FrontEnd(session), &Packet::StatusRequest)
+}
+
+#[test]
+fn named_key_cannot_use_another_clients_session() {
+    let mut ring = ring();
+    let mut alice = sealer(Party::Client, &ring.issue("alice").unwrap(), 3);
+    let mut stolen_name = ring.issue("mallory").unwrap();
+    stolen_name.keys[0].name = Some("alice".into());
+    let (mut mallory, mut b) = (sealer(Party::Client, &stolen_name, 4), replica(&ring, 2));
+    let request = request_of(alice.begin_session(FrontEndId(7)));
+    deliver(&mut alice, &mut b, &request);
+
+    mallory.begin_session(FrontEndId(7));
+    let challenge = answer(b.open(at(1), &mallory.seal(at(2), &request).unwrap()));
+    let forged = b.open(at(1), &answer(mallory.open(at(2), &challenge)));
+
+    assert_eq!(forged, Ok(Opened::Plain(request_of(named::session("mallory", 7)))));
+    assert_ne!(forged, Ok(Opened::Plain(request)));
+}
+
+#[test]
+fn named_key_cannot_forge_a_reply() {
+    let mut ring = ring();
+    let [alice, mallory] = ["alice", "mallory"].map(|name| ring.issue(name).unwrap());
+
+    for victim in [&alice, &ring.for_clients(), &ring] {
+        for id in 2..=4 {
+            let (mut victim, mut keys) = (sealer(Party::Client, victim, 3), mallory.clone());
+            keys.keys[0].id = id;
+            let reply =
+                replica(&keys, 4).seal_as(Class::Reply, id, victim.boot, &refused()).unwrap();
+
+            let opened = victim.open(at(2), &reply);
+            assert!(matches!(opened, Err(SealError::Forged | SealError::UnknownKey)), "{opened:?}");
+        }
+    }
+}
+
+#[test]
+fn revoked_key_stays_invalid_after_a_new_one() {
+    let mut ring = ring();
+    let mut old = sealer(Party::Client, &ring.issue("alice").unwrap(), 3);
+    let (request, mut b) = (request_of(old.begin_session(FrontEndId(7))), replica(&ring, 2));
+    deliver(&mut old, &mut b, &request);
+
+    ring.revoke("alice").unwrap();
+    let mut new = sealer(Party::Client, &ring.issue("alice").unwrap(), 4);
+    b.change_keys(ring);
+
+    assert_eq!(b.open(at(1), &old.seal(at(2), &request).unwrap()), Err(SealError::UnknownKey));
+    assert_eq!(b.seal(at(1), &refused()), Err(SealError::Unsealable));
+    assert_ne!(old.ring.keys[0].secret, new.ring.keys[0].secret);
+    new.begin_session(FrontEndId(7));
+    deliver(&mut new, &mut b, &request);
+}
