@@ -13,6 +13,7 @@ mod journal;
 mod lies;
 mod migration;
 mod pacing;
+mod polls;
 mod protocol;
 mod scenarios;
 mod schedules;

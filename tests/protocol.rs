@@ -22,3 +22,5 @@ mod ordering; // C22
 mod replacing; // C17, C18
 #[path = "protocol/restoring.rs"]
 mod restoring; // C18
+#[path = "protocol/subscribers.rs"]
+mod subscribers; // the model of subscriptions

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "tokio")]
 mod load;
+mod remote;
 
 use chinwag::{
     Service,

@@ -62,8 +62,9 @@ proptest! {
 
     #[test]
     fn no_part_of_a_datagram_is_a_datagram((sender, packet) in packet()) {
-        // The payload of a `Tell` message extends to the end of the datagram, so a shorter one is valid.
-        prop_assume!(!matches!(packet, Packet::Message(Message::Tell { .. })));
+        // The payload of these packets extends to the end of the datagram, so a shorter one is valid.
+        let is_tell = matches!(packet, Packet::Message(Message::Tell { .. }));
+        prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
         let bytes = codec().encode(sender, &packet).unwrap();
         for end in 0..bytes.len() {
             prop_assert!(codec().decode::<Store>(&bytes[..end]).is_err());
@@ -80,7 +81,7 @@ proptest! {
         )).unwrap();
         ours.truncate(12);
         ours.extend(&bytes[..bytes.len().min(1_188)]);
-        for (kind, version) in (0..20).flat_map(|kind| [1, 2, 0x31, 0x32, 0x33].map(|v| (kind, v))) {
+        for (kind, version) in (0..30).flat_map(|kind| [1, 2, 0x31, 0x32, 0x33].map(|v| (kind, v))) {
             (ours[2], ours[3]) = (version, kind);
             let _ = codec().decode::<Store>(&ours);
         }

@@ -60,7 +60,7 @@ pub struct Settings {
 
 /// Serves the API of a cluster, on threads that end with the process. Returns its URL.
 ///
-/// `subscriptions` are those of a replica in this process. Without them, clients cannot follow changes here.
+/// `subscriptions` are those of a replica in this process. Without them, changes come over the network.
 ///
 /// Errors name the setting. Those of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that
 /// somebody must correct the configuration.

@@ -59,6 +59,11 @@ impl<S: Service> Sessions<S> {
         Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
     }
 
+    /// The configuration of the cluster.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster

@@ -17,12 +17,15 @@ use axum::{
     },
 };
 use chinwag::{
-    runtime::{Since, SubscribeError, Subscription, Subscriptions, command::Syntax},
+    runtime::{
+        AsyncClient, Config, Since, SubscribeError, Subscription, Subscriptions, command::Syntax,
+        udp,
+    },
     services::{Page, StoreQuery},
 };
 use futures_util::{Stream, stream::unfold};
 use serde::Deserialize;
-use std::convert::Infallible;
+use std::{convert::Infallible, io, sync::Arc};
 
 /// The header in which a browser repeats the position of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -59,10 +62,6 @@ pub async fn watch<S: Syntax>(
     watched: Result<Query<Watched>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Some(subscriptions) = subscriptions else {
-        let why = "a gateway cannot follow changes: use the HTTP API of a replica";
-        return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "no_watch", why));
-    };
     let Query(watched) = watched.map_err(|error| Problem::invalid(error.body_text()))?;
     let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
     let since = match last.or(watched.since.as_deref()) {
@@ -78,23 +77,57 @@ pub async fn watch<S: Syntax>(
     };
     let query = watched.query::<S>()?;
     rights.check_read(S::prefix_of_query(&query))?;
-    let subscription = subscriptions.subscribe(query, since).map_err(|error| match error {
+    let source = match subscriptions {
+        Some(subscriptions) => {
+            Source::Replica(subscriptions.subscribe(query, since).map_err(refused)?)
+        }
+        None => {
+            let mut client = connect(api.config()).await.map_err(|error| {
+                let why = format!("the gateway has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?;
+            client.subscribe(&query, since).map_err(refused)?;
+            Source::Cluster(Box::new(client))
+        }
+    };
+    Ok(Sse::new(events(source)).keep_alive(KeepAlive::default()).into_response())
+}
+
+/// The origin of the notifications for one connection.
+enum Source<S: Syntax> {
+    /// The replica in this process.
+    Replica(Subscription<S>),
+    /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
+    Cluster(Box<AsyncClient<S>>),
+}
+
+async fn connect<S: Syntax>(config: &Config) -> io::Result<AsyncClient<S>> {
+    let name = (udp::random_front_end()?, 0);
+    AsyncClient::connect(config, name, config.group().zero(), udp::GIVE_UP_AFTER).await
+}
+
+fn refused(error: SubscribeError) -> Problem {
+    match error {
         SubscribeError::Token(_) => Problem::invalid(format!("since: {error}")),
+        SubscribeError::QueryTooLarge => Problem::invalid(error.to_string()),
         SubscribeError::TooMany => {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
         }
-    })?;
-    Ok(Sse::new(events(subscription)).keep_alive(KeepAlive::default()).into_response())
+    }
 }
 
-/// Ends when the replica stops, or when an answer has no form in JSON.
-fn events<S: Syntax>(
-    subscription: Subscription<S>,
-) -> impl Stream<Item = Result<Event, Infallible>> {
-    unfold(subscription, |mut subscription| async {
-        let notification = subscription.next().await?;
+/// Ends when the replica stops, when an answer has no form in JSON, or after a comment with an error.
+fn events<S: Syntax>(source: Source<S>) -> impl Stream<Item = Result<Event, Infallible>> {
+    unfold(Some(source), |mut source| async {
+        let notification = match source.as_mut()? {
+            Source::Replica(subscription) => subscription.next().await?,
+            Source::Cluster(client) => match client.next_notification().await {
+                Ok(next) => Arc::new(next?),
+                Err(error) => return Some((Ok(Event::default().comment(error.to_string())), None)),
+            },
+        };
         let data = String::from_utf8(json::write(&*notification).ok()?).ok()?;
         let event = Event::default().id(notification.position.to_string()).data(data);
-        Some((Ok(event), subscription))
+        Some((Ok(event), source))
     })
 }

@@ -4,8 +4,8 @@ use crate::{Failure, config_with, output::program_name, stop_flag, with};
 use chinwag::{
     FrontEndId, Order, Refusal, ReplicaId, Timestamp,
     runtime::{
-        Acknowledged, ClientError, Config, MESSAGE_BYTES_MAX, Route, SessionError, SessionFile,
-        SessionToken,
+        Acknowledged, ClientError, Config, MESSAGE_BYTES_MAX, NotificationKind, Route,
+        SessionError, SessionFile, SessionToken, Since,
         command::{Services, Syntax, WithService},
         udp::{self, UdpClient},
     },
@@ -25,9 +25,6 @@ const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
 
 /// How often to look whether another process has released a session file.
 const SESSION_POLL: Duration = Duration::from_millis(5);
-
-/// How often `watch` asks.
-const WATCH_EVERY: Duration = Duration::from_millis(100);
 
 /// Options of `chinwag update`, `query` and `watch`.
 #[derive(Args)]
@@ -74,14 +71,14 @@ pub struct CallArgs {
 }
 
 /// What is asked for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Kind {
     /// An update.
     Update,
     /// One answer.
     Query,
     /// Each new answer.
-    Watch,
+    Watch(Since),
 }
 
 /// Asks it.
@@ -127,7 +124,7 @@ impl WithService for Call<'_> {
                 client.catch_up().map_err(|error| failed(&error))?;
             }
             result = result.and_then(|()| match kind {
-                Kind::Watch => watch(&mut client, &query, args.json),
+                Kind::Watch(since) => watch(&mut client, &query, since, args.json),
                 _ => self::query(&mut client, query, args.json),
             });
         }
@@ -199,24 +196,30 @@ fn query<S: Syntax>(
     Ok(())
 }
 
-/// Asks again and again until the process is asked to stop, and prints each answer that differs from the
-/// last one.
+/// Prints each notification until the process is asked to stop.
 fn watch<S: Syntax>(
     client: &mut UdpClient<S>,
     query: &S::Query,
+    since: Since,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (stop, mut last) = (stop_flag()?, None);
+    let stop = stop_flag()?;
+    client.subscribe(query, since).map_err(Failure::operator)?;
     while !stop.load(Ordering::Relaxed) {
-        let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
-        if last.as_ref() != Some(&answer) {
-            match as_json {
-                true => println!("{}", json!({ "answer": answer, "token": client.token() })),
-                false => println!("{}", S::render(&answer)),
+        let next = client.next_notification(udp::STOP_POLL).map_err(|error| failed(&error))?;
+        let Some(news) = next else { continue };
+        if as_json {
+            let line = serde_json::to_string(&news);
+            println!("{}", line.map_err(|error| Failure::new(1, format!("--json: {error}")))?);
+        } else if let Some(answer) = &news.answer {
+            if news.kind == NotificationKind::TooOld {
+                eprintln!(
+                    "{}: some changes are skipped; this is the current answer",
+                    program_name()
+                );
             }
-            last = Some(answer);
+            println!("{}", S::render(answer));
         }
-        thread::sleep(WATCH_EVERY);
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ use call::Kind;
 use chinwag::{
     Service,
     runtime::{
-        Config,
+        Config, Position, Since,
         command::{AsJson, Only, ReadyMade, Services, Syntax, WithService},
     },
 };
@@ -86,8 +86,14 @@ enum Do {
     Update(call::CallArgs),
     /// Read data.
     Query(call::CallArgs),
-    /// Read data again and again, and print each change.
-    Watch(call::CallArgs),
+    /// Read data, and print each later change.
+    Watch {
+        #[command(flatten)]
+        call: call::CallArgs,
+        /// Continue after the notification with this position, which --json prints.
+        #[arg(long, value_name = "POSITION")]
+        since: Option<Position>,
+    },
     /// Serve the HTTP API for clients that cannot reach the replicas.
     Gateway {
         #[command(flatten)]
@@ -214,7 +220,9 @@ fn run<P: Services>() -> ExitCode {
         Do::Cluster(args) => cluster::run::<P>(&args),
         Do::Update(args) => call::call::<P>(&args, Kind::Update),
         Do::Query(args) => call::call::<P>(&args, Kind::Query),
-        Do::Watch(args) => call::call::<P>(&args, Kind::Watch),
+        Do::Watch { call, since } => {
+            call::call::<P>(&call, Kind::Watch(since.map_or(Since::Now, Since::Position)))
+        }
         #[cfg(feature = "bench")]
         Do::Bench(what) => bench::run::<P>(&what),
         Do::Replace(args) => replace::replace(&args),

@@ -5,8 +5,8 @@ use chinwag::{
     Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
     runtime::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, Proposal, Rejection, Status, Topic,
-        Transfer, TransferOffer, Wanted,
+        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, Poll, Proposal, Rejection, Status,
+        Topic, Transfer, TransferOffer, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -195,6 +195,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         transfer().prop_map(|sent| Packet::Transfer(Direction::BetweenReplicas, sent)),
         copy_part().prop_map(Packet::CopyPart),
         copy_part().prop_map(Packet::BackupPart),
+        (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
         (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
             Packet::Restored(Proposal { backup, start, agreed, asks })
         }),
@@ -244,6 +245,11 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
         Just(Packet::StatusRequest),
+        (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
+            |(id, ts, (answer, query))| {
+                Packet::Poll(Poll { id, types: TYPES, ts, answer, query })
+            }
+        ),
         wanted().prop_map(Packet::BackupRequest),
         transfer().prop_map(|sent| Packet::Transfer(Direction::ToReplica, sent)),
     ]
@@ -257,6 +263,7 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
             let front_end = match &packet {
                 Packet::Message(Message::Update(update)) => update.id.front_end,
                 Packet::Message(Message::Query { id, .. }) => id.front_end,
+                Packet::Poll(poll) => poll.id.front_end,
                 _ => FrontEndId(other),
             };
             (Sender::FrontEnd(front_end), packet)

@@ -31,11 +31,23 @@ fn events(
 
 #[test]
 fn watcher_gets_each_change_and_resumes_at_another_replica() {
-    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    watch_and_resume(&Cluster::start::<Store>(2, &open_to_all()));
+}
+
+#[test]
+fn gateway_sends_changes_and_resumes() {
+    let mut cluster = Cluster::start::<Store>(2, &open_to_all());
+    let gateway = chinwag_api::serve::<Store>(cluster.configs[0].clone(), &open_to_all(), None);
+    cluster.urls.fill(gateway.unwrap());
+
+    watch_and_resume(&cluster);
+}
+
+fn watch_and_resume(cluster: &Cluster) {
     let put = |value| cluster.ask(0, "PUT kv/door", &[], value);
     let answer = |value: &str| json!({ "values": [{ "text": value }] });
 
-    let mut first = events(&cluster, 0, "key=door");
+    let mut first = events(cluster, 0, "key=door");
     assert_eq!(first.next().unwrap().1["answer"], json!({ "values": [] }));
     put("open");
     let (position, event) = first.next().unwrap();
@@ -44,7 +56,7 @@ fn watcher_gets_each_change_and_resumes_at_another_replica() {
     drop(first);
 
     put("shut");
-    let mut second = events(&cluster, 1, &format!("key=door&since={position}"));
+    let mut second = events(cluster, 1, &format!("key=door&since={position}"));
     let event = second.next().unwrap().1;
     assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("shut")));
     assert_eq!(event["updates"].as_array().unwrap().len(), 1);

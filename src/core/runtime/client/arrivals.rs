@@ -27,7 +27,12 @@ impl<S: Service> Session<S> {
                 return;
             }
             Packet::Status(status) => return self.note_status(now, sender, status),
+            Packet::PollReply { id, result } => {
+                let Some(subscriber) = &mut self.subscriber else { return };
+                return subscriber.on_reply(sender, id, result);
+            }
             Packet::StatusRequest
+            | Packet::Poll(_)
             | Packet::OtherVersion { .. }
             | Packet::Joining { .. }
             | Packet::Known { .. }

@@ -2,8 +2,8 @@
 //! `client/core.rs`; only the waiting is different.
 
 use crate::runtime::{
-    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Party, Route,
-    SessionError, SessionToken, Status, Transport,
+    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Notification, Party,
+    Route, SessionError, SessionToken, Since, Status, SubscribeError, Transport,
     client::{
         CatchUp, MAIL_MAX, POSTED_MAX, Session, after_fence, session_methods, waiting::Ticket,
     },
@@ -15,6 +15,7 @@ use crate::{Event, Order, ReplicaId, Request, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::ControlFlow,
     time::Duration,
 };
 use tokio::{
@@ -85,6 +86,8 @@ impl<S: Service> AsyncClient<S> {
             false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
             true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
         };
+        // Until then, tokio would refuse to send, and the first request would be lost.
+        socket.writable().await?;
         let mut transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
         setup.front_end = transport.begin_session(setup.front_end);
         let mut core = Session::new(setup, seen);
@@ -203,6 +206,20 @@ impl<S: Service> AsyncClient<S> {
         match Waiting::new(self, ticket).end().await? {
             Event::Answered { answer, .. } => Ok(answer),
             _ => unreachable!("a query ends with its answer"),
+        }
+    }
+
+    /// Waits for the next notification of [`AsyncClient::subscribe`]. Returns `None` without a subscription.
+    /// Dropping the future loses no notification.
+    ///
+    /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
+    /// large. The subscription keeps its position, so the next call continues without a loss.
+    pub async fn next_notification(&mut self) -> Result<Option<Notification<S>>, ClientError> {
+        loop {
+            match self.core.follow(self.clock.now(), Duration::MAX) {
+                ControlFlow::Break(next) => return next,
+                ControlFlow::Continue(at) => self.advance(at).await,
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use super::{
     attempts::Attempts,
     sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Probes},
+    subscriber::Subscriber,
 };
 use crate::{
     Effects, Event, FrontEnd, FrontEndState, Input, Message, ReplicaId, Request, RequestId,
@@ -82,6 +83,9 @@ pub struct Session<S: Service> {
     pub(super) events: Vec<Event<S>>,
     /// Nobody waits for datagrams, so it is unknown how long they were in the socket.
     pub(super) is_idle: bool,
+    pub(super) subscriber: Option<Subscriber>,
+    /// The number of the last poll, in all subscriptions of this session.
+    pub(super) polls: u64,
 }
 
 impl<S: Service> Session<S> {
@@ -111,6 +115,8 @@ impl<S: Service> Session<S> {
             outgoing: Vec::new(),
             events: Vec::new(),
             is_idle: false,
+            subscriber: None,
+            polls: 0,
             setup,
         }
     }

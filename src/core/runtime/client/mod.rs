@@ -21,6 +21,7 @@ mod restart;
 mod sending;
 mod session;
 mod setup;
+mod subscriber;
 mod transfers;
 mod waiting;
 
@@ -30,7 +31,7 @@ pub use missing::{MissingPast, MissingUpdates};
 pub use sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, PROBE_EVERY, PROBES_AT_ONCE};
 
 use super::{
-    Clock, DATAGRAM_BYTES_MAX, Status, Transport,
+    Clock, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
     net::resolve::{Found, Lookups},
 };
 use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
@@ -107,6 +108,14 @@ macro_rules! session_methods {
         /// Sets how long to wait in all, from now on, before giving up.
         pub fn set_timeout(&mut self, give_up_after: Duration) {
             self.core.setup.give_up_after = give_up_after;
+        }
+
+        /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
+        ///
+        /// [`Self::next_notification`] contacts the replicas and returns the notifications. The session sees
+        /// each of them, so its later requests depend on the reported updates.
+        pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+            self.core.subscribe(query, since)
         }
 
         /// Returns the timestamp of everything that the client has seen.

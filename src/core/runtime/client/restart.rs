@@ -12,6 +12,7 @@ impl<S: Service> Session<S> {
         self.state = self.front_end.start(seen);
         self.state.next = next.serial.number;
         (self.is_idle, self.first_choice) = (true, None);
+        self.subscriber = None;
         self.events.clear();
         self.timers.clear();
         self.attempts.clear();

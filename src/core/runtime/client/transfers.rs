@@ -11,6 +11,9 @@ impl<S: Service> Session<S> {
     pub(super) fn on_transfer(&mut self, now: Duration, sender: Sender, transfer: Transfer) {
         match self.transfers.take(now, sender, transfer) {
             Progress::Advanced(Topic::Request(number)) => self.wait_for_transfer(now, number),
+            Progress::Advanced(Topic::Poll(_)) => {
+                self.subscriber.iter_mut().for_each(|subscriber| subscriber.on_piece(now))
+            }
             Progress::Complete(bytes) => {
                 let decoded = self.setup.codec.decode_long(&bytes).ok();
                 if let Some((_, packet)) = decoded.filter(|(author, _)| *author == sender) {
@@ -40,6 +43,7 @@ impl<S: Service> Session<S> {
         self.transfers.retain(&|topic| match topic {
             Topic::Request(number) => self.attempts.contains_key(&number),
             Topic::Gossip | Topic::Vote => false,
+            Topic::Poll(number) => self.subscriber.is_some() && number == self.polls,
             Topic::Other => true,
         });
     }

@@ -11,7 +11,7 @@ use std::{rc::Rc, sync::Arc};
 pub(super) struct Clerk<'a, S: Service> {
     pub feed: &'a Feed<S>,
     rules: &'a Rules,
-    codec: Codec,
+    pub codec: Codec,
     value: &'a S,
     /// The number of queries that it has answered.
     pub answers: usize,

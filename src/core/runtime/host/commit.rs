@@ -54,7 +54,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
         }
         self.release_held(now, &mut datagrams);
-        let has_news = self.sync_at.is_none() && self.notify_subscribers()?;
+        let has_news = self.sync_at.is_none() && self.notify_subscribers(now)?;
+        self.release_poll_replies(now, &mut datagrams);
         self.is_joining = !self.may_take_updates(now);
         self.release_packets(now, &mut datagrams);
         self.release_transfers(now, &mut datagrams);
@@ -72,7 +73,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let asks = [self.pull_at(), self.joining.ask_at(), self.copy_at()];
         let asks = asks.into_iter().chain([self.contacts.ask_at(), self.ask_restored_at()]);
         let asks = asks.chain([self.peer_transfers.wake_at(), self.client_transfers.wake_at()]);
-        let wakes = [timers, self.sync_at.flatten()].into_iter().chain(asks);
+        let polls = self.subscribers.polls.wake_at(now).filter(|_| self.sync_at.is_none());
+        let wakes = [timers, self.sync_at.flatten(), polls].into_iter().chain(asks);
         let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();
         self.look_at_log(now);
         let Room { for_updates, is_log_full, .. } = &self.room;
@@ -111,11 +113,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    fn notify_subscribers(&mut self) -> Result<bool, HostError> {
+    fn notify_subscribers(&mut self, now: Duration) -> Result<bool, HostError> {
         let (rules, codec) = (self.config.node.rules(), self.config.codec);
         let mut has_more = false;
         let notify = |(subscribers, replica): &mut (&mut Subscribers<S>, &Replica<S>)| {
-            has_more = subscribers.publish(rules, codec, replica.value());
+            has_more = subscribers.publish(now, rules, codec, replica.value());
         };
         let both = &mut (&mut self.subscribers, &self.state.replica);
         poison::guard(both, notify, |(_, replica)| replica)?;

@@ -44,6 +44,7 @@ mod missing;
 mod pacing;
 mod peer_identity;
 mod poison;
+mod polls;
 mod replacement;
 mod restoring;
 mod start;
@@ -69,6 +70,7 @@ use missing::News;
 pub use missing::{PULL_EVERY, PULLS_MAX};
 pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_EVERY};
 pub use peer_identity::{CHECK_FOR, MARK_BYTES, Mark};
+pub use polls::POLLS_MAX;
 pub use subscribers::FEED_BYTES_MAX;
 pub use suspicion::WAITING_UPDATES_MAX;
 
@@ -290,6 +292,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
                 self.drop(DropReason::Undecodable(DecodeError::ServiceVersion))
             }
+            Packet::Poll(poll) => self.on_poll(now, from, &poll),
             Packet::StatusRequest => {
                 self.status_to.push(from);
                 Ok(())
@@ -298,6 +301,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             | Packet::AnswerTooLarge { .. }
             | Packet::BackupPart(_)
             | Packet::Status(_)
+            | Packet::PollReply { .. }
             | Packet::Rejected { .. } => self.drop(DropReason::Useless),
         }
     }

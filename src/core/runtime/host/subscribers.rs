@@ -5,14 +5,17 @@
 //! again. If the feed has forgotten some of them by then, it gets the current state. `clerk.rs` makes the
 //! notifications.
 
-use super::clerk::{Clerk, Due};
+use super::{
+    clerk::{Clerk, Due},
+    polls::Polls,
+};
 use crate::runtime::{
     Codec,
-    subscription::{Desk, From, Mailbox, Newcomer, Offer, Place},
+    subscription::{Desk, From, Mailbox, Newcomer, Offer, PROGRESS_EVERY_MIN, Place},
     wire::codec::record_bytes,
 };
 use crate::{Feed, ProcessedRecord, Rules, Service, Timestamp};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The memory for applied updates after which subscribers can resume, in bytes.
 pub const FEED_BYTES_MAX: usize = 32 << 20;
@@ -21,10 +24,7 @@ pub const FEED_BYTES_MAX: usize = 32 << 20;
 const FEED_RECORD_BYTES: usize = 400;
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
-const ANSWERS_AT_ONCE: usize = 1_000;
-
-/// A subscriber is told its new position after at least this number of updates that do not concern it.
-const PROGRESS_EVERY_MIN: u64 = 1_000;
+pub(super) const ANSWERS_AT_ONCE: usize = 1_000;
 
 /// The subscribers of a replica.
 pub(super) struct Subscribers<S: Service> {
@@ -42,6 +42,8 @@ pub(super) struct Subscribers<S: Service> {
     round: Timestamp,
     /// New subscribers, and those without room for a notification.
     others: Vec<Newcomer<S>>,
+    /// The subscribers in other processes.
+    pub polls: Polls<S>,
 }
 
 struct Group<S: Service> {
@@ -62,7 +64,8 @@ impl<S: Service> Subscribers<S> {
     /// No subscribers yet, at a replica with these recent updates.
     pub fn new(feed: Feed<S>) -> Self {
         let (round, unsynced, others) = (feed.reached().clone(), Vec::new(), Vec::new());
-        Self { feed, unsynced, applied: 0, desk: None, groups: BTreeMap::new(), round, others }
+        let (groups, polls) = (BTreeMap::new(), Polls::new());
+        Self { feed, unsynced, applied: 0, desk: None, groups, round, others, polls }
     }
 
     /// Accepts the subscribers of this desk from now on.
@@ -80,18 +83,18 @@ impl<S: Service> Subscribers<S> {
         self.unsynced.append(&mut processed);
     }
 
-    /// Returns whether somebody waits for records that are not durable yet.
+    /// Returns whether there are subscribers. They get notifications only while the journal is synced.
     pub fn wait_for_sync(&self) -> bool {
-        let has_subscribers = !self.groups.is_empty() || !self.others.is_empty();
-        has_subscribers && !self.unsynced.is_empty()
+        !self.polls.is_empty() || self.desk.as_ref().is_some_and(|desk| desk.has_subscribers())
     }
 
     /// Adds the noted records to the feed, because they are durable now, and sends notifications. Returns
     /// whether more are due at once.
-    pub fn publish(&mut self, rules: &Rules, codec: Codec, value: &S) -> bool {
+    pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &S) -> bool {
         let processed = std::mem::take(&mut self.unsynced);
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
         add(&mut self.feed, rules, &processed);
+        self.polls.reply(now, &mut Clerk::new(&self.feed, rules, codec, value));
         if let Some(desk) = &self.desk {
             self.others.append(&mut desk.take());
             if desk.must_sweep() {

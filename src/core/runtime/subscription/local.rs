@@ -1,6 +1,6 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API.
 
-use super::{Notification, Place, Since};
+use super::{Notification, POLL_QUERY_BYTES_MAX, Place, Since};
 use crate::{
     Service, Timestamp,
     runtime::{Codec, SessionError, udp::SocketWaker},
@@ -68,12 +68,18 @@ pub enum SubscribeError {
     Token(SessionError),
     /// There are [`SUBSCRIBERS_MAX`] subscribers already.
     TooMany,
+    /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
+    QueryTooLarge,
 }
 
 impl fmt::Display for SubscribeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Token(error) => error.fmt(f),
+            Self::QueryTooLarge => write!(
+                f,
+                "the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes"
+            ),
             Self::TooMany => write!(
                 f,
                 "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
@@ -132,6 +138,11 @@ impl<S: Service> Desk<S> {
     /// Returns the subscribers that have arrived since the last call.
     pub fn take(&self) -> Vec<Newcomer<S>> {
         self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Returns whether any subscription exists, including those that have just arrived.
+    pub fn has_subscribers(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
     }
 
     /// Accepts no further subscribers, and returns those that have arrived since the last call.

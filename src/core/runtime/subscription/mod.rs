@@ -2,16 +2,22 @@
 //! replica. `host/subscribers.rs` decides what a subscriber gets.
 
 mod local;
+mod poll;
 mod position;
 
 pub(in crate::runtime) use local::{Desk, From, Mailbox, Newcomer, Offer};
 pub use local::{MAILBOX_MAX, SUBSCRIBERS_MAX, SubscribeError, Subscription, Subscriptions};
+pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
+pub(in crate::runtime) use poll::{PollError, PollResult};
 pub use position::Position;
 pub(in crate::runtime) use position::{Place, digest};
 
 use crate::{RequestId, Service, runtime::SessionToken};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// A subscriber is told its new position after at least this number of updates that do not concern it.
+pub(in crate::runtime) const PROGRESS_EVERY_MIN: u64 = 1_000;
 
 /// Where a subscription begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +59,7 @@ pub enum NotificationKind {
     /// Updates were applied.
     Changed,
     /// The replica does not have all updates since the given position any more. This is the current
-    /// answer. Later changes follow.
+    /// answer. Later changes follow. Over the network, also if the updates are too long for one message.
     TooOld,
     /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
     /// too old.

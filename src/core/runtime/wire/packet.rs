@@ -7,8 +7,8 @@
 
 use crate::Hashable;
 use crate::runtime::{
-    COPY_DIGEST_BYTES, ClusterId, EncodeError, MARK_BYTES, MESSAGE_BYTES_MAX, Mark, Rejection,
-    Status, Transfer, Wanted,
+    COPY_DIGEST_BYTES, ClusterId, EncodeError, MARK_BYTES, MESSAGE_BYTES_MAX, Mark, Poll,
+    Rejection, Status, Transfer, Wanted,
     wire::codec::{DecodeError, Reader, Writer, record_bytes},
     wire::earlier::earlier,
     wire::long::check_length,
@@ -52,7 +52,6 @@ const HAS_ORDER: u8 = 2;
 const TYPES_BYTES: usize = 4;
 
 /// The content of a datagram: a message of the protocol or of the runtime.
-#[expect(clippy::large_enum_variant, reason = "each is decoded, handled and dropped at once")]
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum Packet<S: Service> {
@@ -73,6 +72,15 @@ pub enum Packet<S: Service> {
         id: RequestId,
         /// The types of the client.
         types: ServiceTypes,
+    },
+    /// A subscriber asks for its next notification.
+    Poll(Poll),
+    /// The reply to a poll.
+    PollReply {
+        /// The poll.
+        id: RequestId,
+        /// The encoded notification or error.
+        result: Vec<u8>,
     },
     /// Somebody wants to know how a replica is.
     StatusRequest,

@@ -2,7 +2,7 @@
 
 use crate::runtime::{
     COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX,
-    Packet, Proposal, Transfer, TransferOffer,
+    Packet, Poll, Proposal, Transfer, TransferOffer,
     wire::codec::{DecodeError, Reader, Writer},
     wire::status_payload::{read_status, write_status},
     wire::{compact, sequencing},
@@ -35,7 +35,9 @@ const KIND_SEQUENCING: u8 = 21;
 const KIND_DECIDED: u8 = 22;
 const KIND_TRANSFER_TO_REPLICA: u8 = 23;
 const KIND_TRANSFER_TO_PEER: u8 = 24;
-const KIND_LAST: u8 = KIND_TRANSFER_TO_PEER;
+const KIND_POLL: u8 = 25;
+const KIND_POLL_REPLY: u8 = 26;
+const KIND_LAST: u8 = KIND_POLL_REPLY;
 
 /// The sender and the receiver of a datagram. They decide which key seals it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -60,7 +62,7 @@ pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
             Some(Direction::ToReplica)
         }
         KIND_TRANSFER_TO_PEER => Some(Direction::BetweenReplicas),
-        KIND_TRANSFER_TO_REPLICA => Some(Direction::ToReplica),
+        KIND_POLL | KIND_TRANSFER_TO_REPLICA => Some(Direction::ToReplica),
         0..=KIND_LAST => Some(Direction::ToClient),
         _ => None,
     }
@@ -85,6 +87,8 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         // It is never sent. A request with data of another version of the service is read as this.
         Packet::OtherVersion { .. } => KIND_QUERY,
         Packet::StatusRequest => KIND_STATUS_REQUEST,
+        Packet::Poll(_) => KIND_POLL,
+        Packet::PollReply { .. } => KIND_POLL_REPLY,
         Packet::Status(_) => KIND_STATUS,
         Packet::Joining { .. } => KIND_JOINING,
         Packet::Known { .. } => KIND_KNOWN,
@@ -106,6 +110,8 @@ pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::AnswerTooLarge { .. } => "answer too large",
         Packet::OtherVersion { .. } => "request of another version",
         Packet::StatusRequest => "status request",
+        Packet::Poll(_) => "poll",
+        Packet::PollReply { .. } => "poll reply",
         Packet::Status(_) => "status",
         Packet::Joining { .. } => "joining",
         Packet::Known { .. } => "known",
@@ -182,6 +188,13 @@ pub(in crate::runtime) fn read<S: Service>(
             return Ok(Packet::AnswerTooLarge { id, bytes });
         }
         (KIND_STATUS, Sender::Replica(_)) => return read_status(reader).map(Packet::Status),
+        (KIND_POLL, Sender::FrontEnd(client)) => {
+            return Poll::read(reader, client).map(Packet::Poll);
+        }
+        (KIND_POLL_REPLY, Sender::Replica(_)) => {
+            let (id, result) = (reader.request_id()?, reader.remainder().to_vec());
+            return Ok(Packet::PollReply { id, result });
+        }
         (KIND_JOINING, Sender::Replica(_)) => {
             return Ok(Packet::Joining { replica_ts: reader.timestamp()? });
         }
@@ -257,6 +270,8 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
         Packet::StatusRequest => out,
         Packet::OtherVersion { .. } => out,
+        Packet::Poll(poll) => poll.write(out),
+        Packet::PollReply { id, result } => out.request_id(*id).raw(result),
         Packet::Status(status) => write_status(out, status),
         Packet::Joining { replica_ts } => out.timestamp(replica_ts),
         Packet::Known { replica_ts, newest } => {

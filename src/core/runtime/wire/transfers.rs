@@ -68,6 +68,8 @@ pub enum Topic {
     Vote,
     /// Any other message.
     Other,
+    /// The reply to the poll with this number.
+    Poll(u64),
 }
 
 /// The effect of one datagram of a transfer.

@@ -1,0 +1,197 @@
+//! The subscription of a session: polls for one notification after the other, and changes the replica when a
+//! reply is missing. `subscription/poll.rs` has the messages.
+
+use super::{Client, Session};
+use crate::runtime::{
+    ClientError, Clock, Notification, NotificationKind, POLL_HELD_FOR, POLL_QUERY_BYTES_MAX,
+    Packet, Poll, Route, Since, SubscribeError, Transport,
+    subscription::{PROGRESS_EVERY_MIN, PollError, PollResult},
+};
+use crate::{Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes};
+use std::{ops::ControlFlow, time::Duration};
+
+/// A caller waits at least this long, because a client without time does not look at its socket.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+
+/// The time for a reply after [`POLL_HELD_FOR`] is at least this, because replicas release polls in batches.
+const REPLY_WITHIN_MIN: Duration = Duration::from_millis(100);
+
+/// A notification, or `None` if the caller's time is over.
+type Next<S> = Result<Option<Notification<S>>, ClientError>;
+
+/// The state of a subscription at its client.
+pub(super) struct Subscriber {
+    /// The request for the next notification. Its identifier changes with its position, so that only one
+    /// reply for each position counts.
+    poll: Poll,
+    /// The replica that got the poll last, if any has an address, and when.
+    asked: Option<(Option<ReplicaId>, Duration)>,
+    /// The encoded reply, until the caller asks for it.
+    reply: Option<(ReplicaId, Vec<u8>)>,
+    /// The number of polls without a notification since the last notification or error.
+    failures: u32,
+    refused: Option<Refusal>,
+    /// The number of updates in the last position that the caller got.
+    told: u128,
+}
+
+impl Subscriber {
+    /// Gives the replica its full time again, because a long reply is arriving.
+    pub fn on_piece(&mut self, now: Duration) {
+        self.asked.iter_mut().for_each(|(_, at)| *at = now);
+    }
+
+    pub fn on_reply(&mut self, sender: Sender, id: RequestId, result: Vec<u8>) {
+        if let Sender::Replica(replica) = sender
+            && id == self.poll.id
+        {
+            self.reply = Some((replica, result));
+        }
+    }
+}
+
+impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
+    /// Waits for the next notification of [`Client::subscribe`]. Returns `None` after `at_most`, and without
+    /// a subscription.
+    ///
+    /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
+    /// large. The subscription keeps its position, so the next call continues without a loss.
+    pub fn next_notification(
+        &mut self,
+        at_most: Duration,
+    ) -> Result<Option<Notification<S>>, ClientError> {
+        let end = self.clock.now().saturating_add(at_most);
+        // The first round always runs, so that a caller without time makes progress.
+        let mut until = Duration::MAX;
+        loop {
+            match self.core.follow(self.clock.now(), until) {
+                ControlFlow::Break(next) => return next,
+                ControlFlow::Continue(at) => {
+                    self.advance(at.min(end.max(self.clock.now() + WAIT_MIN)))
+                }
+            }
+            until = end;
+        }
+    }
+
+    /// Returns the notifications of [`Client::subscribe`] as an iterator that waits for each.
+    pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification<S>, ClientError>> {
+        std::iter::from_fn(|| self.next_notification(Duration::MAX).transpose())
+    }
+}
+
+impl<S: Service> Session<S> {
+    pub(super) fn subscribe(
+        &mut self,
+        query: &S::Query,
+        since: Since,
+    ) -> Result<(), SubscribeError> {
+        let query = postcard::to_allocvec(query).ok();
+        let query = query
+            .filter(|query| query.len() <= POLL_QUERY_BYTES_MAX)
+            .ok_or(SubscribeError::QueryTooLarge)?;
+        let start = match since {
+            Since::Now => Ok((self.state.ts.clone(), None)),
+            Since::Session(token) => {
+                self.merge_token(&token).map(|()| (self.state.ts.clone(), None))
+            }
+            Since::Position(position) => {
+                let place = position.open(self.setup.codec, &self.setup.earlier);
+                place.map(|place| (place.ts, Some(place.answer)))
+            }
+        };
+        let (ts, answer) = start.map_err(SubscribeError::Token)?;
+        let types = ServiceTypes { version: S::VERSION, fingerprint: self.setup.codec.types };
+        let poll = Poll { id: self.next_poll_id(), types, ts, answer, query };
+        let told = poll.ts.weight();
+        self.subscriber =
+            Some(Subscriber { poll, asked: None, reply: None, failures: 0, refused: None, told });
+        Ok(())
+    }
+
+    /// Returns the result for a caller that waits until `end`, or the time at which to call again.
+    pub(super) fn follow(
+        &mut self,
+        now: Duration,
+        end: Duration,
+    ) -> ControlFlow<Next<S>, Duration> {
+        let Some(mut subscriber) = self.subscriber.take() else {
+            return ControlFlow::Break(Ok(None));
+        };
+        let flow = match self.read_reply(&mut subscriber) {
+            Ok(None) if now < end => self.send_poll(now, &mut subscriber),
+            next => ControlFlow::Break(next),
+        };
+        self.subscriber = Some(subscriber);
+        flow
+    }
+
+    fn read_reply(&mut self, subscriber: &mut Subscriber) -> Next<S> {
+        let Some((replica, bytes)) = subscriber.reply.take() else { return Ok(None) };
+        let news = match postcard::from_bytes::<PollResult<S>>(&bytes) {
+            Ok(Ok(news)) => news,
+            Ok(Err(PollError::AnswerTooLarge { bytes })) => {
+                return Err(ClientError::AnswerTooLarge { bytes });
+            }
+            Ok(Err(PollError::Refused(reason))) => {
+                subscriber.refused = Some(reason);
+                return Ok(None);
+            }
+            Err(_) => return Ok(None),
+        };
+        let Ok(place) = news.position.open(self.setup.codec, &[]) else { return Ok(None) };
+        self.merge_token(news.position.session()).expect("the position is valid");
+        self.nearest.answered(replica, None);
+        self.must_look_up = false;
+        let Subscriber { poll, asked, failures, refused, told, .. } = subscriber;
+        (poll.id, poll.ts, poll.answer) = (self.next_poll_id(), place.ts, Some(place.answer));
+        (*asked, *failures, *refused) = (None, 0, None);
+        let is_near = poll.ts.weight() < *told + u128::from(PROGRESS_EVERY_MIN);
+        if news.kind == NotificationKind::Progress && is_near {
+            return Ok(None);
+        }
+        *told = poll.ts.weight();
+        Ok(Some(news))
+    }
+
+    /// Sends the poll, unless a replica still has time to reply.
+    fn send_poll(
+        &mut self,
+        now: Duration,
+        subscriber: &mut Subscriber,
+    ) -> ControlFlow<Next<S>, Duration> {
+        let patience = POLL_HELD_FOR + self.setup.retry_after.max(REPLY_WITHIN_MIN);
+        if let Some((replica, at)) = subscriber.asked {
+            if now < at + patience {
+                return ControlFlow::Continue(at + patience);
+            }
+            replica.into_iter().for_each(|replica| self.nearest.silent(replica));
+            self.must_look_up = true;
+            // The first failure does not count, because the caller may not have waited for the reply.
+            if patience * subscriber.failures > self.setup.give_up_after {
+                (subscriber.asked, subscriber.failures) = (None, 0);
+                let error =
+                    subscriber.refused.take().map(ClientError::Refused).or(self.no_address());
+                return ControlFlow::Break(Err(error.unwrap_or(ClientError::TimedOut)));
+            }
+            subscriber.failures += 1;
+        }
+        let address = |replica: ReplicaId| self.setup.replicas[replica.index()];
+        let replica = match self.route {
+            Route::Only(only) => Some(only),
+            Route::Fastest => {
+                let members = self.setup.codec.group.members();
+                self.nearest.among(members.filter(|replica| address(*replica).is_some()))
+            }
+        };
+        let bytes = self.setup.codec.encode(self.me(), &Packet::<S>::Poll(subscriber.poll.clone()));
+        self.outgoing.extend(replica.and_then(address).zip(bytes.ok()));
+        subscriber.asked = Some((replica, now));
+        ControlFlow::Continue(now + patience)
+    }
+
+    fn next_poll_id(&mut self) -> RequestId {
+        self.polls += 1;
+        self.id(self.polls)
+    }
+}

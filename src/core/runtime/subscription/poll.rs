@@ -1,0 +1,72 @@
+//! The messages of a subscription over the network. `host/polls.rs` and `client/subscriber.rs` exchange them.
+//!
+//! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
+//! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
+
+use super::{From, Notification, Place};
+use crate::{
+    FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp,
+    runtime::wire::codec::{DecodeError, Reader, Writer},
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a replica holds a poll without a change. Then it sends the current position, which also shows
+/// that it still runs.
+pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
+
+/// Maximum size of the encoded query in a poll, in bytes, so that a poll fits into one datagram.
+pub const POLL_QUERY_BYTES_MAX: usize = 900;
+
+/// A request for the next notification.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Poll {
+    /// The same for all repetitions of this request.
+    pub id: RequestId,
+    /// The types in which the subscriber writes the query and reads the notification.
+    pub types: ServiceTypes,
+    /// The timestamp of the position, or of the session before the first notification.
+    pub ts: Timestamp,
+    /// The digest of the answer in the position. `None` before the first notification.
+    pub answer: Option<u64>,
+    /// The encoded query.
+    pub query: Vec<u8>,
+}
+
+/// The content of the reply to a poll. Clients of every version of a service can read an error.
+pub(in crate::runtime) type PollResult<S> = Result<Notification<S>, PollError>;
+
+/// The reason why a replica sends no notification.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(in crate::runtime) enum PollError {
+    Refused(Refusal),
+    AnswerTooLarge { bytes: u64 },
+}
+
+impl Poll {
+    pub(in crate::runtime) fn start(&self) -> From {
+        let ts = self.ts.clone();
+        match self.answer {
+            None => From::Session(ts),
+            Some(answer) => From::Place(Place { ts, answer }),
+        }
+    }
+
+    pub(in crate::runtime) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        let Self { id, types, ts, answer, query } = self;
+        out.serial(id.serial).put(types).timestamp(ts).put(answer).raw(query)
+    }
+
+    pub(in crate::runtime) fn read(
+        reader: &mut Reader<'_>,
+        front_end: FrontEndId,
+    ) -> Result<Self, DecodeError> {
+        let id = RequestId { front_end, serial: reader.serial()? };
+        let (types, ts, answer) = (reader.take()?, reader.timestamp()?, reader.take()?);
+        let query = reader.remainder();
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(DecodeError::TooLong);
+        }
+        Ok(Self { id, types, ts, answer, query: query.to_vec() })
+    }
+}

@@ -1,0 +1,97 @@
+//! A host in memory serves the polls of subscribers in other processes.
+#![cfg(feature = "runtime")]
+
+use crate::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
+use chinwag::{
+    Group, Refusal, Sender, Service, ServiceTypes,
+    runtime::{
+        Durability, HostConfig, Input, MemoryStorage, Notification, NotificationKind,
+        POLL_HELD_FOR, POLLS_MAX, Packet, Poll, command::AsJson,
+    },
+    services::Counter,
+};
+use std::time::Duration;
+
+const GROUP: Group = Group::of(1);
+
+fn host(durability: Durability) -> MemoryHost {
+    open(HostConfig { durability, ..config(0, GROUP) }, MemoryStorage::default(), Duration::ZERO)
+}
+
+fn give(host: &mut MemoryHost, bytes: &[u8]) {
+    host.take(MS, Input::Datagram { from: address(9), bytes }).unwrap();
+}
+
+/// The poll of a client that has seen the empty counter.
+fn poll(client: usize, version: u32) -> Vec<u8> {
+    let (id, types) = (request(client as u64), ServiceTypes { version, fingerprint: 0 });
+    let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), query: Vec::new() };
+    codec(GROUP).encode(Sender::FrontEnd(id.front_end), &Packet::<Counter>::Poll(poll)).unwrap()
+}
+
+/// Returns all replies to polls that are due at this time.
+fn replies(host: &mut MemoryHost, now: Duration) -> Vec<Result<NotificationKind, Refusal>> {
+    let mut all = Vec::new();
+    loop {
+        let output = host.handle(now, Input::Tick).unwrap();
+        for (_, bytes) in output.datagrams {
+            if let (_, Packet::PollReply { result, .. }) =
+                codec(GROUP).decode::<Counter>(&bytes).unwrap()
+            {
+                let result: Result<Notification<Counter>, (u8, Refusal)> =
+                    postcard::from_bytes(&result).unwrap();
+                all.push(result.map(|news| news.kind).map_err(|(_, reason)| reason));
+            }
+        }
+        if output.wake_at > now {
+            return all;
+        }
+    }
+}
+
+#[test]
+fn all_subscribers_within_the_limit_are_notified() {
+    let mut host = host(Durability::Fsync);
+    (0..=POLLS_MAX).chain([0]).for_each(|client| give(&mut host, &poll(client, Counter::VERSION)));
+    assert_eq!(replies(&mut host, MS), [Err(Refusal::Overloaded)]);
+
+    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
+
+    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); POLLS_MAX]);
+}
+
+#[test]
+fn quiet_replica_replies_after_holding_the_poll() {
+    let mut host = host(Durability::Fsync);
+
+    give(&mut host, &poll(1, Counter::VERSION));
+
+    assert_eq!(replies(&mut host, MS), []);
+    assert_eq!(replies(&mut host, MS + POLL_HELD_FOR), [Ok(NotificationKind::Progress)]);
+    assert_eq!(replies(&mut host, 3 * POLL_HELD_FOR), []);
+}
+
+#[test]
+fn subscriber_gets_updates_that_were_not_synced() {
+    let mut host = host(Durability::Memory);
+    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
+    replies(&mut host, MS);
+
+    give(&mut host, &poll(1, Counter::VERSION));
+
+    assert_eq!(replies(&mut host, MS), [Ok(NotificationKind::Changed)]);
+}
+
+#[test]
+fn subscriber_of_another_version_is_refused() {
+    let mut host = host(Durability::Fsync);
+
+    give(&mut host, &poll(1, Counter::VERSION + 1));
+
+    assert!(matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]));
+}
+
+#[test]
+fn service_of_a_user_selects_its_updates() {
+    assert_eq!(AsJson::<Counter>::concerns(&0, &()), Some(true));
+}
