@@ -2,8 +2,8 @@
 //! `client/core.rs`; only the waiting is different.
 
 use crate::runtime::{
-    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Party, Route,
-    SessionError, SessionToken, Status, Transport,
+    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Notification, Party,
+    Route, SessionError, SessionToken, Since, Status, SubscribeError, Transport,
     client::{
         CatchUp, MAIL_MAX, POSTED_MAX, Session, after_fence, session_methods, waiting::Ticket,
     },
@@ -15,6 +15,7 @@ use crate::{Event, Order, ReplicaId, Request, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::ControlFlow,
     time::Duration,
 };
 use tokio::{
@@ -78,13 +79,16 @@ impl<S: Service> AsyncClient<S> {
             sleep(LOOKUP_POLL).await;
             found.extend(lookups.take());
         }
-        let setup = udp::client_setup(config, name, &found, give_up_after)?;
+        let mut setup = udp::client_setup(config, name, &found, give_up_after)?;
         let is_ipv6 = !setup.replicas.iter().flatten().all(SocketAddr::is_ipv4);
         let socket = match is_ipv6 {
             false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
             true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
         };
-        let transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        // Until then, tokio would refuse to send, and the first request would be lost.
+        socket.writable().await?;
+        let mut transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        setup.front_end = transport.begin_session(setup.front_end);
         let mut core = Session::new(setup, seen);
         core.builds_on_latest = true;
         lookups.is_ipv6 = is_ipv6;
@@ -100,7 +104,10 @@ impl<S: Service> AsyncClient<S> {
     /// `next` is the identifier of its first request, and the following ones count up from there. No other
     /// request may have it, except the same update again: replicas apply that once. An update of the earlier
     /// session that has no reply yet may or may not take effect.
+    ///
+    /// With a named key, the identifiers also depend on the name: see [`Channel::begin_session`].
     pub fn restart(&mut self, next: RequestId) {
+        let next = RequestId { front_end: self.transport.begin_session(next.front_end), ..next };
         self.core.restart(next, self.core.setup.codec.group.zero());
     }
 
@@ -201,6 +208,20 @@ impl<S: Service> AsyncClient<S> {
         }
     }
 
+    /// Waits for the next notification of [`AsyncClient::subscribe`]. Returns `None` without a subscription.
+    /// Dropping the future loses no notification.
+    ///
+    /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
+    /// large. The subscription keeps its position, so the next call continues without a loss.
+    pub async fn next_notification(&mut self) -> Result<Option<Notification<S>>, ClientError> {
+        loop {
+            match self.core.follow(self.clock.now(), Duration::MAX) {
+                ControlFlow::Break(next) => return next,
+                ControlFlow::Continue(at) => self.advance(at).await,
+            }
+        }
+    }
+
     /// Returns the status of each replica, or `None` for those that do not answer in time.
     pub async fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
         let end = self.clock.now() + wait;
@@ -217,16 +238,20 @@ impl<S: Service> AsyncClient<S> {
         self.core.statuses().to_vec()
     }
 
+    fn send_datagrams(&mut self) {
+        for (to, bytes) in self.core.take_datagrams() {
+            // A datagram that cannot be sent counts as lost, because timers repeat it.
+            let _ = self.transport.send(to, &bytes);
+        }
+    }
+
     /// Handles due timers, then waits for a datagram or for `end`. Each step between two awaits is
     /// complete, so dropping the future loses nothing.
     async fn advance(&mut self, end: Duration) {
         let now = self.clock.now();
         self.core.look_up(now, &mut self.lookups);
         self.core.handle_time(now);
-        for (to, bytes) in self.core.take_datagrams() {
-            // A lost datagram is a lost datagram; the timers run.
-            let _ = self.transport.send(to, &bytes);
-        }
+        self.send_datagrams();
         if !self.take() {
             let wake_at = self.core.wake_by(end);
             let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
@@ -243,6 +268,11 @@ impl<S: Service> AsyncClient<S> {
                 if self.transport.take_back(&self.core.addresses(ticket)) =>
             {
                 Some(Err(self.core.retract(ticket)))
+            }
+            Some(Ok(event)) => {
+                // The replica keeps a long answer until it hears that the transfer has ended.
+                self.send_datagrams();
+                Some(Ok(event))
             }
             result => result,
         }

@@ -15,13 +15,14 @@ mod error;
 mod latest;
 mod missing;
 mod nearest;
-mod parts;
 mod refusals;
 #[cfg(feature = "tokio")]
 mod restart;
 mod sending;
 mod session;
 mod setup;
+mod subscriber;
+mod transfers;
 mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};
@@ -30,7 +31,7 @@ pub use missing::{MissingPast, MissingUpdates};
 pub use sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, PROBE_EVERY, PROBES_AT_ONCE};
 
 use super::{
-    Clock, DATAGRAM_BYTES_MAX, Status, Transport,
+    Clock, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
     net::resolve::{Found, Lookups},
 };
 use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
@@ -107,6 +108,14 @@ macro_rules! session_methods {
         /// Sets how long to wait in all, from now on, before giving up.
         pub fn set_timeout(&mut self, give_up_after: Duration) {
             self.core.setup.give_up_after = give_up_after;
+        }
+
+        /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
+        ///
+        /// [`Self::next_notification`] contacts the replicas and returns the notifications. The session sees
+        /// each of them, so its later requests depend on the reported updates.
+        pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+            self.core.subscribe(query, since)
         }
 
         /// Returns the timestamp of everything that the client has seen.
@@ -251,10 +260,22 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
                 {
                     return Err(self.core.retract(ticket));
                 }
+                Some(Ok(event)) => {
+                    // The replica keeps a long answer until it hears that the transfer has ended.
+                    self.send_datagrams();
+                    return Ok(event);
+                }
                 Some(result) => return result,
                 None => {}
             }
             self.advance(Session::<S>::end_of(ticket));
+        }
+    }
+
+    fn send_datagrams(&mut self) {
+        for (to, bytes) in self.core.take_datagrams() {
+            // A datagram that cannot be sent counts as lost, because timers repeat it.
+            let _ = self.transport.send(to, &bytes);
         }
     }
 
@@ -263,9 +284,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         let now = self.clock.now();
         self.core.look_up(now, &mut self.lookups);
         self.core.handle_time(now);
-        for (to, bytes) in self.core.take_datagrams() {
-            let _ = self.transport.send(to, &bytes);
-        }
+        self.send_datagrams();
         let wake_at = self.core.wake_by(end);
         let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
         let wait = wake_at.saturating_sub(now);

@@ -12,9 +12,10 @@ impl<S: Service> Session<S> {
         self.state = self.front_end.start(seen);
         self.state.next = next.serial.number;
         (self.is_idle, self.first_choice) = (true, None);
+        self.subscriber = None;
         self.events.clear();
         self.timers.clear();
         self.attempts.clear();
-        self.parts.clear();
+        self.drop_ended_transfers();
     }
 }

@@ -171,8 +171,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             host.note_obstacle(clock.now(), from, obstacle);
         }
         if clock.now() >= look_at {
-            let records = host.state().replica.log().len() as u64;
-            host.set_log_records_fit(memory.log_records_max(records));
+            host.set_log_records_fit(memory.log_records_max(&host.state().replica));
             look_at = clock.now() + MEMORY_LOOK_EVERY;
         }
         host.take(clock.now(), Input::Tick)?;
@@ -298,10 +297,11 @@ pub fn connect<S: Service>(
         thread::sleep(LOOKUP_POLL);
         found.extend(lookups.take());
     }
-    let setup = client_setup(config, name, &found, give_up_after)?;
+    let mut setup = client_setup(config, name, &found, give_up_after)?;
     let transport = client_transport(setup.replicas.iter().flatten())?;
     lookups.is_ipv6 = transport.local_addr()?.is_ipv6();
-    let transport = sealed(config, Party::Client, transport)?;
+    let mut transport = sealed(config, Party::Client, transport)?;
+    setup.front_end = transport.begin_session(setup.front_end);
     let mut client = Client::resume(setup, seen, transport, clock);
     client.build_on_latest(true);
     client.continue_lookups(lookups, found);
