@@ -13,6 +13,7 @@ pub mod properties;
 pub mod recording;
 pub use chinwag_render as render;
 pub mod scenario;
+mod serves;
 pub mod shard;
 pub mod shows;
 mod spent;

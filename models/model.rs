@@ -1,48 +1,15 @@
 //! A model: the system, its faults and the expected result.
 
+pub use crate::serves::Serves;
+pub(crate) use crate::serves::operation;
 use crate::{
-    application::{Act, Op, Operations, REGISTER, Tag, Tags},
+    application::{Tag, Tags},
     party::{Client, Disk, Line, Manager, Part, Party},
-    user::UserOp,
     view::Setting,
 };
 use chinwag::{
-    FrontEnd, FrontEndId, Group, Limits, Order, ReplicaId, ReplicaManager, Routing, Rules,
-    Timestamp,
-    services::{NaiveOp, OrSetOp, Post, StoreOp},
+    FrontEnd, FrontEndId, Group, Limits, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
 };
-
-/// Which services the models are about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Serves {
-    /// The value is the order of execution. It has no law: the properties look at sets and orders.
-    Transcript,
-    /// Adds up.
-    Counter,
-    /// Updates alternate between adding and removing one element.
-    Set,
-    /// Every update writes one register.
-    Registers,
-    /// The first update of the model is a post, the others answer it.
-    Board,
-    /// A letter for each update, repeated as necessary: `d` deposits 10, `w` withdraws 10, and `i` adds
-    /// 100 % interest.
-    Bank(&'static str),
-    /// The first pays in 10, the second tries to take out 10, the third 5. Withdrawals are causal.
-    NaiveBank,
-    /// A service that a user wrote, with the operations of all updates.
-    User(&'static [UserOp]),
-}
-
-impl Serves {
-    /// Whether the service has ordered updates.
-    pub fn has_order(self) -> bool {
-        match self {
-            Self::User(all) => all.iter().any(|op| op.order() != Order::Causal),
-            _ => matches!(self, Self::Bank(_)),
-        }
-    }
-}
 
 /// The replicas that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +90,10 @@ pub struct Model {
     pub gone: &'static [u16],
     /// How often replicas may replace a leader of ordered updates that does not answer.
     pub views: u8,
+    /// Whether a replica without a request of its own also replaces a leader before the faults end.
+    pub takeovers: bool,
+    /// Links that lose every message of the vote, as sender and receiver.
+    pub lost_votes: &'static [(u16, u16)],
     /// How often each manager may crash; missing ones never.
     pub crashes: &'static [u8],
     /// The faults of the network.
@@ -172,6 +143,8 @@ pub const PLAIN: Model = Model {
     replaces: false,
     gone: &[],
     views: 1,
+    takeovers: false,
+    lost_votes: &[],
     crashes: &[],
     net: Net::Once,
     links: Links::Mesh,
@@ -364,33 +337,4 @@ fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<Line> {
         });
     }
     lines
-}
-
-/// Returns the operation for each tag.
-pub(crate) fn operation(serves: Serves) -> Operations {
-    Operations::Of(match serves {
-        Serves::User(all) => return Operations::User(all),
-        Serves::Transcript => |tag| Op { tag, act: Act::Note },
-        Serves::Counter => |tag| Op { tag, act: Act::Count(1 << tag) },
-        Serves::Set => |tag| {
-            let op = if tag % 2 == 0 { OrSetOp::Add } else { OrSetOp::Remove }("x".to_owned());
-            Op { tag, act: Act::Set(op) }
-        },
-        Serves::Registers => |tag| {
-            let (key, value) = (REGISTER.to_owned(), crate::application::name(tag));
-            Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
-        },
-        Serves::Board => |tag| {
-            let text = crate::application::name(tag);
-            let first = chinwag::RequestId { front_end: FrontEndId(0), serial: Default::default() };
-            let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
-            Op { tag, act: Act::Post(post) }
-        },
-        Serves::Bank(letters) => return Operations::Bank(letters),
-        Serves::NaiveBank => |tag| {
-            let amount = 10 / u64::from(tag.max(1));
-            let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };
-            Op { tag, act: Act::NaiveBank(op) }
-        },
-    })
 }

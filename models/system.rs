@@ -88,7 +88,13 @@ impl System {
         }
     }
 
-    fn outcome(&self, (local, sends): (Local, Vec<Sent>)) -> Outcome<Self> {
+    fn outcome(&self, node: usize, (local, mut sends): (Local, Vec<Sent>)) -> Outcome<Self> {
+        sends.retain(|sent| match sent {
+            (chinwag::Destination::Replica(to), Message::Sequencing(_)) => {
+                !self.model.lost_votes.contains(&(node as u16, to.0))
+            }
+            _ => true,
+        });
         let to = |destination| match destination {
             chinwag::Destination::Replica(id) => Destination::Node(id.index()),
             chinwag::Destination::FrontEnd(id) => {
@@ -137,7 +143,7 @@ impl engine::System for System {
     }
 
     fn start(&self, node: usize) -> Outcome<Self> {
-        self.outcome(self.parties[node].start())
+        self.outcome(node, self.parties[node].start())
     }
 
     fn deliver(
@@ -156,7 +162,7 @@ impl engine::System for System {
         let acts = next != *local
             || !sends.is_empty()
             || is_there && matches!(message, Message::Pull { .. } | Message::Query { .. });
-        acts.then(|| self.outcome((next, sends)))
+        acts.then(|| self.outcome(node, (next, sends)))
     }
 
     fn events(&self, node: usize, local: &Local) -> Vec<Happens> {
@@ -169,7 +175,8 @@ impl engine::System for System {
                 if manager.crashes > 0 && manager.speaks() {
                     events.push(Happens::Crash);
                 }
-                events.extend(self.wants_to_lead(node, manager));
+                events
+                    .extend(self.vote_timer(node, manager).filter(|_| self.is_impatient(manager)));
                 events.extend(self.turns(node, manager, Manager::turns));
                 events
             }
@@ -189,14 +196,14 @@ impl engine::System for System {
             }
             (Happens::Crash, Party::Client(party), Local::Client(local)) => {
                 let (next, sends) = party.restart(local);
-                self.outcome((Local::Client(next), sends))
+                self.outcome(node, (Local::Client(next), sends))
             }
             (Happens::Turn(turn), Party::Manager(party), Local::Manager(local)) => {
                 let (next, sends) = party.turn(local, *turn);
-                self.outcome((Local::Manager(next), sends))
+                self.outcome(node, (Local::Manager(next), sends))
             }
             (Happens::Timer(timer), party, local) => {
-                self.outcome(party.step(local, Input::Timer(*timer)))
+                self.outcome(node, party.step(local, Input::Timer(*timer)))
             }
             (Happens::Crash | Happens::Turn(_), ..) => unreachable!("clients are not replaced"),
         }
@@ -227,7 +234,9 @@ impl engine::System for System {
         match local {
             Local::Manager(manager) => {
                 let mut events = self.gossip_with_reason(node, manager);
-                events.extend(self.wants_to_lead(node, manager));
+                let round = manager.state.replica.votes().view.round;
+                let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
+                events.extend(self.vote_timer(node, manager).filter(|_| may_go_on));
                 events.extend(self.turns(node, manager, Manager::fair_turns));
                 events
             }
@@ -326,16 +335,20 @@ impl System {
         which(party, local).into_iter().map(Happens::Turn).collect()
     }
 
-    /// A message is late or lost in the network, so the repetitions of a leader add nothing.
-    fn wants_to_lead(&self, node: usize, local: &ManagerLocal) -> Option<Happens> {
+    fn vote_timer(&self, node: usize, local: &ManagerLocal) -> Option<Happens> {
         let Party::Manager(party) = &self.parties[node] else { return None };
-        let (state, view) = (&local.state, local.state.replica.votes().view);
-        let is_possible = match state.sequencer.phase {
-            Phase::Follower => view.round < self.model.views.into(),
-            _ => self.model.net != Net::Once,
-        };
-        let awaits = party.node_of(local).awaits_order(state);
-        (is_possible && awaits).then_some(Happens::Timer(Timer::Order))
+        party.node_of(local).awaits_order(&local.state).then_some(Happens::Timer(Timer::Order))
+    }
+
+    /// Returns whether the timer of the vote may fire before the faults end.
+    fn is_impatient(&self, local: &ManagerLocal) -> bool {
+        let (sequencer, view) = (&local.state.sequencer, local.state.replica.votes().view);
+        let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
+        match sequencer.phase {
+            Phase::Follower => has_reason && view.round < self.model.views.into(),
+            // Without loss, a repetition adds nothing to a message that is late.
+            Phase::Candidate { .. } | Phase::Leader { .. } => self.model.net != Net::Once,
+        }
     }
 
     fn gossip_with_reason(&self, node: usize, local: &ManagerLocal) -> Vec<Happens> {
@@ -348,6 +361,9 @@ impl System {
             .collect()
     }
 }
+
+/// Further views after the last fault. The limit ends the continuation if a bug makes leaders change forever.
+const FAIR_VIEWS_MAX: u64 = 8;
 
 /// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
 pub(crate) const TRIES_IN_VAIN: u8 = 4;

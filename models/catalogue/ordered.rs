@@ -65,6 +65,7 @@ pub const LEADERS: Model = Model {
     scripts: &["ut1u", "wu"],
     serves: Serves::Bank("w"),
     asks: Asks::Home(&[0, 2]),
+    lost_votes: &[(2, 0)],
     eager: true,
     pinned: (1, 1),
     ..THREE
@@ -97,11 +98,12 @@ pub const LOSS: Model = Model {
 /// The barrier must survive a crash, and another leader must use its position.
 pub const INTEREST_CRASH: Model = Model {
     name: "interest-crash",
-    purpose: "interest and a deposit while replicas crash and the leader changes",
+    purpose: "interest and a deposit while a replica crashes and takes over the vote",
     scripts: &["u", "u"],
     asks: Asks::Home(&[1, 0]),
+    takeovers: true,
     views: 2,
-    crashes: &[1, 1],
+    crashes: &[0, 1],
     pinned: (1, 1),
     ..INTEREST
 };
@@ -113,7 +115,7 @@ pub const INTEREST_THREE: Model = Model {
     updatable: 3,
     scripts: &["u", "u"],
     asks: Asks::Home(&[2, 0]),
-    links: Links::Only(&[(2, 0)]),
+    links: Links::Only(&[]),
     eager: true,
     pinned: (1, 1),
     ..INTEREST

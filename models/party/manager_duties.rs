@@ -308,7 +308,10 @@ impl ManagerStep<'_> {
     fn asks_for_what_it_lacks(&self) -> bool {
         // The vote on ordered updates requests more.
         let is_vote = matches!(self.input, Input::Message(_, Message::Sequencing(_)));
-        if is_vote || self.after.replica.votes().view.round > 0 {
+        if is_vote
+            || self.after.sequencer.offered.is_some()
+            || self.after.replica.votes().view.round > 0
+        {
             return true;
         }
         let held = self.before.replica.replica_ts();

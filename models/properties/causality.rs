@@ -1,7 +1,11 @@
 //! Properties of applied updates: which, in which order, and how often.
 
-use crate::{application::Tags, party::Cause, view::View};
-use chinwag::Timestamp;
+use crate::{
+    application::Tags,
+    party::Cause,
+    view::{Record, View},
+};
+use chinwag::{ReplicaId, Timestamp};
 
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
 pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
@@ -17,12 +21,16 @@ pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
 /// A timestamp that contains an update also contains the dependencies of this update. Malicious clients are
 /// exempt.
 pub fn timestamps_are_closed(view: &View<'_>) -> bool {
-    let closed = |ts: &Timestamp, records: &crate::party::ManagerLocal| {
-        records.records().all(|r| ts.get(r.origin) != r.key().seq || ts.covers(&r.ts))
-    };
+    let closed = |ts: &Timestamp, r: &Record| ts.get(r.origin) != r.key().seq || ts.covers(&r.ts);
+    // Behind a barrier, a client learns a position before the dependencies of that position are decided.
+    let is_causal = |r: &&Record| r.origin != ReplicaId::SEQUENCER;
     !view.setting.honest
-        || view.manager_pairs().all(|((_, a), (_, b))| closed(a.state.replica.value_ts(), b))
-            && view.meetings().all(|(c, _, m)| closed(&c.state.ts, m))
+        || view
+            .manager_pairs()
+            .all(|((_, a), (_, b))| b.records().all(|r| closed(a.state.replica.value_ts(), r)))
+            && view
+                .meetings()
+                .all(|(c, _, m)| m.records().filter(is_causal).all(|r| closed(&c.state.ts, r)))
 }
 
 /// A replica applies an update after all updates in its dependencies.
@@ -32,7 +40,7 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
         a.order().iter().all(|tag| {
             let pasts = a.records().filter(|r| r.update.op.tag == *tag).map(|r| &r.update.prev);
             let ordered = pasts.into_iter().all(|prev| {
-                let past = |r: &&crate::view::Record| prev.covers(&r.ts);
+                let past = |r: &&Record| prev.covers(&r.ts);
                 let in_past = |m: &crate::party::ManagerLocal| {
                     m.records().filter(past).all(|r| before.has(r.update.op.tag))
                 };

@@ -1,8 +1,12 @@
 //! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
 //! stateright's `eventually` misses violations at joins and cycles of the state graph.
 
-use crate::{application::Tags, party::ManagerLocal, view::View};
-use chinwag::{LogRecord, RecordKey};
+use crate::{
+    application::{Application, Tags},
+    party::ManagerLocal,
+    view::View,
+};
+use chinwag::{LogRecord, Order, RecordKey, Request, Service};
 
 /// After a step, no update waits whose past is reflected, and no query that could be answered.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
@@ -68,7 +72,16 @@ fn lost_updates(view: &View<'_>) -> Tags {
     let alone: Tags = alone.map(|r| r.update.op.tag).collect();
     let mut asked_for = Tags::default();
     view.clients.iter().for_each(|c| asked_for = asked_for.or(c.own));
-    let stuck = view.clients.iter().any(|c| c.must.is_some() && view.waits_for_lost(&c.state.ts));
+    let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
+    let stuck = blocked().any(|c| c.must.is_some());
+    // An ordered update gets no position without its dependencies, and later requests wait for its reply.
+    let is_ordered = |request: &Request<Application>| match request {
+        Request::Update(op) | Request::Independent(op) => Application::order(op) != Order::Causal,
+        Request::Query(()) | Request::Tell { .. } => false,
+    };
+    let unordered =
+        blocked().filter(|c| c.state.in_flight.values().any(|sent| is_ordered(&sent.request)));
+    let alone = unordered.fold(alone, |all, c| all.or(Tags(c.own.0 & !c.stamped.0)));
     let unasked = Tags(view.setting.asked.0 & !asked_for.0);
     alone.or(if stuck { unasked } else { Tags::default() })
 }

@@ -47,6 +47,14 @@ fn describe_manager(local: &ManagerLocal) -> Value {
     let owed = state.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);
     let owed: Vec<_> = owed.map(|(peer, _)| format!("rm{peer}")).collect();
     also("owes_gossip_to", !owed.is_empty(), json!(owed));
+    let votes = replica.votes();
+    also("joined", votes.view.round > 0, json!(format!("{:?}", votes.view)));
+    also(
+        "accepted",
+        votes.accepted.is_some(),
+        json!(votes.accepted.as_ref().map(|last| format!("{:?}", last.ballot))),
+    );
+    also("barrier", votes.barrier > 0, json!(votes.barrier));
     also("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
     let finite = (1..FOREVER).contains(&local.crashes);
     also("crashes_left", finite, json!(local.crashes));
@@ -85,7 +93,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> Stri
     let (id, tag) = (update.id, name(update.op.tag));
     let text = format!("{key:?} {id:?} {tag}");
     let waits = local.state.replica.pending().any(|r| r.key() == key);
-    match awaited(&update.prev, value_ts) {
+    match awaited(&update.prev, value_ts).or_else(|| record.awaited_barrier(value_ts)) {
         Some(awaited) if waits => format!("{text} waits for {awaited:?}"),
         None if waits => format!("{text} is blocked without a reason"),
         _ => text,

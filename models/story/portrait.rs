@@ -50,6 +50,9 @@ fn notes(local: &Local) -> Value {
         ("forgotten", "removed identifiers:"),
         ("was_told_of", "heard of"),
         ("retries_left", "retries left:"),
+        ("joined", "joined"),
+        ("accepted", "accepted"),
+        ("barrier", "barrier at"),
         ("broken_promises", "violated:"),
     ];
     let lines = describe(local);

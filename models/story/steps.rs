@@ -169,7 +169,7 @@ fn sequencing(vote: &Sequencing<Application>, from: &str) -> String {
     match vote {
         Sequencing::Forward(update) => format!("gets update {:?} from {from}", update.id),
         Sequencing::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
-        Sequencing::Joined { .. } => format!("has the voice of {from}"),
+        Sequencing::Joined { .. } => format!("hears that {from} has joined its view"),
         Sequencing::Propose(proposal) => format!("is asked by {from} for a vote on {proposal:?}"),
         Sequencing::Accepted { .. } => format!("hears that {from} has accepted"),
         Sequencing::Chosen { .. } => format!("hears from {from} that a majority has accepted"),

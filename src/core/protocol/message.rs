@@ -317,7 +317,7 @@ pub type Watermarks = BTreeMap<FrontEndId, Serial>;
 /// `fe0`.
 impl fmt::Debug for FrontEndId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "fe{}", self.0)
+        if *self == Self::LEADER { f.write_str("leader") } else { write!(f, "fe{}", self.0) }
     }
 }
 

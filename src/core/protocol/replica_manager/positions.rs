@@ -49,7 +49,7 @@ impl ReplicaManager {
             None if replica.votes().is_barrier_open(ordered) => {
                 if let Some(fence) = S::fence() {
                     let serial = Serial { incarnation: 0, number: ordered + 1 };
-                    let id = RequestId { front_end: FrontEndId(u64::MAX), serial };
+                    let id = RequestId { front_end: FrontEndId::LEADER, serial };
                     let prev = self.group.zero();
                     let update = Update { id, acknowledged: serial, prev, op: fence.clone() };
                     self.propose_updates(state, vec![update], Some(fence), fx);

@@ -23,6 +23,8 @@ const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 pub(super) struct Room {
     /// Bytes that the queued changes take at most.
     pub reserved: usize,
+    /// The part of these bytes that is for open proposals.
+    pub for_votes: usize,
     /// The disk, for updates and for gossip: the last of it is for gossip.
     pub for_updates: Space,
     for_gossip: Space,
@@ -44,6 +46,7 @@ impl Room {
     pub fn new(now: Duration) -> Self {
         Self {
             reserved: 0,
+            for_votes: 0,
             for_updates: Space::default(),
             for_gossip: Space::default(),
             checkpoint_from: now,
@@ -165,7 +168,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             Message::Update(update) => {
                 let bytes = match S::order(&update.op) {
                     Order::Causal => bytes,
-                    Order::Forced | Order::Immediate => 2 * bytes + self.vote_bytes_max(),
+                    Order::Forced | Order::Immediate => 2 * bytes,
                 };
                 Ok(self.reserve_for_update(now, bytes)? || self.is_duplicate(update.id))
             }
@@ -184,10 +187,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         now: Duration,
         bytes: usize,
     ) -> Result<bool, HostError> {
-        let needed = self.room.reserved + bytes + self.vote_bytes_max() + CHANGE_BYTES_EXTRA;
+        let votes = self.vote_bytes_max().saturating_sub(self.room.for_votes);
+        let needed = self.room.reserved + bytes + votes + CHANGE_BYTES_EXTRA;
         let storage = &mut self.storage;
         let has_room = self.room.for_gossip.reserve(now, || storage.reserve(needed))?;
-        self.room.reserved = if has_room { needed } else { self.room.reserved };
+        if has_room {
+            self.room.reserved = needed;
+            self.room.for_votes += votes;
+        }
         Ok(has_room)
     }
 

@@ -93,7 +93,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         changes: &[Change<S>],
         tells_peers: bool,
     ) -> Result<(), HostError> {
-        self.room.reserved = 0;
+        (self.room.reserved, self.room.for_votes) = (0, 0);
         if !changes.is_empty() {
             let batch = encode_changes(changes).map_err(|_| HostError::Unwritable)?;
             self.storage.append(&batch)?;
@@ -148,6 +148,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let state = &self.state;
         let ready = self.held_replies.release(now, |ts| is_held_by(count, state, me, ts));
         for (id, ts) in ready {
+            // The client has finished a forgotten update, and its decision is no longer known.
+            if self.state.replica.timestamp_of(id).is_none() {
+                continue;
+            }
             let to = Destination::FrontEnd(id.front_end);
             let decided = self.state.replica.decided(id).cloned();
             self.release(now, to, &Message::UpdateReply { id, ts, decided }, datagrams);
