@@ -7,11 +7,12 @@
 # its HTTP gateway, which has a price of its own.
 #
 #   scripts/compare.sh [ROUNDS [SECONDS]]      3 rounds, 2 seconds for each case
+#   CHINWAG=PROGRAM scripts/compare.sh         measures another build
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-3} seconds=${2:-2}
-cargo build --quiet --release --bin chinwag
-chinwag=${CARGO_TARGET_DIR:-target}/release/chinwag
+[[ -n ${CHINWAG:-} ]] || cargo build --quiet --release --bin chinwag
+chinwag=${CHINWAG:-${CARGO_TARGET_DIR:-target}/release/chinwag}
 work=$(mktemp -d "$PWD/compare.XXXXXX") # On the same disk as everything else: /tmp may be memory.
 started=()
 finish() {
@@ -158,4 +159,7 @@ for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "re
         if (a, clients) in middle and (b, clients) in middle:
             ratio = middle[a, clients][0] / middle[b, clients][0]
             print(f"| {a} / {b} | {clients} | {ratio:.2f} | {aim or '-'} |")
+forced, etcd = ("HTTP forced update, three replicas", 1), ("etcd put, three nodes", 1)
+if forced in middle and etcd in middle:
+    print(f"| median latency: forced update / etcd put | 1 | {middle[forced][1] / middle[etcd][1]:.2f} | at most 1.5 |")
 PYTHON

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the book of docs/ with mdBook, and checks that every chapter is there and every link leads somewhere.
-# What is absent: with --install, mdBook is compiled into target/tools (some 160 s of processor time, once);
+# What is absent: with --install, mdBook is compiled into target/tools, once;
 # otherwise, or where it cannot be had, this says that it did nothing.
 #
 #   scripts/mdbook.sh [--install]      the book is in target/book/html
@@ -20,7 +20,7 @@ command -v python3 >/dev/null || skip "there is no python3"
 mdbook="$(command -v mdbook || echo "$tools/bin/mdbook")"
 if [[ ! -x $mdbook ]]; then
   [[ ${1:-} == --install ]] || skip "there is no mdbook; scripts/mdbook.sh --install gets it"
-  cargo install mdbook --version "$version" --locked --quiet --no-default-features --features search \
+  cargo install mdbook --version "$version" --locked --quiet --debug --no-default-features --features search \
     --root "$tools" --target-dir "$tools/target" || skip "mdbook cannot be installed here"
   rm -rf "$tools/target"
 fi

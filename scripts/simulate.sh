@@ -1,16 +1,12 @@
 #!/usr/bin/env bash
-# The gate of the simulation: a fixed corpus of seeds, then fresh ones, for about a minute in all. A fresh seed
-# that fails is printed with the command that repeats it. Ends as `simulate` does; fresh seeds that the time
-# did not suffice for are no failure.
+# Simulates 1,200 runs of a few updates and three of thousands, in about a minute. The seeds are fixed, so that a
+# commit always gets the same verdict. To search for new failures, give another first seed.
 #
-#   scripts/simulate.sh [SECONDS]
+#   scripts/simulate.sh [SEED]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-seconds=${1:-45}
 cargo build --quiet --release --bin simulate
-simulate=${CARGO_TARGET_DIR:-target}/release/simulate
-"$simulate" --seed 0 --seeds 100 --threads 2
-"$simulate" --seed 0 --seeds 3 --threads 2 --large
-fresh=0
-"$simulate" --seeds 100000 --threads 2 --timeout "$seconds" || fresh=$?
-((fresh == 3)) || exit $fresh
+simulate=("${CARGO_TARGET_DIR:-target}/release/simulate" --seed "${1:-0}" --threads 2)
+"${simulate[@]}" --seeds 1000
+"${simulate[@]}" --seeds 200 --kill-leaders
+"${simulate[@]}" --seeds 3 --large

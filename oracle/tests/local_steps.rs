@@ -106,11 +106,11 @@ const HUNTED_IN: [&str; 11] = [
     "bank-crash",
 ];
 
-/// States of each of these models. This is enough to find every seeded bug.
+/// States of each of these models.
 const HUNTED_STATES_MAX: u64 = 5_000;
 
 /// The seeded bugs of clients and limits, which the proofs do not cover.
-const OF_FRONT_ENDS: [&str; 12] = [
+const OF_FRONT_ENDS: [&str; 13] = [
     "does not wait for timestamps",
     "forgets update replies",
     "overwrites with update replies",
@@ -121,21 +121,29 @@ const OF_FRONT_ENDS: [&str; 12] = [
     "acknowledges nothing",
     "repeats under the next number",
     "overwrites with hearsay",
+    "drops the position from the session",
     "refuses nothing",
     "has room for one",
 ];
 
 /// Returns the model that reveals a seeded bug, and the part that differs there.
 fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
-    HUNTED_IN.into_iter().find_map(|name| {
-        let model = catalogue::find(name).expect("it is in the catalogue");
-        let (_, compared) = compare(oracle, model, mutant.rules, Some(HUNTED_STATES_MAX));
-        match compared {
-            Ok(_) => None,
-            Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
-            Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", mutant.name),
-        }
-    })
+    // Some bugs of the vote show only after many steps.
+    let own = match mutant.fate {
+        Fate::Dies { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
+        Fate::Equivalent(_) => None,
+    };
+    HUNTED_IN.into_iter().map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
+        |(name, states)| {
+            let model = catalogue::find(name).expect("it is in the catalogue");
+            let (_, compared) = compare(oracle, model, mutant.rules, Some(states));
+            match compared {
+                Ok(_) => None,
+                Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
+                Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", mutant.name),
+            }
+        },
+    )
 }
 
 #[test]
@@ -163,5 +171,5 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.fate, Fate::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 54);
+    assert_eq!(found, 63);
 }

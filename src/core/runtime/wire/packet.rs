@@ -82,7 +82,7 @@ pub enum Packet<S: Service> {
         /// The encoded notification or error.
         result: Vec<u8>,
     },
-    /// Somebody wants to know how a replica is.
+    /// A client asks for the status of a replica.
     StatusRequest,
     /// How a replica is.
     Status(Status),
