@@ -333,6 +333,7 @@ pub const CATALOGUE: &[Model] = &[
     ordered::LOSS,
     ordered::INTEREST,
     ordered::INTEREST_CRASH,
+    ordered::TAKEOVER,
     ordered::INTEREST_THREE,
     ordered::INTEREST_TWICE,
     ordered::NAIVE_BANK,

@@ -92,8 +92,8 @@ pub struct Model {
     pub views: u8,
     /// Whether a replica without a request of its own also replaces a leader before the faults end.
     pub takeovers: bool,
-    /// Links that lose every message of the vote, as sender and receiver.
-    pub lost_votes: &'static [(u16, u16)],
+    /// Links that lose every message, as sender and receiver.
+    pub broken_links: &'static [(u16, u16)],
     /// How often each manager may crash; missing ones never.
     pub crashes: &'static [u8],
     /// The faults of the network.
@@ -144,7 +144,7 @@ pub const PLAIN: Model = Model {
     gone: &[],
     views: 1,
     takeovers: false,
-    lost_votes: &[],
+    broken_links: &[],
     crashes: &[],
     net: Net::Once,
     links: Links::Mesh,

@@ -240,7 +240,7 @@ pub const MUTANTS: &[Mutant] = mutants! {
     "votes without the dependencies", "gossip will bring them",
         { may_vote: |_, _| true } => dies("bank", "an ordered update survives the loss of a replica");
     "records before the vote", "a majority has elected this leader",
-        { is_chosen: |_| true } => dies("bank-session", "ordered updates run in the same order everywhere");
+        { is_chosen: |_| true } => dies("bank-leaders", "ordered updates run in the same order everywhere");
     "omits the leader's dependencies", "the client's dependencies are enough",
         { ordered_prev: |_, prev| prev.clone() } => dies("bank", "no balance is ever negative");
     "decides each update alone", "the value shows all earlier decisions",

@@ -89,12 +89,10 @@ impl System {
     }
 
     fn outcome(&self, node: usize, (local, mut sends): (Local, Vec<Sent>)) -> Outcome<Self> {
-        sends.retain(|sent| match sent {
-            (chinwag::Destination::Replica(to), Message::Sequencing(_)) => {
-                !self.model.lost_votes.contains(&(node as u16, to.0))
-            }
-            _ => true,
-        });
+        for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
+        {
+            sends.retain(|sent| sent.0 != chinwag::Destination::Replica(ReplicaId(*to)));
+        }
         let to = |destination| match destination {
             chinwag::Destination::Replica(id) => Destination::Node(id.index()),
             chinwag::Destination::FrontEnd(id) => {
@@ -235,8 +233,11 @@ impl engine::System for System {
             Local::Manager(manager) => {
                 let mut events = self.gossip_with_reason(node, manager);
                 let round = manager.state.replica.votes().view.round;
+                let acts = |timer: &Happens| !self.fire(node, local, timer).sends.is_empty();
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
-                events.extend(self.vote_timer(node, manager).filter(|_| may_go_on));
+                events.extend(
+                    self.vote_timer(node, manager).filter(|timer| may_go_on && acts(timer)),
+                );
                 events.extend(self.turns(node, manager, Manager::fair_turns));
                 events
             }

@@ -54,20 +54,20 @@ pub const SESSION: Model = Model {
     asks: Asks::Route(&[&[0, 1], &[1]]),
     views: 2,
     eager: true,
-    pinned: (1, 1),
+    pinned: (1_060_328, 37),
     ..PLAIN
 };
 
 /// The second leader hears of two different proposals.
 pub const LEADERS: Model = Model {
     name: "bank-leaders",
-    purpose: "three replicas, three withdrawals and a second leader",
+    purpose: "three withdrawals at two leaders that reach only the third replica",
     scripts: &["ut1u", "wu"],
     serves: Serves::Bank("w"),
     asks: Asks::Home(&[0, 2]),
-    lost_votes: &[(2, 0)],
+    broken_links: &[(0, 2), (2, 0)],
     eager: true,
-    pinned: (1, 1),
+    pinned: (13_518, 40),
     ..THREE
 };
 
@@ -79,7 +79,7 @@ pub const RESTART: Model = Model {
     serves: Serves::Bank("w"),
     asks: Asks::Home(&[0, 0]),
     crashes: &[1],
-    pinned: (1, 1),
+    pinned: (54_376, 28),
     ..PLAIN
 };
 
@@ -91,21 +91,33 @@ pub const LOSS: Model = Model {
     asks: Asks::Home(&[0]),
     retries: 1,
     net: Net::Lossy,
-    pinned: (1, 1),
+    pinned: (884_584, 34),
     ..BANK
 };
 
-/// The barrier must survive a crash, and another leader must use its position.
+/// The barrier must survive a crash.
 pub const INTEREST_CRASH: Model = Model {
     name: "interest-crash",
-    purpose: "interest and a deposit while a replica crashes and takes over the vote",
+    purpose: "interest and a deposit while a replica with a barrier crashes",
     scripts: &["u", "u"],
     asks: Asks::Home(&[1, 0]),
+    crashes: &[0, 1],
+    pinned: (6_590, 26),
+    ..INTEREST
+};
+
+/// Another replica finishes the barrier or the vote, although no client has asked it.
+pub const TAKEOVER: Model = Model {
+    name: "interest-lost",
+    purpose: "a replica takes over a payment of interest from a silent leader",
+    scripts: &["u"],
+    serves: Serves::Bank("i"),
+    asks: Asks::Home(&[0]),
     takeovers: true,
     views: 2,
-    crashes: &[0, 1],
-    pinned: (1, 1),
-    ..INTEREST
+    crashes: &[1],
+    pinned: (24_765, 34),
+    ..PLAIN
 };
 
 /// A majority of barriers is not enough.
@@ -117,7 +129,7 @@ pub const INTEREST_THREE: Model = Model {
     asks: Asks::Home(&[2, 0]),
     links: Links::Only(&[]),
     eager: true,
-    pinned: (1, 1),
+    pinned: (1_537, 25),
     ..INTEREST
 };
 
@@ -129,7 +141,7 @@ pub const INTEREST_TWICE: Model = Model {
     serves: Serves::Bank("iwid"),
     asks: Asks::Home(&[0, 1]),
     eager: true,
-    pinned: (1, 1),
+    pinned: (280_569, 42),
     ..PLAIN
 };
 
