@@ -32,7 +32,8 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
         |(mut bytes, (flips, cut), extra)| {
             for (at, byte) in flips {
                 let at = at.index(bytes.len());
-                // Most of the damage is after the magic number, version and cluster, because the decoder rejects
+                // Most of the damage is after the magic number, version and cluster, because the decoder
+                // rejects
                 // errors there at once.
                 let at =
                     if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };

@@ -52,7 +52,7 @@ fn take(host: &mut FragileHost, bytes: &[u8]) -> Result<(), HostError> {
 
 /// Returns the gossip from `from` to `to`, in one message.
 fn gossip(from: &mut FragileHost, to: u16) -> Vec<u8> {
-    from.gossip(Duration::ZERO, ReplicaId(to)).unwrap();
+    from.expire(Duration::ZERO, chinwag::Timer::Gossip { to: ReplicaId(to) }).unwrap();
     let sent = from.commit(Duration::ZERO).unwrap().datagrams;
     let is_gossip = |bytes: &[u8]| {
         let packet = codec().decode::<Fragile>(bytes).unwrap().1;

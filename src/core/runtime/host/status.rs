@@ -48,7 +48,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.observer.dropped(lost);
     }
 
-    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the last commit.
+    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
+    /// last commit.
     pub fn status(&self) -> Status {
         let ManagerState { replica, waiting, .. } = &self.state;
         Status {
