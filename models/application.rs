@@ -4,7 +4,7 @@
 //! So properties can tell which operation was applied where, in which order and how often, without
 //! timestamps.
 
-use crate::user::{UserOp, UserValue};
+use crate::user_service::{UserOp, UserValue};
 use chinwag::{
     AppliedUpdate, Order, Service, Timestamp,
     services::{

@@ -3,6 +3,7 @@
 pub mod application;
 pub mod catalogue;
 pub mod consistency;
+mod user_service;
 pub use chinwag_engine as engine;
 pub mod histories;
 pub mod model;

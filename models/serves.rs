@@ -2,7 +2,7 @@
 
 use crate::{
     application::{Act, Op, Operations, REGISTER},
-    user::UserOp,
+    user_service::UserOp,
 };
 use chinwag::{
     FrontEndId, Order,

@@ -5,9 +5,9 @@ use crate::{
     cli::Common,
     console::{self, is_standard_output},
     lab::Lab,
-    mutants::Studied,
+    studied::Studied,
     summary, vacuity,
-    verify::Verified,
+    verified::Verified,
 };
 use chinwag_models::{
     engine::{End, Expectation, Finding, Report},

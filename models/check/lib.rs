@@ -21,11 +21,13 @@ mod report;
 mod scenario;
 mod show;
 mod steps;
+mod studied;
 mod subject;
 mod summary;
 mod table;
 mod trace;
 mod vacuity;
+mod verified;
 mod verify;
 mod walk;
 

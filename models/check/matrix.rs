@@ -4,7 +4,7 @@ use crate::{
     Exit,
     console::{Console, Ink, count, plural, seconds},
     lab::Lab,
-    mutants::Studied,
+    studied::Studied,
     summary::Verdict,
 };
 use chinwag_models::properties;

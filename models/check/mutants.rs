@@ -7,35 +7,15 @@ use crate::{
     json,
     lab::{self, Lab, Panicked, Wanted, Way},
     matrix, names, report, show,
+    studied::Studied,
 };
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
-    engine::{End, Finding, Report},
+    engine::End,
     model::{Expected, Model},
     mutants::{Fate, MUTANTS, Mutant},
 };
 use std::time::Instant;
-
-/// The result for one seeded bug.
-#[derive(Debug)]
-pub struct Studied {
-    /// The mutant.
-    pub mutant: &'static Mutant,
-    /// The model in which it was studied; for one that should survive, all of them.
-    pub model: &'static str,
-    /// The property that should find it out; none if nothing should.
-    pub named: Option<&'static str>,
-    /// The properties that did, with the length of the shortest way there.
-    pub killers: Vec<(&'static str, usize)>,
-    /// The difference from the expected result.
-    pub problem: Option<String>,
-    /// A bound on time or memory was met.
-    pub cut: bool,
-    /// States visited.
-    pub states: u64,
-    /// Time taken.
-    pub seconds: f64,
-}
 
 /// Models with more states than this are not tried on mutants that should survive.
 const SURVIVAL_STATES_MAX: u64 = 300_000;
@@ -105,17 +85,6 @@ pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
             };
             console.say(&format!("{}: {found} ({})", console.ink(ink, words), one.model));
             Ok(one.exit())
-        }
-    }
-}
-
-impl Studied {
-    /// The exit code that it calls for.
-    pub fn exit(&self) -> Exit {
-        match (&self.problem, self.cut) {
-            (Some(_), _) => Exit::Violation,
-            (None, true) => Exit::CutOff,
-            (None, false) => Exit::AsExpected,
         }
     }
 }
@@ -197,14 +166,4 @@ fn survives(lab: &Lab, mut one: Studied) -> Studied {
         }
     }
     one
-}
-
-impl Studied {
-    fn note(&mut self, report: &Report) {
-        self.states += report.unique;
-        let bounded = !report.is_exhaustive() && report.violations().next().is_none();
-        self.cut |= bounded && report.end != End::States;
-        let killers = report.violations();
-        self.killers.extend(killers.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
-    }
 }

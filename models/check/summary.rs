@@ -8,7 +8,7 @@ use crate::{
     progress,
     subject::subject,
     vacuity,
-    verify::Verified,
+    verified::Verified,
 };
 use chinwag_models::{
     engine::{Expectation, Report},

@@ -18,6 +18,6 @@ pub mod sessions;
 mod spec;
 mod tester;
 
-pub use search::{OPERATIONS_MAX, STEPS_MAX};
+pub use search::{Level, OPERATIONS_MAX, STEPS_MAX};
 pub use spec::*;
 pub use tester::*;

@@ -1,9 +1,10 @@
 //! Searches for a causal order. Exact: deliberately without heuristics that could miss one.
 
-use super::Level;
+use serde::Serialize;
 use stateright::semantics::SequentialSpec;
 use std::{
     collections::{HashMap, HashSet},
+    fmt::Debug,
     hash::{DefaultHasher, Hash, Hasher},
 };
 
@@ -15,6 +16,17 @@ pub const STEPS_MAX: u64 = 1_000_000;
 
 /// A set of operations, by number.
 type Set = u32;
+
+/// Which of a session's returns a causal past must explain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+pub enum Level {
+    /// Causal consistency, CC: only that of the operation whose past it is. Perrin, Mostefaoui and Jard
+    /// (PPoPP 2016) call it weak causal consistency.
+    Causal,
+    /// Causal memory, CM: also those of the session's earlier operations, in the same order of execution.
+    /// Perrin et al. call it causal consistency.
+    CausalMemory,
+}
 
 /// The history is larger than the limits.
 #[derive(Debug)]

@@ -1,20 +1,9 @@
 //! The tester: records a history as stateright's other testers do. The decision is in `search`.
 
-use super::search::{Operation, Search};
+use super::search::{Level, Operation, Search};
 use serde::Serialize;
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::{collections::BTreeMap, fmt::Debug, hash::Hash};
-
-/// Which of a session's returns a causal past must explain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum Level {
-    /// Causal consistency, CC: only that of the operation whose past it is. Perrin, Mostefaoui and Jard
-    /// (PPoPP 2016) call it weak causal consistency.
-    Causal,
-    /// Causal memory, CM: also those of the session's earlier operations, in the same order of execution.
-    /// Perrin et al. call it causal consistency.
-    CausalMemory,
-}
 
 /// The verdict for a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -18,8 +18,8 @@
 use super::{
     causal::Conflicts,
     explain::{Derived, Explainer, Stale},
-    judge::Question,
     order::Order,
+    question::Question,
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},

@@ -1,7 +1,8 @@
 //! The checker as one of stateright's testers, for models of stores.
 
 use super::{
-    judge::{Question, Verdict, judge},
+    judge::{Verdict, judge},
+    question::Question,
     record::{Outcome, Recorder},
 };
 use serde::Serialize;

@@ -5,13 +5,15 @@
 
 mod client;
 mod client_duties;
+mod life;
 mod manager;
 mod manager_duties;
 mod replacing;
 
 pub use client::{Cause, Client, ClientLocal, Happening, Line, Seen};
+pub use life::{Life, Part};
 pub use manager::{FOREVER, Manager, ManagerLocal};
-pub use replacing::{Life, Part, Turn, word};
+pub use replacing::{Turn, word};
 
 use crate::application::Application;
 use chinwag::{Destination, Effects, Input, Message, Rules, Timer};

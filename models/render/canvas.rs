@@ -4,7 +4,6 @@
 //! row of its receipt. So the diagram shows when it was sent and when it arrived.
 
 use super::flights::{Flight, flights};
-use super::text::{Ink, Span};
 use super::{Run, StepKind};
 
 const NORTH: u8 = 1;
@@ -14,6 +13,29 @@ const WEST: u8 = 8;
 
 /// Columns to the left of the first lifeline; room for an arrow from nowhere.
 const MARGIN: usize = 2;
+
+/// Emphasis of a piece of text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ink {
+    /// As it is.
+    #[default]
+    Plain,
+    /// Names and headings.
+    Bold,
+    /// Background, such as lifelines and old values.
+    Dim,
+    /// Messages.
+    Arrow,
+    /// Violations and losses.
+    Bad,
+    /// Faults and messages in flight.
+    Warn,
+    /// New values.
+    Good,
+}
+
+/// A piece of text and its emphasis.
+pub type Span = (Ink, String);
 
 /// One character: which of its four sides a line leaves by, or a symbol instead.
 #[derive(Clone, Copy, Default)]

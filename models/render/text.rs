@@ -1,7 +1,7 @@
 //! Draws a run for the terminal: the sequence diagram at the left, and the effects of each step at the
 //! right.
 
-use super::canvas::Canvas;
+use super::canvas::{Canvas, Ink, Span};
 use super::words::{one_line, shorten, width, wrap};
 use super::{Change, Outcome, Run, Step, StepKind};
 
@@ -23,29 +23,6 @@ impl TextStyle {
         TextStyle { width, colour: false, ascii: false }
     }
 }
-
-/// Emphasis of a piece of text.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ink {
-    /// As it is.
-    #[default]
-    Plain,
-    /// Names and headings.
-    Bold,
-    /// Background, such as lifelines and old values.
-    Dim,
-    /// Messages.
-    Arrow,
-    /// Violations and losses.
-    Bad,
-    /// Faults and messages in flight.
-    Warn,
-    /// New values.
-    Good,
-}
-
-/// A piece of text and its emphasis.
-pub type Span = (Ink, String);
 
 /// Columns of the step number and the space after it.
 const NUMBER: usize = 5;

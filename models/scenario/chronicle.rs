@@ -1,22 +1,17 @@
 //! Records the steps of a scenario for people.
 
-use super::{Follower, flight::Packet, stage::Stage};
+use super::{
+    Follower,
+    stage::{Chronicle, Packet, Stage},
+};
 use crate::{
     model::{Links, Model},
     party::Local,
-    recording::{Flying, Moment, Recording},
+    recording::{Flying, Moment},
     render::{Lane, LaneKind, MessageRef, SentMessage, Step, StepKind},
     story::{self, label},
     system::Happens,
 };
-
-/// A recording while it is made.
-#[derive(Debug, Default)]
-pub(super) struct Chronicle {
-    pub recording: Recording,
-    /// The line that is carried out.
-    pub line: String,
-}
 
 impl<F: Follower> Stage<F> {
     /// The cluster in one line.

@@ -1,6 +1,6 @@
 //! A line of a scenario, read.
 
-use crate::{application::Tag, model::Serves, party::Turn, user};
+use crate::{application::Tag, model::Serves, party::Turn, user_service};
 use chinwag::{ReplicaId, Timestamp};
 
 /// Replicas of a scenario, and copies of an update.
@@ -301,7 +301,7 @@ fn bank(letters: &str) -> Result<Serves, String> {
 
 /// Finds the service of a user by the model that has its updates.
 fn service_of(model: &str) -> Result<Serves, String> {
-    let operations = user::operations(model).ok_or_else(|| {
+    let operations = user_service::operations(model).ok_or_else(|| {
         format!(
             "this program has no model {model:?}; run the scenario with the program of its service"
         )

@@ -4,8 +4,7 @@
 //! language cannot express are an error, so no exported text leads to another state.
 
 use super::{
-    Block, Command, PROTOCOL, Pick, Run, Script, Stop, Which,
-    flight::{Packet, kind_of},
+    Block, Command, PROTOCOL, Pick, Run, Script, Stop, Which, flight::kind_of, stage::Packet,
 };
 use crate::{
     application::{Application, name},

@@ -1,25 +1,16 @@
 //! Messages in flight between the parties of a scenario.
 
-use super::{Follower, Kind, Pick, Stop, Which, stage::Stage};
+use super::{
+    Follower, Kind, Pick, Stop, Which,
+    chronicle::arrives,
+    show,
+    stage::{Packet, Stage},
+};
 use crate::{
     application::Application,
     party::{Local, Sent},
 };
-use chinwag::{Destination, Message};
-use std::ops::Range;
-
-/// A message in flight.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Packet {
-    /// Names it. A copy has the same.
-    pub id: u64,
-    pub from: usize,
-    /// The receiver, unless the scenario names another one.
-    pub to: usize,
-    /// The possible receivers.
-    pub may: Range<usize>,
-    pub message: Message<Application>,
-}
+use chinwag::{Destination, Input, Message};
 
 impl<F: Follower> Stage<F> {
     /// As it goes on its way.
@@ -76,6 +67,24 @@ impl<F: Follower> Stage<F> {
     /// Returns the printed name of the receivers.
     pub fn receiver_name(&self, packet: &Packet) -> String {
         if packet.may.len() > 1 { "any".into() } else { self.node_name(packet.to) }
+    }
+
+    /// Delivers a message. Returns its effect as text and as messages.
+    pub fn arrive(&mut self, packet: &Packet, out: &mut Vec<String>) -> Result<Vec<Packet>, Stop> {
+        let Packet { from, to, message, .. } = packet;
+        if self.halted.get(*to) == Some(&true) {
+            out.push(format!("{} is down", self.node_name(*to)));
+            self.lost(packet);
+            return Ok(Vec::new());
+        }
+        let before = self.locals[*to].clone();
+        let input = Input::Message(self.sender(*from), message.clone());
+        let others = self.flight.len();
+        let stepped = self.step_with(*to, input, Some(arrives(packet)));
+        // Its messages are in flight even if the step violates a property.
+        let sent = self.flight[others..].to_vec();
+        out.push(show::arrival(self, packet, &before, &sent));
+        stepped
     }
 }
 

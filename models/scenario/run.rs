@@ -1,8 +1,8 @@
 //! Executes the commands of a scenario in order.
 
 use super::{
-    Asked, By, Command, Follower, Pick, Stop, chronicle::Chronicle, flight::Packet, show,
-    stage::Stage,
+    Asked, By, Command, Follower, Pick, Stop, show,
+    stage::{Chronicle, Packet, Stage},
 };
 use crate::{
     application::{Tag, name},

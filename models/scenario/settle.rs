@@ -1,6 +1,9 @@
 //! The end of a scenario: no more faults.
 
-use super::{Follower, Stop, stage::Stage};
+use super::{
+    Follower, Stop,
+    stage::{SILENCE, Stage},
+};
 use crate::{
     party::{Local, Party, Turn},
     properties::Scope,
@@ -13,9 +16,6 @@ const ROUNDS_MAX: usize = 50;
 
 /// Messages that arrive without a timer in between.
 const DELIVERIES_MAX: usize = 2_000;
-
-/// The violated property if messages never end. The engine judges it, so it has no predicate.
-pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
 
 impl<F: Follower> Stage<F> {
     /// Delivers all messages, the oldest first, and the replies to them.

@@ -1,6 +1,9 @@
 //! The output of a scenario.
 
-use super::{Follower, flight::Packet, stage::Stage};
+use super::{
+    Follower,
+    stage::{Packet, Stage},
+};
 use crate::{
     application::{Application, Tags, name, names},
     party::{ClientLocal, Life, Local, ManagerLocal},

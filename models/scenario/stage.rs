@@ -1,33 +1,53 @@
 //! The state of a scenario: the parties, the messages in flight, and the judge.
 
-use super::{
-    By, Follower, Stop,
-    chronicle::{Chronicle, arrives},
-    command::CLIENTS_MAX,
-    flight::Packet,
-    settle::SILENCE,
-    show,
-};
+use super::{By, Follower, Stop, command::CLIENTS_MAX};
 use crate::{
     application::{Act, Application, Op, Operations, Tag, Tags, name},
     model::{Links, Model, PLAIN, Serves, operation},
     mutants::{MUTANTS, Mutant},
     party::{Client, FOREVER, Life, Local, ManagerLocal, Party, Sent},
     properties::{Kind as Meant, PROPERTIES, Scope, is_of_a_step},
+    recording::Recording,
     render::{MessageRef, Step},
     story,
     system::Happens,
     view::{Setting, View},
 };
 use chinwag::{
-    FrontEnd, FrontEndId, Input, ReplicaId, Routing, Sender, Timer, Timestamp, services::StoreOp,
+    FrontEnd, FrontEndId, Input, Message, ReplicaId, Routing, Sender, Timer, Timestamp,
+    services::StoreOp,
 };
+use std::ops::Range;
+
+/// The violated property if messages never end. The engine judges it, so it has no predicate.
+pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
 
 /// Messages in flight at once.
 const FLIGHT_MAX: usize = 1_000;
 
 /// Characters of the key of an update that fills a message: two do not fit one datagram.
 const FILLING: usize = 700;
+
+/// A recording while it is made.
+#[derive(Debug, Default)]
+pub(super) struct Chronicle {
+    pub recording: Recording,
+    /// The line that is carried out.
+    pub line: String,
+}
+
+/// A message in flight.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Packet {
+    /// Names it. A copy has the same.
+    pub id: u64,
+    pub from: usize,
+    /// The receiver, unless the scenario names another one.
+    pub to: usize,
+    /// The possible receivers.
+    pub may: Range<usize>,
+    pub message: Message<Application>,
+}
 
 /// The parties, managers first, and all between them.
 #[derive(Debug)]
@@ -189,7 +209,7 @@ impl<F: Follower> Stage<F> {
         self.step_with(node, input, None)
     }
 
-    fn step_with(
+    pub fn step_with(
         &mut self,
         node: usize,
         input: Input<Application>,
@@ -248,24 +268,6 @@ impl<F: Follower> Stage<F> {
         }
         self.judge(&[Scope::Node, Scope::Pair])?;
         Ok(packets)
-    }
-
-    /// Delivers a message. Returns its effect as text and as messages.
-    pub fn arrive(&mut self, packet: &Packet, out: &mut Vec<String>) -> Result<Vec<Packet>, Stop> {
-        let Packet { from, to, message, .. } = packet;
-        if self.halted.get(*to) == Some(&true) {
-            out.push(format!("{} is down", self.node_name(*to)));
-            self.lost(packet);
-            return Ok(Vec::new());
-        }
-        let before = self.locals[*to].clone();
-        let input = Input::Message(self.sender(*from), message.clone());
-        let others = self.flight.len();
-        let stepped = self.step_with(*to, input, Some(arrives(packet)));
-        // Its messages are in flight even if the step violates a property.
-        let sent = self.flight[others..].to_vec();
-        out.push(show::arrival(self, packet, &before, &sent));
-        stepped
     }
 
     /// The timer for gossip fires.

@@ -3,7 +3,6 @@
 
 use crate::{
     error::Error,
-    oracle::APPLY,
     plain::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
 };
 use chinwag::{
@@ -15,6 +14,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// Marks in the history of a value: Coq's function `apply` or `also` was called.
+pub(crate) const APPLY: u64 = 0;
 
 /// Stands for a name that occurs neither in the state before the step nor in its input.
 const UNKNOWN: u64 = u64::MAX;

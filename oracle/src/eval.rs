@@ -2,8 +2,8 @@
 
 use crate::{
     error::Error,
-    program::{Arithmetic, Pattern, Program, Term, TermId},
-    value::{Bound, Closure, Mirror, Scope, Value},
+    program::{Arithmetic, Pattern, Program, Term},
+    value::{Bound, Closure, Mirror, Scope, TermId, Value},
 };
 use std::rc::Rc;
 

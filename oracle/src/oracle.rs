@@ -1,12 +1,12 @@
 //! Compares a step of a Rust replica with the proved step.
 
 use crate::{
-    alpha::{self, Names, replay, ts},
+    alpha::{self, APPLY, Names, replay, ts},
     error::{Error, Mismatch},
     eval::DEPTH_MAX,
     plain::{self, Change, Id, Manager, Out, Record, Ts, Work},
-    program::{Program, Term, TermId},
-    value::{Closure, Mirror, Tag, Value},
+    program::{Program, Term},
+    value::{Closure, Mirror, Tag, TermId, Value},
 };
 use chinwag::{
     Effects, Group, Hashable, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager,
@@ -17,8 +17,6 @@ use std::{fmt::Debug, rc::Rc};
 /// The extracted functions in the repository.
 const EXTRACTED: &str = include_str!("../../proofs/extracted/core.json");
 
-/// Marks in the history of a value: Coq's function `apply` or `also` was called.
-pub(crate) const APPLY: u64 = 0;
 const ALSO: u64 = 1;
 
 /// The proved functions, prepared for comparisons.

@@ -2,7 +2,7 @@
 
 use crate::{
     error::Error,
-    value::{CONSTRUCTORS, Tag, Value},
+    value::{CONSTRUCTORS, Tag, TermId, Value},
 };
 use serde_json::Value as Json;
 use std::{collections::HashMap, rc::Rc};
@@ -12,9 +12,6 @@ pub const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// Terms of a program. A `TermId` has room for many times as many.
 pub const TERMS_MAX: usize = 1 << 20;
-
-/// The index of a term in [`Program`].
-pub(crate) type TermId = u32;
 
 /// An expression of the extracted language. Variables are numbered from the innermost one.
 pub(crate) enum Term {

@@ -1,7 +1,10 @@
 //! Values of the evaluator, and their translation to and from Rust.
 
-use crate::{error::Error, program::TermId};
+use crate::error::Error;
 use std::{fmt, rc::Rc};
+
+/// The index of a term in [`Program`].
+pub(crate) type TermId = u32;
 
 /// The value of a term.
 #[derive(Clone)]

@@ -8,8 +8,8 @@ use crate::{
     judge::{Caller, Judge, Moment, ReadBack, Step},
     network::{Network, Place},
     node::{Common, INBOX_MAX, Node, Suspect},
+    outcome::{Counts, End},
     random::Random,
-    run::{Counts, End},
     scenario::{Scenario, Setting},
     slips::{DiskSlip, HostSlip, Slip},
 };

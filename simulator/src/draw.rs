@@ -1,6 +1,7 @@
 //! Draws a scenario from a seed. Each seed draws first which kinds of faults there are at all, so that some
 //! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
 
+pub use crate::scenario::{BANK, INTEREST};
 use crate::{
     fault::{Fault, KINDS, Kind, LATER},
     random::Random,
@@ -16,11 +17,12 @@ const SMALL_MS: u64 = 12_000;
 /// Duration of faults and requests in a run of thousands of updates.
 const LARGE_MS: u64 = 60_000;
 
-/// A bank account with deposits and withdrawals.
-pub const BANK: Serves = Serves::Bank("dwdww");
-
-/// A bank account that also pays interest.
-pub const INTEREST: Serves = Serves::Bank("dwdiwww");
+impl Scenario {
+    /// Returns the scenario of this seed, with thousands of updates or with a few.
+    pub fn of_seed(seed: u64, large: bool) -> Self {
+        scenario(seed, large)
+    }
+}
 
 /// Returns the scenario of a seed.
 pub fn scenario(seed: u64, large: bool) -> Scenario {

@@ -1,7 +1,8 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
-    run::{End, Outcome, run},
+    outcome::{End, Outcome},
+    run::run,
     scenario::Scenario,
     slips::Slip,
 };

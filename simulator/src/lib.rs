@@ -17,14 +17,17 @@ pub mod ledger;
 pub mod many;
 pub mod network;
 pub mod node;
+mod outcome;
 pub mod program;
 pub mod random;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
 pub mod slips;
+mod text;
 mod users;
 pub mod widen;
 
-pub use run::{End, Outcome, recorded, run};
+pub use outcome::{End, Outcome};
+pub use run::{recorded, run};
 pub use scenario::{SCENARIO_BEGINS, Scenario};

@@ -2,7 +2,8 @@
 //! network, as long as the same property is violated (delta debugging, Zeller and Hildebrandt, TSE 2002).
 
 use crate::{
-    run::{End, run},
+    outcome::End,
+    run::run,
     scenario::{Scenario, Task},
     slips::Slip,
 };

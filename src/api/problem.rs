@@ -4,7 +4,10 @@ use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
-use chinwag::{Refusal, runtime::ClientError};
+use chinwag::{
+    Refusal,
+    runtime::{ClientError, command::Syntax},
+};
 use serde::Serialize;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
@@ -70,4 +73,9 @@ impl IntoResponse for Problem {
         body.push(b'\n');
         (status, [(CONTENT_TYPE, "application/json")], body).into_response()
     }
+}
+
+pub fn no_store<S: Syntax>() -> Problem {
+    let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
+    Problem::new(StatusCode::NOT_FOUND, "no_store", why)
 }

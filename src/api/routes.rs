@@ -4,9 +4,9 @@ use crate::{
     access::{Rights, Tokens, guard},
     idempotency::identifier,
     json, page,
-    problem::Problem,
+    problem::{Problem, no_store},
     seen::Seen,
-    sessions::Sessions,
+    sessions::{Api, Sessions},
     watch::watch,
 };
 use axum::{
@@ -40,7 +40,6 @@ const FRESH: &str = "Chinwag-Fresh";
 /// The description of the API, which a test compares with the paths.
 const DESCRIPTION: &str = include_str!("openapi.json");
 
-pub type Api<S> = State<Arc<Sessions<S>>>;
 type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// All paths, for the cluster of these sessions.
@@ -200,11 +199,6 @@ async fn entries<S: Syntax>(
     let query = S::store_query(query).ok_or_else(no_store::<S>)?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
     Ok(seen.respond(written(&answer)?))
-}
-
-pub fn no_store<S: Syntax>() -> Problem {
-    let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
-    Problem::new(StatusCode::NOT_FOUND, "no_store", why)
 }
 
 /// Tells which replicas have applied everything that the session has seen.

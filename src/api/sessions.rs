@@ -5,7 +5,7 @@
 //! keeping a few instead of making one for each request.
 
 use crate::problem::Problem;
-use axum::http::StatusCode;
+use axum::{extract::State, http::StatusCode};
 use chinwag::{
     FrontEndId, Order, RequestId, Serial, Service,
     runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
@@ -19,6 +19,8 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
+
+pub type Api<S> = State<Arc<Sessions<S>>>;
 
 /// How many requests are sent to the cluster at the same time. Others wait for their turn.
 pub const SESSIONS_MAX: usize = 256;

@@ -3,9 +3,9 @@
 use crate::{
     access::Rights,
     json,
-    problem::Problem,
-    routes::{Api, no_store},
+    problem::{Problem, no_store},
     seen::Seen,
+    sessions::Api,
 };
 use axum::{
     Extension,

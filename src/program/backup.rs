@@ -1,6 +1,6 @@
 //! `chinwag backup` and `chinwag restore`.
 
-use crate::{Failure, config_with, directory, read_config, status, with};
+use crate::{Failure, config_with, contents, read_config, status, with};
 use chinwag::{
     ReplicaId,
     runtime::{
@@ -222,7 +222,7 @@ impl WithService for Look {
     fn run<S: Syntax>(self) -> Result<(), Failure> {
         let Self { backup, json, all } = self;
         let header = &backup.header;
-        directory::print(json, "backup", &json!(header), || {
+        contents::print(json, "backup", &json!(header), || {
             let (of, cluster) = (ReplicaId(header.replica), &header.cluster);
             format!(
                 "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
@@ -230,7 +230,7 @@ impl WithService for Look {
             )
         });
         let replica = backup.replica::<S>().map_err(|error| Failure::new(1, error))?;
-        directory::tell(&replica, json, all);
+        contents::tell(&replica, json, all);
         Ok(())
     }
 }

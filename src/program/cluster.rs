@@ -1,6 +1,8 @@
 //! A cluster on this machine, each replica a process.
 
-use crate::{Failure, keys, live, output::program_name, read_config, stop_flag};
+use crate::{
+    Failure, keys, live, output::program_name, paths::replica_config, read_config, stop_flag,
+};
 use chinwag::{
     Group, ReplicaId,
     runtime::{
@@ -287,11 +289,6 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
     config.replica = None;
     write(&main, &config)?;
     Ok(paths)
-}
-
-/// Where a replica's configuration is, in the directory of the cluster's.
-pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
-    main.with_file_name(format!("{id:?}.toml"))
 }
 
 /// Returns loopback addresses that were free a moment ago.

@@ -1,8 +1,12 @@
 //! `chinwag verify` and `chinwag dump`: a data directory as it lies there.
 
-use crate::{Failure, backup, unknown_service};
+use crate::{
+    Failure, backup,
+    contents::{print, tell},
+    unknown_service,
+};
 use chinwag::{
-    Change, Replica,
+    Change,
     runtime::{
         Inspection,
         command::{Services, Syntax, WithService},
@@ -74,22 +78,6 @@ impl WithService for Look {
     }
 }
 
-/// Prints the content of an intact replica.
-pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
-    self::print(json, "replica", &of_replica(replica, all), || {
-        format!(
-            "sound: holds {:?}, reflects {:?}, {} records in the log, {} identifiers",
-            replica.replica_ts(),
-            replica.value_ts(),
-            replica.log().len(),
-            replica.executed().len()
-        )
-    });
-    if all && !json {
-        println!("value {:?}", replica.value());
-    }
-}
-
 fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
     for batch in &found.batches {
         let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
@@ -151,29 +139,4 @@ fn words(found: &Inspection) -> String {
     };
     let torn = found.torn_bytes;
     format!("{}\n{image}, {batches}, {torn} bytes of a torn end", found.identity.describe())
-}
-
-fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
-    let mut value = json!({
-        "replica_ts": replica.replica_ts(),
-        "value_ts": replica.value_ts(),
-        "discarded": replica.discarded(),
-        "log": replica.log().len(),
-        "executed": replica.executed().len(),
-    });
-    if all {
-        value["log"] = json!(replica.log().collect::<Vec<_>>());
-        value["executed"] = json!(replica.executed().iter().collect::<Vec<_>>());
-        // Some values have keys that JSON does not have.
-        let debug = || Value::String(format!("{:?}", replica.value()));
-        value["value"] = serde_json::to_value(replica.value()).unwrap_or_else(|_| debug());
-    }
-    value
-}
-
-pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
-    match as_json {
-        true => println!("{}", json!({ kind: value })),
-        false => println!("{}", words()),
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
-use crate::cluster::replica_config;
+use crate::paths::replica_config;
 use chinwag::{
     ReplicaId,
     runtime::{

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     console::{count, plural},
-    verify::Verified,
+    verified::Verified,
 };
 use chinwag_render::{Scale, Series, chart};
 

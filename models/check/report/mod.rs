@@ -11,10 +11,10 @@ use crate::{
     console::{Ink, bytes, count, seconds},
     lab::Lab,
     matrix,
-    mutants::Studied,
+    studied::Studied,
     summary::{self, Vacuous, Verdict},
     table, vacuity,
-    verify::Verified,
+    verified::Verified,
 };
 use chinwag_models::{
     model::Expected,

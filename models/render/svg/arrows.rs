@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use super::super::words::{width, wrap, wrap_at_most};
 use super::layout::NOTE_SIZE;
+use super::layout::{Arrow, ArrowEnd};
 use super::pen::{FAINT, INK, VIOLATION, escape, label};
-use super::routes::{Arrow, ArrowEnd};
 
 /// Radius of the bends.
 const BEND: f64 = 14.0;

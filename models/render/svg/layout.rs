@@ -7,7 +7,6 @@
 use super::super::flights::{Flight, flights};
 use super::super::words::{one_line, shorten, wrap_at_most};
 use super::super::{Change, Run, Step};
-use super::routes::Arrow;
 
 /// Space around the picture.
 pub const MARGIN: f64 = 32.0;
@@ -30,6 +29,24 @@ const CHANGES_MAX: usize = 8;
 const BAND: f64 = 46.0;
 /// Height of the band above a step that begins a new part of the run.
 pub const PART_BAND: f64 = 62.0;
+
+/// The way of one message.
+pub struct Arrow {
+    pub points: Vec<(f64, f64)>,
+    pub label: String,
+    pub end: ArrowEnd,
+}
+
+/// How an arrow ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ArrowEnd {
+    /// At its receiver.
+    Taken,
+    /// Between the lanes.
+    Lost,
+    /// Nowhere in this run.
+    InFlight,
+}
 
 /// Where everything goes.
 pub struct Layout {

@@ -1,27 +1,12 @@
 //! Finds the ways of messages between the boxes.
 
-use super::super::flights::Flight;
 use super::super::words::one_line;
 use super::super::{Run, StepKind};
 use super::layout::{Layout, StepBox};
-
-/// The way of one message.
-pub struct Arrow {
-    pub points: Vec<(f64, f64)>,
-    pub label: String,
-    pub end: ArrowEnd,
-}
-
-/// How an arrow ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ArrowEnd {
-    /// At its receiver.
-    Taken,
-    /// Between the lanes.
-    Lost,
-    /// Nowhere in this run.
-    InFlight,
-}
+use super::{
+    super::flights::Flight,
+    layout::{Arrow, ArrowEnd},
+};
 
 impl Layout {
     /// One arrow for each time the message arrived or was lost, or a stub when it never was.

@@ -1,12 +1,11 @@
 //! Effects of a handler: changes to store, messages to send, timers and events.
 
 use super::{
-    Change, FrontEndId, LogRecord, Message, Refusal, ReplicaId, RequestId, Service, Timestamp,
+    Change, FrontEndId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service, Timestamp,
 };
 use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// The receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -83,17 +82,6 @@ pub enum Event<S: Service> {
         /// The number of updates that this replica has.
         remembered: u64,
     },
-}
-
-/// A record that a step has processed, for subscriptions: see [`Feed`](super::Feed).
-#[derive(Clone, Debug, PartialEq)]
-#[derive_where(Eq, Hash; S: Hashable)]
-pub struct ProcessedRecord<S: Service> {
-    /// The record.
-    pub record: Arc<LogRecord<S>>,
-    /// Whether the operation was applied. Otherwise this is a further record of an update that was applied
-    /// before.
-    pub is_first: bool,
 }
 
 /// The effects of a handler.

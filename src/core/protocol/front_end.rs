@@ -13,9 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 /// Maximum number of queued requests. A client that exceeds it must wait.
 pub const OUTBOX_MAX: usize = 10_000;
 
-/// Maximum number of independent updates that are sent and not yet answered.
-pub const IN_FLIGHT_MAX: usize = 64;
-
 /// How a client selects the replica for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {

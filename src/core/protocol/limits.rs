@@ -1,9 +1,26 @@
 //! How much a party keeps or sends at once: one value, so that a model can start near a limit.
 
-use super::{
-    BARRIER_TRIES_MAX, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, IN_FLIGHT_MAX, ORDERED_BATCH_BYTES_MAX,
-    ORDERED_BATCH_MAX, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
-};
+use super::{BARRIER_TRIES_MAX, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX};
+
+/// Maximum number of independent updates that are sent and not yet answered.
+pub const IN_FLIGHT_MAX: usize = 64;
+
+/// Maximum number of blocked updates at one replica. Further updates that would be blocked are refused.
+/// Gossip is not refused, because another replica has accepted its records.
+pub const PENDING_UPDATES_MAX: usize = 10_000;
+
+/// Maximum number of blocked queries at one replica. Further queries that would be blocked are refused.
+pub const WAITING_QUERIES_MAX: usize = 10_000;
+
+/// Maximum number of records in a gossip message. The others follow when the peer has acknowledged these, or
+/// asks for more.
+///
+/// Without this limit, a long log would make each message expensive, even if most records do not fit into it.
+pub const GOSSIP_LOG_MAX: usize = 16_384;
+
+/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. The runtime has
+/// no room for more in one message.
+pub const GOSSIP_ANSWER_MAX: usize = 2_048;
 
 /// The limits of a replica manager or front end. Deployed ones use [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Identifiers, log records, and all messages of the protocol.
+//! All messages of the protocol. `record.rs` has the updates and log records that they carry.
 //!
 //! | message | from | to |
 //! |---|---|---|
@@ -7,90 +7,14 @@
 //! | `Gossip`, `Pull`, `Sequencing` | replica | replica |
 //! | `Tell` | client | client |
 
-use super::{ReplicaId, RequestId, Sequencing, Service, ServiceTypes, Timestamp};
+use super::{
+    FrontEndId, LogRecord, RequestId, Sequencing, Serial, Service, ServiceTypes, Timestamp, Update,
+    record::{records_cmp, update_cmp},
+};
 use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
-
-/// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct FrontEndId(pub u64);
-
-/// The number of a request among all requests of its client.
-///
-/// A client that has lost its state returns with a higher incarnation, and never uses a number twice.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Serial {
-    /// Increased at least by one whenever the client starts without its old state.
-    pub incarnation: u32,
-    /// Increased by one with each request of an incarnation.
-    pub number: u64,
-}
-
-/// The identity of a log record: the replica that made it, and its number there.
-///
-/// An update that several replicas have accepted has several records.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RecordKey {
-    /// The replica that accepted the update.
-    pub origin: ReplicaId,
-    /// The entry of `origin` in the timestamp of the record. The first record of each replica has 1.
-    pub seq: u64,
-}
-
-/// A request to change the data.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[derive_where(Eq, Hash; S: Hashable)]
-#[serde(bound = "")]
-pub struct Update<S: Service> {
-    /// The identifier of the request.
-    pub id: RequestId,
-    /// The client will never again send a request before this one. At most `id.serial`.
-    pub acknowledged: Serial,
-    /// The dependencies: everything that the client had seen.
-    pub prev: Timestamp,
-    /// The operation.
-    pub op: S::Op,
-}
-
-/// An update in the log of a replica.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[derive_where(Eq, Hash; S: Hashable)]
-#[serde(bound = "")]
-pub struct LogRecord<S: Service> {
-    /// The replica that accepted the update.
-    pub origin: ReplicaId,
-    /// `prev` with the entry of `origin` replaced by that replica's own count.
-    ///
-    /// If the origin had raised its barrier, the timestamp also covers the ordered update at that position:
-    /// see [`Votes::barrier`](super::Votes::barrier).
-    pub ts: Timestamp,
-    /// The request itself.
-    pub update: Update<S>,
-}
-
-impl<S: Service> LogRecord<S> {
-    /// Returns the identity of the record.
-    pub fn key(&self) -> RecordKey {
-        RecordKey { origin: self.origin, seq: self.ts.get(self.origin) }
-    }
-
-    /// Returns the ordered update that must be applied before this causal one, because its origin had raised
-    /// the barrier.
-    pub fn awaited_barrier(&self, value_ts: &Timestamp) -> Option<RecordKey> {
-        let origin = ReplicaId::SEQUENCER;
-        let is_behind = self.origin != origin && self.ts.ordered() > value_ts.ordered();
-        is_behind.then(|| RecordKey { origin, seq: self.ts.ordered() })
-    }
-
-    /// Returns whether the timestamp follows from the dependencies.
-    pub fn is_stamped(&self) -> bool {
-        let (prev, ordered) = (&self.update.prev, self.ts.ordered());
-        prev.ordered() <= ordered
-            && self.ts == prev.with(self.origin, self.key().seq).with(ReplicaId::SEQUENCER, ordered)
-    }
-}
 
 /// A gossip message, or a fragment of one.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -281,12 +205,6 @@ impl<S: Hashable> Message<S> {
     }
 }
 
-pub(super) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
-    (a.id, a.acknowledged, &a.op)
-        .cmp(&(b.id, b.acknowledged, &b.op))
-        .then_with(|| a.prev.total_cmp(&b.prev))
-}
-
 fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
     let tables = || {
         let pairs = a.table.iter().zip(&b.table).map(|(x, y)| x.total_cmp(y));
@@ -300,57 +218,8 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
         .then_with(tables)
 }
 
-pub(super) fn records_cmp<S: Hashable>(
-    a: &[Arc<LogRecord<S>>],
-    b: &[Arc<LogRecord<S>>],
-) -> Ordering {
-    let pairs = a.iter().zip(b).map(|(x, y)| {
-        let origins = x.origin.cmp(&y.origin);
-        origins.then_with(|| x.ts.total_cmp(&y.ts)).then_with(|| update_cmp(&x.update, &y.update))
-    });
-    pairs.fold(a.len().cmp(&b.len()), Ordering::then)
-}
-
 /// For each client, the number below which all requests are finished: see [`Update::acknowledged`].
 pub type Watermarks = BTreeMap<FrontEndId, Serial>;
-
-/// `fe0`.
-impl fmt::Debug for FrontEndId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Self::LEADER { f.write_str("leader") } else { write!(f, "fe{}", self.0) }
-    }
-}
-
-/// `#3`, or `#2.3` in the second incarnation after the first.
-impl fmt::Debug for Serial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.incarnation {
-            0 => write!(f, "#{}", self.number),
-            n => write!(f, "#{n}.{}", self.number),
-        }
-    }
-}
-
-/// `rm1:2`.
-impl fmt::Debug for RecordKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}:{}", self.origin, self.seq)
-    }
-}
-
-/// `fe0#3 Add(1) after [0,0]`.
-impl<S: Service> fmt::Debug for Update<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)
-    }
-}
-
-/// `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
-impl<S: Service> fmt::Debug for LogRecord<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?} {:?}", self.key(), self.ts, self.update)
-    }
-}
 
 /// `gossip [2,0] +1 {rm0:2}`; a fragment that is not the last has `..` after its timestamp.
 impl<S: Service> fmt::Debug for Gossip<S> {

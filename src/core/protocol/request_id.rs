@@ -1,8 +1,39 @@
-//! The identifiers of requests.
+//! The identifiers of clients and of their requests.
 
-use super::{FrontEndId, Serial};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{borrow::Cow, fmt, ops::RangeInclusive, str::FromStr};
+
+/// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FrontEndId(pub u64);
+
+/// The number of a request among all requests of its client.
+///
+/// A client that has lost its state returns with a higher incarnation, and never uses a number twice.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Serial {
+    /// Increased at least by one whenever the client starts without its old state.
+    pub incarnation: u32,
+    /// Increased by one with each request of an incarnation.
+    pub number: u64,
+}
+
+/// `fe0`.
+impl fmt::Debug for FrontEndId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::LEADER { f.write_str("leader") } else { write!(f, "fe{}", self.0) }
+    }
+}
+
+/// `#3`, or `#2.3` in the second incarnation after the first.
+impl fmt::Debug for Serial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.incarnation {
+            0 => write!(f, "#{}", self.number),
+            n => write!(f, "#{n}.{}", self.number),
+        }
+    }
+}
 
 /// The identifier of a request. All copies of a request have the same identifier, at every replica.
 ///

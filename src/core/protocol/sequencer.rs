@@ -18,7 +18,7 @@
 
 use super::{
     FrontEndId, LogRecord, ReplicaId, Service, Timestamp, Update,
-    message::{records_cmp, update_cmp},
+    record::{records_cmp, update_cmp},
 };
 use crate::Hashable;
 use derive_where::derive_where;

@@ -4,6 +4,9 @@ use crate::Group;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// Replicas that may take updates: so that a timestamp leaves most of a datagram to the records.
+pub const UPDATABLE_MAX: usize = 16;
+
 /// Identifies a cluster on the wire and on disk.
 ///
 /// The identifier is derived from the settings on which replicas must agree. Replicas with different settings

@@ -3,7 +3,10 @@
 //! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
 //! only that address's kind. Of a name with several addresses, the first is used.
 
-use super::{ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes};
+use super::{
+    ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes,
+    cluster::UPDATABLE_MAX, interval::interval_problem,
+};
 use super::{VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 use crate::{Group, REPLACEABLE_MAX, ReplicaId, Service};
 use serde::{Deserialize, Serialize};
@@ -16,8 +19,6 @@ use std::{
     time::Duration,
 };
 
-/// Replicas that may take updates: so that a timestamp leaves most of a datagram to the records.
-pub const UPDATABLE_MAX: usize = 16;
 // Any of them can be replaced.
 const _: () = assert!(UPDATABLE_MAX <= REPLACEABLE_MAX as usize);
 
@@ -26,9 +27,6 @@ pub const REPLICAS_MAX: usize = 256;
 
 /// Characters of a cluster's name.
 pub const NAME_MAX: usize = 64;
-
-/// Maximum of all configured intervals, in milliseconds: one hour.
-pub const INTERVAL_MS_MAX: u64 = 3_600_000;
 
 /// A configuration file, read and checked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -334,11 +332,6 @@ fn address_problem(address: &str) -> Option<String> {
         Some((_, Ok(0))) => Some(format!("port 0 of {address:?} means any; choose one")),
         _ => Some(format!("{address:?} is not `host:port`, with the host of IPv6 in `[]`")),
     }
-}
-
-pub(super) fn interval_problem(ms: u64) -> Option<String> {
-    let sound = (1..=INTERVAL_MS_MAX).contains(&ms);
-    (!sound).then(|| format!("use 1 to {INTERVAL_MS_MAX}, not {ms}"))
 }
 
 #[cfg(test)]

@@ -6,16 +6,6 @@ use crate::protocol::{
 };
 use std::sync::Arc;
 
-/// Maximum number of records in a gossip message. The others follow when the peer has acknowledged these, or
-/// asks for more.
-///
-/// Without this limit, a long log would make each message expensive, even if most records do not fit into it.
-pub const GOSSIP_LOG_MAX: usize = 16_384;
-
-/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. The runtime has
-/// no room for more in one message.
-pub const GOSSIP_ANSWER_MAX: usize = 2_048;
-
 impl ReplicaManager {
     /// Handles gossip from a peer.
     pub fn on_gossip<S: Service>(

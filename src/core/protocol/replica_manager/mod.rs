@@ -8,8 +8,6 @@ mod gossip;
 mod positions;
 mod sequencer;
 
-pub use gossip::{GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX};
-
 use super::{
     Change, Destination, Effects, Event, Group, Limits, LogRecord, Message, Order, Refusal,
     Replica, ReplicaId, RequestId, Rules, Sequencer, Service, Timer, Timestamp, Update, View,
@@ -18,13 +16,6 @@ use super::{
 use crate::Hashable;
 use derive_where::derive_where;
 use std::{collections::BTreeMap, sync::Arc};
-
-/// Maximum number of blocked updates at one replica. Further updates that would be blocked are refused.
-/// Gossip is not refused, because another replica has accepted its records.
-pub const PENDING_UPDATES_MAX: usize = 10_000;
-
-/// Maximum number of blocked queries at one replica. Further queries that would be blocked are refused.
-pub const WAITING_QUERIES_MAX: usize = 10_000;
 
 /// The identity and the settings of a replica. They never change while it runs.
 #[derive(Clone, Debug)]

@@ -7,6 +7,12 @@ use std::{
     time::Duration,
 };
 
+/// At most one request in this number is sent to a second replica because its answer is late.
+pub const HEDGE_ONE_IN: u32 = 10;
+
+/// Maximum number of such requests in a row.
+pub const HEDGES_AT_ONCE: u32 = 10;
+
 /// The attempts to send a request.
 #[derive(Clone, Debug)]
 pub(super) struct Attempts {

@@ -1,6 +1,6 @@
 //! The settings for clients in a configuration file.
 
-use crate::runtime::{COPIES_MAX, Hedge, RequestPolicy, config::interval_problem};
+use crate::runtime::{COPIES_MAX, Hedge, RequestPolicy, interval::interval_problem};
 use serde::{Deserialize, Serialize};
 
 /// The section `[client]` of a configuration file.

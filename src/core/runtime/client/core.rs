@@ -1,9 +1,9 @@
 //! A session of a client without a socket and a clock. Blocking, asynchronous and simulated clients drive it.
 
 use super::{
-    attempts::Attempts,
-    sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Probes},
-    subscriber::Subscriber,
+    attempts::{Attempts, HEDGE_ONE_IN, HEDGES_AT_ONCE},
+    polling::Subscriber,
+    probes::Probes,
 };
 use crate::{
     Effects, Event, FrontEnd, FrontEndState, Input, Message, ReplicaId, Request, RequestId,

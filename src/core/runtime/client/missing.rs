@@ -4,48 +4,12 @@
 //! that depend on this update are then blocked at all other replicas. So a session asks all replicas for
 //! their status when a request takes long, and reports the missing updates when it gives up.
 
-use super::Session;
+use super::{
+    Session,
+    error::{MissingPast, MissingUpdates},
+};
 use crate::{ReplicaId, Service};
-use std::{fmt, time::Duration};
-
-/// Updates that a session has seen and that no answering replica has.
-///
-/// The updates may come back, if a replica that did not answer holds them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MissingPast {
-    /// The missing updates: one range for each origin.
-    pub missing: Vec<MissingUpdates>,
-    /// The replicas that answered.
-    pub answered: Vec<ReplicaId>,
-}
-
-/// A range of the updates that one replica took from clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MissingUpdates {
-    /// The replica that accepted the updates.
-    pub origin: ReplicaId,
-    /// The first one, counted from 1.
-    pub from: u64,
-    /// The last one that the session builds on.
-    pub to: u64,
-}
-
-/// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
-impl fmt::Display for MissingPast {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
-            let and = if i == 0 { "" } else { " and " };
-            match from == to {
-                true => write!(f, "{and}{origin:?}'s update {from}")?,
-                false => write!(f, "{and}{origin:?}'s updates {from}..{to}")?,
-            }
-        }
-        let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
-        let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
-        let are = if one { "is" } else { "are" };
-        write!(f, " {are} on no replica that answered ({})", who.join(", "))
-    }
-}
+use std::time::Duration;
 
 impl<S: Service> Session<S> {
     /// Asks all replicas for their status if the request has dependencies, and again at intervals that

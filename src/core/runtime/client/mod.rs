@@ -15,6 +15,8 @@ mod error;
 mod latest;
 mod missing;
 mod nearest;
+mod polling;
+mod probes;
 mod refusals;
 #[cfg(feature = "tokio")]
 mod restart;
@@ -27,8 +29,8 @@ mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};
 use self::{latest::CatchUp, waiting::Ticket};
-pub use missing::{MissingPast, MissingUpdates};
-pub use sending::{HEDGE_ONE_IN, HEDGES_AT_ONCE, PROBE_EVERY, PROBES_AT_ONCE};
+pub use attempts::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
+pub use sending::{PROBE_EVERY, PROBES_AT_ONCE};
 
 use super::{
     Clock, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,

@@ -1,6 +1,9 @@
 //! Decides which replicas get a request, and when to repeat it.
 
-use super::{Session, attempts::Attempts};
+use super::{
+    Session,
+    attempts::{Attempts, HEDGE_ONE_IN, HEDGES_AT_ONCE},
+};
 use crate::{
     Destination, Message, ReplicaId, Sender, Service,
     runtime::{COPIES_MAX, DATAGRAM_BYTES_MAX, Hedge, Packet, Route, Topic},
@@ -13,32 +16,6 @@ pub const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// Maximum number of replicas that a session probes at once. The others follow in later rounds.
 pub const PROBES_AT_ONCE: u16 = 8;
-
-/// At most one request in this number is sent to a second replica because its answer is late.
-pub const HEDGE_ONE_IN: u32 = 10;
-
-/// Maximum number of such requests in a row.
-pub const HEDGES_AT_ONCE: u32 = 10;
-
-/// Measurements of the response times of other replicas.
-#[derive(Debug)]
-pub(super) struct Probes {
-    pub requests: u64,
-    at: Duration,
-    next: u16,
-    asked: Vec<Option<Duration>>,
-}
-
-impl Probes {
-    pub fn new(replicas: usize) -> Self {
-        Self { requests: 0, at: Duration::ZERO, next: 0, asked: vec![None; replicas] }
-    }
-
-    /// Returns the response time, if this answer belongs to a probe.
-    pub fn answered(&mut self, replica: ReplicaId, now: Duration) -> Option<Duration> {
-        Some(now.saturating_sub(self.asked[replica.index()].take()?))
-    }
-}
 
 impl<S: Service> Session<S> {
     /// Sends a message to the destination that the protocol names, or to the fastest replica. `burst` lists

@@ -1,13 +1,13 @@
 //! The subscription of a session: polls for one notification after the other, and changes the replica when a
 //! reply is missing. `subscription/poll.rs` has the messages.
 
-use super::{Client, Session};
+use super::{Client, Session, polling::Subscriber};
 use crate::runtime::{
     ClientError, Clock, Notification, NotificationKind, POLL_HELD_FOR, POLL_QUERY_BYTES_MAX,
     Packet, Poll, Route, Since, SubscribeError, Transport,
     subscription::{PROGRESS_EVERY_MIN, PollError, PollResult},
 };
-use crate::{Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes};
+use crate::{ReplicaId, RequestId, Service, ServiceTypes};
 use std::{ops::ControlFlow, time::Duration};
 
 /// A caller waits at least this long, because a client without time does not look at its socket.
@@ -18,37 +18,6 @@ const REPLY_WITHIN_MIN: Duration = Duration::from_millis(100);
 
 /// A notification, or `None` if the caller's time is over.
 type Next<S> = Result<Option<Notification<S>>, ClientError>;
-
-/// The state of a subscription at its client.
-pub(super) struct Subscriber {
-    /// The request for the next notification. Its identifier changes with its position, so that only one
-    /// reply for each position counts.
-    poll: Poll,
-    /// The replica that got the poll last, if any has an address, and when.
-    asked: Option<(Option<ReplicaId>, Duration)>,
-    /// The encoded reply, until the caller asks for it.
-    reply: Option<(ReplicaId, Vec<u8>)>,
-    /// The number of polls without a notification since the last notification or error.
-    failures: u32,
-    refused: Option<Refusal>,
-    /// The number of updates in the last position that the caller got.
-    told: u128,
-}
-
-impl Subscriber {
-    /// Gives the replica its full time again, because a long reply is arriving.
-    pub fn on_piece(&mut self, now: Duration) {
-        self.asked.iter_mut().for_each(|(_, at)| *at = now);
-    }
-
-    pub fn on_reply(&mut self, sender: Sender, id: RequestId, result: Vec<u8>) {
-        if let Sender::Replica(replica) = sender
-            && id == self.poll.id
-        {
-            self.reply = Some((replica, result));
-        }
-    }
-}
 
 impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// Waits for the next notification of [`Client::subscribe`]. Returns `None` after `at_most`, and without

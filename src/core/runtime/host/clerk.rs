@@ -7,6 +7,9 @@ use crate::runtime::{
 use crate::{Feed, LogRecord, Rules, Service, Timestamp, Unseen};
 use std::{rc::Rc, sync::Arc};
 
+/// Maximum number of queries that are answered for subscribers before the replica handles further requests.
+pub(super) const ANSWERS_AT_ONCE: usize = 1_000;
+
 /// Writes notifications in one state of the replica.
 pub(super) struct Clerk<'a, S: Service> {
     pub feed: &'a Feed<S>,

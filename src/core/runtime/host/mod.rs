@@ -5,9 +5,9 @@
 //! levels of [`Durability`] relax this for replies to clients, but never for messages to replicas.
 
 use super::{
-    Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, Observer, Packet, Step,
-    StepInput, Storage, UnknownPast, payload, wire::VERSION_AT, wire::pieces::Given,
-    wire::transfers::Transfers, wire::versions::service_version,
+    Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, LostPeer, Observer, Obstacle,
+    Packet, Step, StepInput, Storage, UnknownPast, payload,
+    wire::{VERSION_AT, pieces::Given, transfers::Transfers, versions::service_version},
 };
 use crate::{
     Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message, Refusal,
@@ -58,7 +58,7 @@ pub(super) use commit::{recorded_by, recover};
 pub use condition::*;
 pub use config::*;
 pub use conflict::*;
-pub use contacts::{LOST_AFTER, LOST_PEERS_MAX, LostPeer, Obstacle};
+pub use contacts::LOST_AFTER;
 pub use error::*;
 pub use front_ends::FRONT_ENDS_MAX;
 pub use held_replies::HELD_REPLIES_MAX;

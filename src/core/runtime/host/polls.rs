@@ -3,8 +3,7 @@
 
 use super::{
     Host, HostError,
-    clerk::{Clerk, Due},
-    subscribers::ANSWERS_AT_ONCE,
+    clerk::{ANSWERS_AT_ONCE, Clerk, Due},
 };
 use crate::runtime::{
     DATAGRAM_BYTES_MAX, DecodeError, DropReason, Notification, NotificationKind, Observer,

@@ -6,7 +6,7 @@
 //! notifications.
 
 use super::{
-    clerk::{Clerk, Due},
+    clerk::{ANSWERS_AT_ONCE, Clerk, Due},
     polls::Polls,
 };
 use crate::runtime::{
@@ -22,9 +22,6 @@ pub const FEED_BYTES_MAX: usize = 32 << 20;
 
 /// The memory of an update in the feed, besides its encoded size.
 const FEED_RECORD_BYTES: usize = 400;
-
-/// Maximum number of queries that are answered for subscribers before the replica handles further requests.
-pub(super) const ANSWERS_AT_ONCE: usize = 1_000;
 
 /// The subscribers of a replica.
 pub(super) struct Subscribers<S: Service> {

@@ -1,5 +1,6 @@
 //! Sockets, names, and encryption.
 
+mod obstacle;
 pub(in crate::runtime) mod resolve;
 mod seal;
 pub(in crate::runtime) mod socket;
@@ -7,6 +8,7 @@ pub(in crate::runtime) mod system_drops;
 mod transport;
 pub mod udp;
 
+pub use obstacle::*;
 pub use seal::*;
 pub use system_drops::dropped_by_system;
 pub use transport::*;

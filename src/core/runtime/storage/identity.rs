@@ -1,12 +1,9 @@
 //! Whose a data directory is, and how its files say so.
 
-use crate::runtime::{ClusterId, ServiceTypes, StorageError};
+use crate::runtime::{ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION};
 use crate::{Group, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-
-/// The version of the files' form. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 3;
 
 /// Bytes before the first frame of a file.
 pub(in crate::runtime) const HEADER_BYTES: usize = 36;

@@ -5,6 +5,9 @@ use crate::ReplicaId;
 use crate::runtime::ServiceTypes;
 use std::{cmp::Ordering, fmt, io, path::PathBuf};
 
+/// The version of the files' form. A directory of another version is refused.
+pub const FORMAT_VERSION: u16 = 3;
+
 /// Durable storage of one replica.
 pub trait Storage {
     /// The last checkpoint and every whole batch after it, oldest first.

@@ -1,8 +1,8 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API.
 
-use super::{Notification, POLL_QUERY_BYTES_MAX, Place, Since};
+use super::{Notification, POLL_QUERY_BYTES_MAX, Since, poll::From};
 use crate::{
-    Service, Timestamp,
+    Service,
     runtime::{Codec, SessionError, udp::SocketWaker},
 };
 use std::{
@@ -107,15 +107,6 @@ pub(in crate::runtime) struct Newcomer<S: Service> {
     pub query: S::Query,
     pub from: From,
     pub mailbox: Arc<Mailbox<S>>,
-}
-
-/// Where a subscriber is.
-#[derive(Clone, Debug)]
-pub(in crate::runtime) enum From {
-    /// The subscriber gets an answer that reflects these updates.
-    Session(Timestamp),
-    /// The subscriber has received all updates up to this place.
-    Place(Place),
 }
 
 impl<S: Service> Desk<S> {

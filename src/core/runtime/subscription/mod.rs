@@ -5,8 +5,9 @@ mod local;
 mod poll;
 mod position;
 
-pub(in crate::runtime) use local::{Desk, From, Mailbox, Newcomer, Offer};
+pub(in crate::runtime) use local::{Desk, Mailbox, Newcomer, Offer};
 pub use local::{MAILBOX_MAX, SUBSCRIBERS_MAX, SubscribeError, Subscription, Subscriptions};
+pub(in crate::runtime) use poll::From;
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub(in crate::runtime) use poll::{PollError, PollResult};
 pub use position::Position;

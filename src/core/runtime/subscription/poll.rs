@@ -3,7 +3,7 @@
 //! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
 //! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
 
-use super::{From, Notification, Place};
+use super::{Notification, Place};
 use crate::{
     FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp,
     runtime::wire::codec::{DecodeError, Reader, Writer},
@@ -17,6 +17,15 @@ pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
 
 /// Maximum size of the encoded query in a poll, in bytes, so that a poll fits into one datagram.
 pub const POLL_QUERY_BYTES_MAX: usize = 900;
+
+/// Where a subscriber is.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) enum From {
+    /// The subscriber gets an answer that reflects these updates.
+    Session(Timestamp),
+    /// The subscriber has received all updates up to this place.
+    Place(Place),
+}
 
 /// A request for the next notification.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

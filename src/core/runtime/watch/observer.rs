@@ -211,25 +211,6 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     }
 }
 
-/// Records, or does not.
-impl<S: Service> Observer<S> for Option<crate::runtime::Recorder> {
-    fn wants_steps(&self) -> bool {
-        self.as_ref().is_some_and(Observer::<S>::wants_steps)
-    }
-
-    fn stepped(&mut self, step: &Step<'_, S>) {
-        if let Some(recorder) = self {
-            recorder.stepped(step);
-        }
-    }
-
-    fn about_to_commit(&mut self) {
-        if let Some(recorder) = self {
-            Observer::<S>::about_to_commit(recorder);
-        }
-    }
-}
-
 /// Sees nothing.
 impl<S: Service> Observer<S> for () {}
 

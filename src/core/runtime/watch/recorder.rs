@@ -207,3 +207,22 @@ impl<S: Service> Observer<S> for Recorder {
 
 /// Lines without steps are equal for all services.
 type NoService = crate::services::Counter;
+
+/// Records, or does not.
+impl<S: Service> Observer<S> for Option<Recorder> {
+    fn wants_steps(&self) -> bool {
+        self.as_ref().is_some_and(Observer::<S>::wants_steps)
+    }
+
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        if let Some(recorder) = self {
+            recorder.stepped(step);
+        }
+    }
+
+    fn about_to_commit(&mut self) {
+        if let Some(recorder) = self {
+            Observer::<S>::about_to_commit(recorder);
+        }
+    }
+}

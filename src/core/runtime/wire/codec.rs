@@ -1,4 +1,5 @@
-//! Encoding of the protocol's data types. `packet.rs` and `journal.rs` combine them into datagrams and files.
+//! Encoding of the protocol's data types. `datagram.rs` and `journal.rs` combine them into datagrams and
+//! files.
 //!
 //! `postcard` encodes each value. Redundant data is left out: the length of a timestamp follows from the
 //! group, and the timestamp of a record from its dependencies and number.

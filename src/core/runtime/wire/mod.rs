@@ -2,6 +2,7 @@
 
 pub(in crate::runtime) mod codec;
 mod compact;
+mod datagram;
 pub(in crate::runtime) mod earlier;
 pub(in crate::runtime) mod error;
 pub(in crate::runtime) mod long;
@@ -10,6 +11,7 @@ mod packet;
 pub(in crate::runtime) mod payload;
 pub(in crate::runtime) mod pieces;
 pub(in crate::runtime) mod sequencing;
+mod settings;
 mod shape;
 mod status;
 pub(in crate::runtime) mod status_payload;
@@ -26,8 +28,9 @@ pub use packet::*;
 pub use payload::Direction;
 pub use pieces::{
     COPY_ASK_EVERY, COPY_ASK_EVERY_MAX, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
-    COPY_PART_BYTES, COPY_TRIES_MAX, Wanted,
+    COPY_PART_BYTES, COPY_TRIES_MAX, CopyPart, Wanted,
 };
+pub use settings::*;
 pub use shape::{ServiceTypes, fingerprint};
 pub use status::*;
 pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};

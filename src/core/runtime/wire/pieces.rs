@@ -3,7 +3,7 @@
 //! The receiver keeps a window of requested pieces in flight, and requests only the lost ones again. The
 //! window grows while pieces arrive and is halved after a loss. The giver needs no timer.
 
-use crate::runtime::{CopyPart, DATAGRAM_BYTES_MAX};
+use crate::runtime::DATAGRAM_BYTES_MAX;
 use crate::{Replica, Service};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -51,6 +51,19 @@ pub(in crate::runtime) type Name = [u8; COPY_DIGEST_BYTES];
 pub(in crate::runtime) const ANY: Name = [0; COPY_DIGEST_BYTES];
 
 const PART: u64 = COPY_PART_BYTES as u64;
+
+/// A piece of a copy of a replica, or of a long message.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct CopyPart {
+    /// The digest of the image.
+    pub digest: [u8; COPY_DIGEST_BYTES],
+    /// The size of the image, in bytes.
+    pub total: u64,
+    /// Where the piece begins.
+    pub offset: u64,
+    /// The piece.
+    pub bytes: Vec<u8>,
+}
 
 fn name(image: &[u8]) -> Name {
     let mut name = ANY;

@@ -11,7 +11,6 @@
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every process can then decrypt the datagrams of all others.
 
-use super::{NAMED_KEYS_MAX, NamedKey};
 use crate::runtime::storage::disk::replace_within;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -22,11 +21,36 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// Maximum number of named keys in a key ring, including the revoked ones.
+pub const NAMED_KEYS_MAX: usize = 4_096;
+
 /// Keys of one ring.
 pub const KEYS_MAX: usize = 16;
 
 /// Bytes of a key ring's file that are looked at.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The entry for the key of one client in the key ring of the replicas, which derive the secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NamedKey {
+    /// The number of the key, which every datagram contains.
+    pub id: u16,
+    /// The name of the client.
+    pub name: String,
+    /// The number of the shared client key from which the secret is derived.
+    pub from: u16,
+    /// Whether replicas refuse the key. The entry stays, because a new key with the same number and name
+    /// would have the same secret.
+    pub revoked: bool,
+}
+
+impl fmt::Debug for NamedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let revoked = if self.revoked { ", revoked" } else { "" };
+        write!(f, "key {} (client {}, from key {}{revoked})", self.id, self.name, self.from)
+    }
+}
 
 /// The processes that may use a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

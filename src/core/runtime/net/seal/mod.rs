@@ -21,8 +21,10 @@ mod window;
 
 pub use channel::Channel;
 pub use error::SealError;
+pub use key_ring::NAMED_KEYS_MAX;
+pub use key_ring::NamedKey;
 pub use key_ring::{KEYS_MAX, Key, KeyRing, KeyRingError, KeyUse};
-pub use named::{KEY_NAME_LENGTH_MAX, NAMED_KEYS_MAX, NamedKey};
+pub use named::KEY_NAME_LENGTH_MAX;
 pub use senders::SENDERS_MAX;
 pub use window::REPLAY_WINDOW;
 

@@ -4,43 +4,16 @@
 //! answers show the identifiers of sessions. So a request with a named key contains a *seed* in the place of
 //! its session, and the replica computes the session as a hash of the name and the seed.
 
-use super::{Key, KeyRing, KeyUse, SealError};
+use super::{Key, KeyRing, KeyUse, SealError, key_ring::NamedKey};
 use crate::{FrontEndId, runtime::wire::HEADER_BYTES};
 use hkdf::Hkdf;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::fmt;
-
-/// Maximum number of named keys in a key ring, including the revoked ones.
-pub const NAMED_KEYS_MAX: usize = 4_096;
 
 /// Maximum number of characters in the name of a client.
 pub const KEY_NAME_LENGTH_MAX: usize = 64;
 
 /// The size of an encoded session whose highest bit is set.
 const SESSION_BYTES: usize = 10;
-
-/// The entry for the key of one client in the key ring of the replicas, which derive the secret.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NamedKey {
-    /// The number of the key, which every datagram contains.
-    pub id: u16,
-    /// The name of the client.
-    pub name: String,
-    /// The number of the shared client key from which the secret is derived.
-    pub from: u16,
-    /// Whether replicas refuse the key. The entry stays, because a new key with the same number and name
-    /// would have the same secret.
-    pub revoked: bool,
-}
-
-impl fmt::Debug for NamedKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let revoked = if self.revoked { ", revoked" } else { "" };
-        write!(f, "key {} (client {}, from key {}{revoked})", self.id, self.name, self.from)
-    }
-}
 
 impl KeyRing {
     /// Returns the entries for the keys of single clients.

@@ -1,0 +1,71 @@
+//! The result of a run. `run.rs` computes it.
+
+use crate::{fault::Kind, network::Weather};
+use std::collections::BTreeMap;
+
+/// How a run ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// No property was violated, and the replicas converged.
+    Sound,
+    /// This property was violated.
+    Broken(String),
+    /// A disk lost confirmed data, and a replica detected this. The run ends there.
+    Refused,
+    /// A disk lost data that was confirmed only to clients, which no replica can detect. The run ends there.
+    Excused,
+}
+
+/// Numbers of events, by kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Events.
+    pub events: u64,
+    /// Rounds of hosts.
+    pub steps: u64,
+    /// Rounds with more than one datagram.
+    pub batched: u64,
+    /// Operations of clients.
+    pub errands: u64,
+    /// Checks of the timers of clients.
+    pub wakes: u64,
+    /// Datagrams that could not be decoded.
+    pub unreadable: u64,
+    /// Datagrams that were lost because a buffer was full.
+    pub overflown: u64,
+    /// Faults, by kind.
+    pub faults: BTreeMap<Kind, u64>,
+    /// Faults that were skipped, because their replica was down or had just been restored.
+    pub skipped: u64,
+    /// Disks that were replaced by others with less data.
+    pub swapped: u64,
+    /// Replicas that correctly refused to serve, because they had lost state.
+    pub refused: u64,
+    /// Copies that new replicas received.
+    pub copies: u64,
+    /// Clients that waited at the end for updates which were lost with a replica.
+    pub in_vain: u64,
+    /// Recoveries that were interrupted by a power loss.
+    pub recoveries_cut: u64,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// How it ended.
+    pub end: End,
+    /// A hash of all events.
+    pub digest: u64,
+    /// Virtual time, in milliseconds.
+    pub virtual_ms: u64,
+    /// The time until convergence after the faults, in milliseconds.
+    pub healed_ms: Option<u64>,
+    /// Numbers of events.
+    pub counts: Counts,
+    /// Numbers of datagrams, by their fate.
+    pub weather: Weather,
+    /// The number of checks of all properties.
+    pub looks: u64,
+    /// The events in words, if they were requested.
+    pub story: Vec<String>,
+}

@@ -1,0 +1,45 @@
+//! Prints the contents of a replica. `directory.rs` and `backup.rs` read it.
+
+use chinwag::{Replica, runtime::command::Syntax};
+use serde_json::{Value, json};
+
+/// Prints the content of an intact replica.
+pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
+    self::print(json, "replica", &of_replica(replica, all), || {
+        format!(
+            "sound: holds {:?}, reflects {:?}, {} records in the log, {} identifiers",
+            replica.replica_ts(),
+            replica.value_ts(),
+            replica.log().len(),
+            replica.executed().len()
+        )
+    });
+    if all && !json {
+        println!("value {:?}", replica.value());
+    }
+}
+
+fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
+    let mut value = json!({
+        "replica_ts": replica.replica_ts(),
+        "value_ts": replica.value_ts(),
+        "discarded": replica.discarded(),
+        "log": replica.log().len(),
+        "executed": replica.executed().len(),
+    });
+    if all {
+        value["log"] = json!(replica.log().collect::<Vec<_>>());
+        value["executed"] = json!(replica.executed().iter().collect::<Vec<_>>());
+        // Some values have keys that JSON does not have.
+        let debug = || Value::String(format!("{:?}", replica.value()));
+        value["value"] = serde_json::to_value(replica.value()).unwrap_or_else(|_| debug());
+    }
+    value
+}
+
+pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
+    match as_json {
+        true => println!("{}", json!({ kind: value })),
+        false => println!("{}", words()),
+    }
+}
