@@ -5,7 +5,8 @@
 
 use super::{
     COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, ServiceTypes, StorageError,
-    host::copy::decode, inspect, wire::earlier::recover_from,
+    date::http_date, host::copy::decode, inspect, toml_writer::to_toml,
+    wire::earlier::recover_from,
 };
 use crate::{Group, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -132,7 +133,7 @@ impl Backup {
     ) -> Self {
         let header = BackupHeader {
             format: BACKUP_VERSION,
-            made: httpdate::fmt_http_date(made),
+            made: http_date(made),
             service: identity.service.clone(),
             service_version: S::VERSION,
             cluster: identity.cluster.clone(),
@@ -205,7 +206,7 @@ impl Backup {
 
     /// Writes the whole file to this.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        let text = toml::to_string(&self.header).expect("text and numbers can be written");
+        let text = to_toml(&self.header);
         let text = format!("{TITLE}{text}\n");
         let checksum = Sha256::new().chain_update(&text).chain_update(&self.image).finalize();
         to.write_all(text.as_bytes())?;

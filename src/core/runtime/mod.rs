@@ -31,6 +31,7 @@ mod client;
 mod cluster;
 pub mod command;
 mod config;
+mod date;
 mod host;
 mod interval;
 mod net;
@@ -39,6 +40,7 @@ pub mod replacement;
 mod server;
 mod storage;
 mod subscription;
+mod toml_writer;
 mod watch;
 mod wire;
 

@@ -7,6 +7,7 @@
 use crate::runtime::{
     ClusterId, Codec,
     storage::disk::{private_file, replace_file},
+    toml_writer::to_toml,
     wire::codec::Reader,
 };
 use crate::{FrontEndId, Timestamp};
@@ -203,7 +204,7 @@ impl SessionFile {
         let front_end = format!("{:016x}", self.front_end.0);
         let content =
             Content { front_end, incarnation: self.incarnation, token: token.to_string() };
-        let text = toml::to_string(&content).expect("text and numbers can be written");
+        let text = to_toml(&content);
         replace_file(&self.path, text.as_bytes()).map_err(SessionError::Io)
     }
 }

@@ -1,6 +1,8 @@
 //! Whose a data directory is, and how its files say so.
 
-use crate::runtime::{ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION};
+use crate::runtime::{
+    ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION, toml_writer::to_toml,
+};
 use crate::{Group, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -77,7 +79,7 @@ impl Identity {
             directory: format!("{:016x}", numbers.own),
             peers: numbers.peers.clone(),
         };
-        toml::to_string(&written).expect("text and numbers can be written")
+        to_toml(&written)
     }
 
     /// Reads the file back: whose the directory is, and the numbers in it.

@@ -11,7 +11,7 @@
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every process can then decrypt the datagrams of all others.
 
-use crate::runtime::storage::disk::replace_within;
+use crate::runtime::{storage::disk::replace_within, toml_writer::to_toml};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -263,7 +263,7 @@ impl KeyRing {
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
         let keys = self.keys.iter().map(written_key).collect();
         let written = Written { keys, named: self.named.clone() };
-        let text = toml::to_string(&written).expect("text and numbers can be written");
+        let text = to_toml(&written);
         replace_within(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
             path: path.into(),
             problem: format!("cannot be written: {e}"),
