@@ -6,6 +6,7 @@ use chinwag::{
     Phase, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial,
     Service, Timer, Timestamp, Update, View, rules::STANDARD,
 };
+use chinwag_models::mutants;
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,
@@ -331,21 +332,18 @@ fn steps_with_forced_updates_equal_the_proved_ones() {
     assert!(crashes > 300 && repeats > 200, "{counts:?}");
 }
 
-static TAKES_LOWEST: Rules = Rules { is_newer: |one, other| one < other, ..STANDARD };
-static ALONE: Rules = Rules { is_majority: |_, _| true, ..STANDARD };
-static IGNORES_ACCEPTED: Rules = Rules { is_open: |_, _| false, ..STANDARD };
 static ACCEPTS_OLD: Rules = Rules { may_accept: |_, _, _| true, ..STANDARD };
-static VOTES_EARLY: Rules = Rules { may_vote: |_, _| true, ..STANDARD };
 
 #[test]
 fn broken_votes_differ_from_the_proved_steps() {
     let oracle = oracle();
+    let seeded = |name| (name, mutants::find(name).unwrap().rules);
     for (bug, rules) in [
-        ("takes the lowest ballot", &TAKES_LOWEST),
-        ("votes alone", &ALONE),
-        ("ignores accepted proposals", &IGNORES_ACCEPTED),
+        seeded("completes the oldest proposal"),
+        seeded("counts one vote as a majority"),
+        seeded("ignores accepted proposals"),
         ("accepts old proposals", &ACCEPTS_OLD),
-        ("votes without the dependencies", &VOTES_EARLY),
+        seeded("votes without the dependencies"),
     ] {
         assert!(play(&oracle, rules, 2_000).1.is_some(), "{bug}");
     }

@@ -4,9 +4,10 @@
 use crate::common::*;
 use chinwag::{
     Change, Effects, FrontEnd, FrontEndId, Group, LogRecord, ManagerState, Message,
-    PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Rules,
-    Serial, Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
+    PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Serial,
+    Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
 };
+use chinwag_models::mutants;
 use std::sync::Arc;
 
 fn id(number: u64) -> RequestId {
@@ -138,9 +139,6 @@ fn acknowledged_identifiers_are_always_removed() {
     assert!(replica.executed().is_empty(), "{:?}", replica.executed());
 }
 
-/// A seeded bug: each repetition of a request has a new number.
-const RENUMBERS: Rules = Rules { repeat_as: |_, next| next, ..STANDARD };
-
 #[test]
 fn client_follows_its_rules() {
     let numbers_under = |rules| {
@@ -157,5 +155,8 @@ fn client_follows_its_rules() {
         sent.collect::<Vec<_>>()
     };
     assert_eq!(numbers_under(&STANDARD), [0, 0, 0]);
-    assert_eq!(numbers_under(&RENUMBERS), [0, 1, 2]);
+    assert_eq!(
+        numbers_under(mutants::find("repeats under a new number").unwrap().rules),
+        [0, 1, 2]
+    );
 }

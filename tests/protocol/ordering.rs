@@ -6,6 +6,7 @@ use chinwag::{
     Request, RequestId, Routing, Rules, Sender, Sequencing, Service, Timer, Timestamp, Update,
     View, rules::STANDARD,
 };
+use chinwag_models::mutants;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -337,25 +338,21 @@ fn ordered_updates_have_one_order_and_one_outcome() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn without_any_of_its_rules_the_vote_fails() {
-    static BUGS: &[(&str, Rules)] = &[
-        ("an update gets a second position", Rules { has_position: |_| false, ..STANDARD }),
-        (
-            "leaves out what the leader knew",
-            Rules { ordered_prev: |_, prev| prev.clone(), ..STANDARD },
-        ),
-        ("one vote is enough", Rules { is_majority: |_, _| true, ..STANDARD }),
-        ("completes the oldest proposal", Rules { is_newer: |a, b| a < b, ..STANDARD }),
-        ("completes no proposal", Rules { is_open: |_, _| false, ..STANDARD }),
-        ("accepts proposals of old views", Rules { may_accept: |_, _, _| true, ..STANDARD }),
-        ("ignores its barrier", Rules { behind_barrier: |ordered, _| ordered, ..STANDARD }),
-        (
-            "a majority of barriers is enough",
-            Rules { is_barrier_complete: |raised, others| 2 * raised >= others, ..STANDARD },
-        ),
-        ("proposes before it has caught up", Rules { has_caught_up: |_, _| true, ..STANDARD }),
-        ("replies too early", Rules { is_everywhere: |_, _| true, ..STANDARD }),
-    ];
-    for (bug, rules) in BUGS {
+    static ACCEPTS_OLD: Rules = Rules { may_accept: |_, _, _| true, ..STANDARD };
+    static REPLIES_EARLY: Rules = Rules { is_everywhere: |_, _| true, ..STANDARD };
+    let seeded = |name| (name, mutants::find(name).unwrap().rules);
+    for (bug, rules) in [
+        seeded("orders a request twice"),
+        seeded("omits the leader's dependencies"),
+        seeded("counts one vote as a majority"),
+        seeded("completes the oldest proposal"),
+        seeded("ignores accepted proposals"),
+        ("accepts proposals of old views", &ACCEPTS_OLD),
+        seeded("ignores its barrier"),
+        seeded("waits for a majority of barriers"),
+        seeded("proposes before it has caught up"),
+        ("replies too early", &REPLIES_EARLY),
+    ] {
         let found =
             (0..20_000).find_map(|seed| run(seed, 3, rules).err().map(|broken| (seed, broken)));
         let (seed, broken) = found.unwrap_or_else(|| panic!("{bug}: not found"));

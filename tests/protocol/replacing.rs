@@ -9,6 +9,7 @@ use chinwag::{
     ManagerState, Message, REPLACEABLE_MAX, Replica, ReplicaId, ReplicaManager, RequestId, Rules,
     Sender, Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
 };
+use chinwag_models::mutants;
 use serde::{Deserialize, Serialize};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -265,7 +266,7 @@ fn impossible_replica_is_rejected() {
     let first = || made(0, 1, ts([0, 0]), 1);
     let own = || logged(ts([1, 0]), [first()]);
     let collected = || Change::Discard { upto: ts([1, 0]) };
-    let early = Rules { awaits: |_, _, _| None, ..STANDARD };
+    let early = mutants::find("executes before the past").unwrap().rules;
     let elsewhere = |_: &Timestamp, _: &Timestamp, _: &Timestamp| {
         Some(chinwag::RecordKey { origin: ReplicaId(1), seq: 7 })
     };
@@ -289,7 +290,7 @@ fn impossible_replica_is_rejected() {
             after([own(), collected(), logged(ts([2, 0]), [made(0, 1, ts([0, 0]), 2)])]),
         ),
         ("more was discarded than received", after([collected()])),
-        ("the value is ahead", by(&early, [logged(ts([1, 0]), [made(0, 1, ts([0, 1]), 1)])])),
+        ("the value is ahead", by(early, [logged(ts([1, 0]), [made(0, 1, ts([0, 1]), 1)])])),
         ("what waits for nothing waits", by(&astray, [own()])),
         (
             "it waits for something else",
