@@ -5,8 +5,7 @@
 
 use super::{
     COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, ServiceTypes, StorageError,
-    date::http_date, host::copy::decode, inspect, toml_writer::to_toml,
-    wire::earlier::recover_from,
+    date::http_date, host::copy::decode, inspect, migrating::recover_from, toml_writer::to_toml,
 };
 use crate::{Group, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
 use serde::{Deserialize, Serialize};

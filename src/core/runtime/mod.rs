@@ -34,6 +34,7 @@ mod config;
 mod date;
 mod host;
 mod interval;
+mod migrating;
 mod net;
 mod replaced;
 pub mod replacement;

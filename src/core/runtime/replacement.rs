@@ -2,8 +2,8 @@
 //! the service. The change is made once, durably, before the replica sends anything.
 
 use super::{
-    Config, Disk, FileStorage, HostError, Identity, ServiceTypes, Storage, StorageError, udp,
-    wire::earlier::{earlier, recover_from},
+    Config, Disk, FileStorage, HostError, Identity, ServiceTypes, Storage, StorageError,
+    migrating::recover_from, udp, wire::earlier::earlier,
 };
 use crate::{ReplicaId, ReplicaManager, Service};
 use std::path::Path;

@@ -1,7 +1,6 @@
 //! Errors of a client, and their guarantees about the effect of the request.
 
-use crate::{Refusal, RequestId};
-use crate::{ReplicaId, runtime::EncodeError};
+use crate::{Refusal, ReplicaId, RequestId, runtime::EncodeError};
 use std::{borrow::Cow, fmt};
 
 /// Updates that a session has seen and that no answering replica has.

@@ -2,12 +2,14 @@
 
 use crate::runtime::{
     HostError, Identity, StorageError, decode_changes,
-    storage::disk::{io_error, read_if_there},
-    storage::file_storage::{IDENTITY, IMAGE, JOURNAL},
-    storage::frames::{Chain, read_frames},
-    storage::identity::{HEADER_BYTES, Header},
-    storage::journal_file::{corrupt, read_journal, repair},
-    wire::earlier::recover_from,
+    migrating::recover_from,
+    storage::{
+        disk::{io_error, read_if_there},
+        file_storage::{IDENTITY, IMAGE, JOURNAL},
+        frames::{Chain, read_frames},
+        identity::{HEADER_BYTES, Header},
+        journal_file::{corrupt, read_journal, repair},
+    },
 };
 use crate::{Change, Replica, ReplicaManager, Service};
 use std::{

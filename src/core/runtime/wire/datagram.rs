@@ -14,8 +14,10 @@ use crate::{
             codec::{DecodeError, Reader, Writer, record_bytes},
             earlier::earlier,
             long::check_length,
-            packet::{GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, MAGIC, Packet},
-            payload::{self, Direction, direction},
+            packet::{
+                Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, MAGIC, Packet,
+            },
+            payload::{self, direction},
             settings::{Codec, DATAGRAM_BYTES_MAX},
             versions::{service_version, version_byte},
         },
@@ -33,7 +35,7 @@ const TYPES_BYTES: usize = 4;
 
 impl Codec {
     /// Encodes a message, and cuts gossip into fragments. A result that is longer than
-    /// [`DATAGRAM_BYTES_MAX`] needs a [`Transfer`].
+    /// [`DATAGRAM_BYTES_MAX`] needs a [`Transfer`](super::Transfer).
     pub fn datagrams<S: Service>(
         &self,
         sender: Sender,

@@ -6,7 +6,7 @@ mod datagram;
 pub(in crate::runtime) mod earlier;
 pub(in crate::runtime) mod error;
 pub(in crate::runtime) mod long;
-mod nesting;
+pub(super) mod nesting;
 mod packet;
 pub(in crate::runtime) mod payload;
 pub(in crate::runtime) mod pieces;
@@ -25,7 +25,6 @@ pub(crate) use earlier::Earlier;
 pub use error::{DecodeError, EncodeError};
 pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use packet::*;
-pub use payload::Direction;
 pub use pieces::{
     COPY_ASK_EVERY, COPY_ASK_EVERY_MAX, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
     COPY_PART_BYTES, COPY_TRIES_MAX, CopyPart, Wanted,

@@ -10,7 +10,10 @@ use serde::de::DeserializeOwned;
 pub(super) const REQUEST_STACK_BYTES_MAX: usize = 256 << 10;
 
 /// Decodes a value, and returns it with the remaining bytes.
-pub(super) fn take<T: DeserializeOwned>(rest: &[u8], stack_bytes_max: usize) -> Option<(T, &[u8])> {
+pub(in crate::runtime) fn take<T: DeserializeOwned>(
+    rest: &[u8],
+    stack_bytes_max: usize,
+) -> Option<(T, &[u8])> {
     let source = Source { rest, stack_start: stack_position(), stack_bytes_max };
     let mut deserializer = Deserializer::from_flavor(source);
     Some((T::deserialize(&mut deserializer).ok()?, deserializer.finalize().ok()?))

@@ -1,6 +1,6 @@
 //! The kinds of packets. `datagram.rs` encodes and decodes them.
 
-use crate::runtime::{Poll, Rejection, Status, Transfer, Wanted, wire::payload::Direction};
+use crate::runtime::{Poll, Rejection, Status, Transfer, Wanted};
 use crate::{GOSSIP_ANSWER_MAX, Message, RequestId, Service, ServiceTypes, Timestamp};
 use crate::{Hashable, runtime::wire::pieces::CopyPart};
 use derive_where::derive_where;
@@ -25,6 +25,17 @@ pub(in crate::runtime) const HEADER_BYTES: usize = 12;
 pub(in crate::runtime) const KIND_AT: usize = 3;
 pub(in crate::runtime) const VERSION_AT: usize = 2;
 
+/// The sender and the receiver of a datagram. They decide which key seals it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// From a replica to a peer.
+    BetweenReplicas,
+    /// From a client to a replica.
+    ToReplica,
+    /// From a replica to a client.
+    ToClient,
+}
+
 /// The content of a datagram: a message of the protocol or of the runtime.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
@@ -33,7 +44,7 @@ pub enum Packet<S: Service> {
     Message(Message<S>),
     /// A datagram of the transfer of a message that is too long for one datagram.
     Transfer(Direction, Transfer),
-    /// An answer is longer than [`Codec::answer_bytes_max`].
+    /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
     AnswerTooLarge {
         /// The query.
         id: RequestId,

@@ -3,9 +3,13 @@
 use crate::runtime::{
     COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX,
     Packet, Poll, Proposal, Transfer, TransferOffer,
-    wire::codec::{DecodeError, Reader, Writer},
-    wire::status_payload::{read_status, write_status},
-    wire::{compact, sequencing},
+    wire::{
+        codec::{DecodeError, Reader, Writer},
+        compact,
+        packet::Direction,
+        sequencing,
+        status_payload::{read_status, write_status},
+    },
 };
 use crate::{Gossip, LogRecord, Message, RequestId, Sender, Service};
 use std::sync::Arc;
@@ -38,17 +42,6 @@ const KIND_TRANSFER_TO_PEER: u8 = 24;
 const KIND_POLL: u8 = 25;
 const KIND_POLL_REPLY: u8 = 26;
 const KIND_LAST: u8 = KIND_POLL_REPLY;
-
-/// The sender and the receiver of a datagram. They decide which key seals it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Direction {
-    /// From a replica to a peer.
-    BetweenReplicas,
-    /// From a client to a replica.
-    ToReplica,
-    /// From a replica to a client.
-    ToClient,
-}
 
 pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
     match kind {

@@ -30,10 +30,9 @@ pub use window::REPLAY_WINDOW;
 
 use crate::FrontEndId;
 use crate::runtime::{
-    ClusterId, WIRE_VERSION,
+    ClusterId, Direction, WIRE_VERSION,
     net::socket::canonical,
-    wire,
-    wire::payload::{Direction, direction},
+    wire::{self, payload::direction},
 };
 use cipher::{Cipher, Class, HEADER, Header, NUMBER_MAX, ProofKey, TAG};
 use senders::Senders;
