@@ -3,7 +3,7 @@
 use crate::error::Error;
 use std::{fmt, rc::Rc};
 
-/// The index of a term in [`Program`].
+/// The index of a term in [`Program`](crate::Program).
 pub(crate) type TermId = u32;
 
 /// The value of a term.
