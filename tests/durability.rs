@@ -17,7 +17,6 @@ use chinwag::{
     },
     services::Counter,
 };
-use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Group = Group::of(2).and_read_only(1);

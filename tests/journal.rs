@@ -10,7 +10,6 @@ use chinwag::{
     },
     services::Counter,
 };
-use proptest::{collection::vec, prelude::*};
 use std::{fs, io, path::Path, time::Duration};
 
 #[path = "journal/copies.rs"]

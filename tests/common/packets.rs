@@ -157,7 +157,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             [log, pending, waiting, executed, dropped, other_versions],
         )| {
             Packet::Status(Status {
-                leads: joining,
+                leads: executed % 2 == 1,
                 replica_ts,
                 value_ts,
                 discarded,

@@ -3,7 +3,8 @@
 use super::{GROUP, MS, address, codec, config, request};
 use crate::hosts;
 use chinwag::{
-    AppliedUpdate, Message, RecordKey, ReplicaId, RequestId, Sender, Service, Timestamp, Update,
+    AppliedUpdate, Message, RecordKey, ReplicaId, RequestId, Sender, Service, Timer, Timestamp,
+    Update,
     runtime::{
         Counters, Host, HostConfig, HostError, Input, MemoryStorage, PANIC_TEXT_MAX, Packet,
     },
@@ -52,7 +53,7 @@ fn take(host: &mut FragileHost, bytes: &[u8]) -> Result<(), HostError> {
 
 /// Returns the gossip from `from` to `to`, in one message.
 fn gossip(from: &mut FragileHost, to: u16) -> Vec<u8> {
-    from.gossip(Duration::ZERO, ReplicaId(to)).unwrap();
+    from.expire(Duration::ZERO, Timer::Gossip { to: ReplicaId(to) }).unwrap();
     let sent = from.commit(Duration::ZERO).unwrap().datagrams;
     let is_gossip = |bytes: &[u8]| {
         let packet = codec().decode::<Fragile>(bytes).unwrap().1;
