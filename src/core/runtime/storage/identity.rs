@@ -1,12 +1,11 @@
 //! Whose a data directory is, and how its files say so.
 
-use crate::runtime::{ClusterId, ServiceTypes, StorageError};
+use crate::runtime::{
+    ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION, toml_writer::to_toml,
+};
 use crate::{Group, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-
-/// The version of the files' form. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 3;
 
 /// Bytes before the first frame of a file.
 pub(in crate::runtime) const HEADER_BYTES: usize = 36;
@@ -80,7 +79,7 @@ impl Identity {
             directory: format!("{:016x}", numbers.own),
             peers: numbers.peers.clone(),
         };
-        toml::to_string(&written).expect("text and numbers can be written")
+        to_toml(&written)
     }
 
     /// Reads the file back: whose the directory is, and the numbers in it.
