@@ -16,7 +16,9 @@ pub fn one_outcome(view: &View<'_>) -> bool {
 
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
 pub fn survive_a_loss(view: &View<'_>) -> bool {
-    kept(view, broken::UNCHOSEN) && view.managers.iter().all(|(_, m)| unfounded_vote(m).is_none())
+    // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
+    let mut voters = view.managers.iter().filter(|(id, _)| !view.setting.group.is_newcomer(*id));
+    kept(view, broken::UNCHOSEN) && voters.all(|(_, m)| unfounded_vote(m).is_none())
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.

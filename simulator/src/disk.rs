@@ -239,7 +239,15 @@ impl<S: Service> Storage for SimStorage<S> {
         match self.slip {
             // The storage keeps the journal and never writes the image.
             Some(StorageSlip::SkipsCheckpoints) => Ok(()),
-            _ => self.file.checkpoint(image),
+            _ => {
+                let before = (self.file.disk().dirty, self.file.disk().truly_dirty);
+                let done = self.file.checkpoint(image);
+                // Without space, the storage abandons the new file, and the journal is as durable as before.
+                if let Err(StorageError::NoSpace { .. }) = done {
+                    (self.file.disk().dirty, self.file.disk().truly_dirty) = before;
+                }
+                done
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! **All journal entries are durable before any message leaves.** [`Host::take`] queues the effects of
 //! inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
-//! levels of [`Durability`] relax this for replies to clients, but never for messages to replicas.
+//! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
 
 use super::{
     Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, LostPeer, Observer, Obstacle,
@@ -217,6 +217,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 if !self.may_take_updates(now) =>
             {
                 self.before_start(sender, message)
+            }
+            Packet::Message(Message::Sequencing(_)) if !self.may_vote() => {
+                self.drop(DropReason::Starting)
             }
             Packet::Message(_) if self.ignores(sender) => self.drop(DropReason::Starting),
             Packet::Message(message) => {

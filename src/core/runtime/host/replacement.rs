@@ -49,6 +49,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
+    /// Returns whether this replica holds the dependencies of its accepted proposal.
+    ///
+    /// A replacement replica can take over a vote that is newer than its copy. It waits for gossip then,
+    /// because recording this proposal would leave a gap in its log.
+    pub(super) fn may_vote(&self) -> bool {
+        let (replica, rules) = (&self.state.replica, self.config.node.rules());
+        let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
+        first.is_none_or(|record| rules.may_vote(&record.update.prev, replica.replica_ts()))
+    }
+
     /// Handles a message that comes before this replica may take updates. Only a replacement replica uses one
     /// of them: the promises of a member.
     pub(super) fn before_start(
