@@ -5,8 +5,8 @@ use chinwag::{
     AppliedUpdate, FrontEndId, Group, Message, MigrateFrom, Migrations, Refusal, ReplicaId,
     RequestId, Sender, Serial, Service, ServiceTypes, Update,
     runtime::{
-        ClientError, Config, DecodeError, FileStorage, Host, HostConfig, HostError, Input,
-        Obstacle, Packet, ReplicaConfig, StorageError, replacement, udp,
+        ClientError, ClientSetup, Config, DecodeError, FileStorage, Host, HostConfig, HostError,
+        Input, Obstacle, Packet, ReplicaConfig, Session, StorageError, replacement, udp,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,10 @@ macro_rules! service {
 
                 fn answer(&self, (): &()) -> String {
                     format!("{:?}", self.ops)
+                }
+
+                fn refusal(op: &Op) -> Option<String> {
+                    matches!(op, Op::Check(0)).then(|| "there is no item 0".into())
                 }
 
                 fn migrations() -> Migrations<Self> {
@@ -240,4 +244,32 @@ fn changed_types_without_a_new_version_are_rejected() {
     let reason = Refusal::OtherVersion { client: types, replica: own };
     let text = ClientError::Refused(reason).to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
+}
+
+#[test]
+fn old_client_learns_the_decision_of_a_new_replica() {
+    let config = config(Path::new("unused"));
+    let setup = ClientSetup {
+        front_end: FrontEndId(5),
+        incarnation: 0,
+        codec: config.codec(),
+        earlier: Vec::new(),
+        replicas: vec![Some(([127, 0, 0, 1], 9).into())],
+        retry_after: Duration::from_secs(1),
+        give_up_after: Duration::from_secs(1),
+        sending: Default::default(),
+    };
+    let mut session = Session::<first::List>::new(setup, config.group().zero());
+
+    let outcomes = [0, 1].map(|item| {
+        let id = session.update(Duration::ZERO, first::Op::Check(item)).unwrap();
+        let decided = Some(second::Op::Check(item.into()));
+        let reply = Message::<second::List>::UpdateReply { id, ts: config.group().zero(), decided };
+        let sent = config.codec().towards(1).datagrams(Sender::Replica(ReplicaId(0)), &reply);
+        session.handle_datagram(Duration::ZERO, &sent.unwrap()[0]);
+        let end = session.take_events().pop().expect("the client can read the reply");
+        session.outcome(end).map(drop).map_err(|error| error.to_string())
+    });
+
+    assert_eq!(outcomes, [Err("declined, without effect: there is no item 0".into()), Ok(())]);
 }

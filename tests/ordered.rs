@@ -201,6 +201,7 @@ fn one_of_several_clients_gets_a_lock_and_a_fresh_read_shows_it() {
             assert_eq!(answer.texts(), [holder]);
         }
         client.set_route(Route::Fastest);
+        assert!(matches!(client.post(change(None, None)), Err(ClientError::Declined(_))));
         client.update(change(Some(holder), None)).unwrap();
     }
 }

@@ -12,6 +12,8 @@ mod collection; // C11, C13, C14, C23
 mod duplicates; // C10, C12, C16, C17 to C21, C24
 #[path = "protocol/gossip.rs"]
 mod gossip; // C4b to C8, C15, C28, pulls
+#[path = "protocol/leading.rs"]
+mod leading;
 #[path = "protocol/limits.rs"]
 mod limits; // C14, and messages that must not be sent
 #[path = "protocol/messages.rs"]

@@ -417,3 +417,10 @@ fn compare_and_set_takes_effect_only_on_the_expected_text() {
     store.apply(AppliedUpdate { op: &set(None, None), id: id(2), prev: &both, ts: &both });
     assert_eq!(store, Store::default());
 }
+
+#[test]
+fn misspelt_compare_and_set_is_no_deletion() {
+    let read = serde_json::from_str::<StoreOp>(r#"{"compare_and_set":{"key":"k","new":"b"}}"#);
+
+    assert!(read.unwrap_err().to_string().contains("unknown field `new`"));
+}

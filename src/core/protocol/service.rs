@@ -240,3 +240,12 @@ pub trait Service: Datum + Default {
         Vec::new()
     }
 }
+
+/// Returns the reason for the client, if a decided operation means that its update has no effect.
+#[cfg(feature = "runtime")]
+pub(crate) fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
+    if S::fence().as_ref() == Some(decided) {
+        return Some("a replica that takes updates does not answer".into());
+    }
+    S::refusal(decided)
+}

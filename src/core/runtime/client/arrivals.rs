@@ -26,6 +26,14 @@ impl<S: Service> Session<S> {
                 self.too_large = asked.then_some(bytes).or(self.too_large);
                 return;
             }
+            Packet::Declined { id, ts, reason } => {
+                if id == self.id(id.serial.number)
+                    && self.state.in_flight.contains_key(&id.serial.number)
+                {
+                    self.declined = Some((id, reason));
+                }
+                Message::UpdateReply { id, ts, decided: None }
+            }
             Packet::Status(status) => return self.note_status(now, sender, status),
             Packet::PollReply { id, result } => {
                 let Some(subscriber) = &mut self.subscriber else { return };

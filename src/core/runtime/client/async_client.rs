@@ -157,7 +157,8 @@ impl<S: Service> AsyncClient<S> {
         let start = self.core.prepare(self.clock.now(), &op)?;
         let start = self.finish(start).await?;
         let ticket = self.core.begin_update(self.clock.now(), op, &start);
-        Acknowledged::of(Waiting::new(self, ticket).end().await?)
+        let end = Waiting::new(self, ticket).end().await?;
+        self.core.outcome(end)
     }
 
     /// Changes the value without waiting for the acknowledgement. [`AsyncClient::flush`] waits for all.
@@ -165,7 +166,12 @@ impl<S: Service> AsyncClient<S> {
     /// Later requests of this session depend on the update, so the session still reads its own writes. The
     /// client sends and repeats requests only while one of its methods is awaited. If [`POSTED_MAX`] updates
     /// have no acknowledgement yet, this method waits for one.
+    ///
+    /// An ordered update waits for its reply, because the service can decline it.
     pub async fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
+        if S::order(&op) != Order::Causal {
+            return self.update(op).await.map(|done| done.id);
+        }
         self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
         self.finish(start).await?;

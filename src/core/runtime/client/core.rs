@@ -74,6 +74,8 @@ pub struct Session<S: Service> {
     pub(super) hedges: u32,
     pub(super) transfers: Transfers,
     pub(super) too_large: Option<u64>,
+    /// The last update that a replica with a later version of the service has declined, and the reason.
+    pub(super) declined: Option<(RequestId, String)>,
     /// The status of each replica since [`Session::forget_statuses`].
     pub(super) statuses: Vec<Option<Status>>,
     /// All replicas were asked how they are, and not only some to measure their distance.
@@ -110,6 +112,7 @@ impl<S: Service> Session<S> {
             hedges: HEDGES_AT_ONCE * HEDGE_ONE_IN,
             transfers: Transfers::default(),
             too_large: None,
+            declined: None,
             statuses: vec![None; setup.replicas.len()],
             asks_all: false,
             outgoing: Vec::new(),

@@ -36,7 +36,9 @@ use super::{
     Clock, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
     net::resolve::{Found, Lookups},
 };
-use crate::{Event, ReplicaId, Request, RequestId, Service, Timestamp};
+use crate::{
+    Event, Order, ReplicaId, Request, RequestId, Service, Timestamp, protocol::reason_to_decline,
+};
 use std::time::Duration;
 
 /// Datagrams that are looked at before a request begins, at most.
@@ -64,24 +66,25 @@ pub struct Acknowledged {
 fn after_fence(end: Option<Result<Acknowledged, ClientError>>) -> Result<(), ClientError> {
     match end {
         None | Some(Ok(_) | Err(ClientError::Declined(_))) => Ok(()),
+        // A fence has no effect, whether it is applied later or not.
+        Some(Err(ClientError::OutcomeUnknown { .. })) => Err(ClientError::TimedOut),
         Some(Err(error)) => Err(error),
     }
 }
 
-impl Acknowledged {
-    /// Returns the result of an update that ended with this event.
-    pub(super) fn of<S: Service>(end: Event<S>) -> Result<Self, ClientError> {
+impl<S: Service> Session<S> {
+    /// Returns the result of the update that has just ended with this event. Errors: the service declined it.
+    ///
+    /// # Panics
+    ///
+    /// If the event is not [`Event::Stamped`].
+    pub fn outcome(&mut self, end: Event<S>) -> Result<Acknowledged, ClientError> {
         let Event::Stamped { id, ts, decided } = end else {
-            unreachable!("an update ends with its acknowledgement")
+            panic!("an update ends with its acknowledgement")
         };
-        match decided {
-            Some(op) if S::fence().as_ref() == Some(&op) => {
-                Err(ClientError::Declined("a replica that takes updates does not answer".into()))
-            }
-            Some(op) => S::refusal(&op)
-                .map_or(Ok(Self { id, ts }), |reason| Err(ClientError::Declined(reason))),
-            None => Ok(Self { id, ts }),
-        }
+        let told = self.declined.take_if(|(of, _)| *of == id).map(|(_, reason)| reason);
+        let reason = told.or_else(|| reason_to_decline::<S>(&decided?));
+        reason.map_or(Ok(Acknowledged { id, ts }), |reason| Err(ClientError::Declined(reason)))
     }
 }
 
@@ -167,7 +170,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         let start = self.core.prepare(self.clock.now(), &op)?;
         let start = self.finish(start)?;
         let ticket = self.core.begin_update(self.clock.now(), op, &start);
-        Acknowledged::of(self.wait(ticket)?)
+        let end = self.wait(ticket)?;
+        self.core.outcome(end)
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
@@ -175,7 +179,12 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// Later requests of this session depend on the update, so the session still reads its own writes. The
     /// client sends and repeats requests only while one of its methods runs. If [`POSTED_MAX`] updates have
     /// no acknowledgement yet, this method waits for one.
+    ///
+    /// An ordered update waits for its reply, because the service can decline it.
     pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
+        if S::order(&op) != Order::Causal {
+            return self.update(op).map(|done| done.id);
+        }
         self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
         self.finish(start)?;

@@ -302,6 +302,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             Packet::Transfer(Direction::ToClient, _)
             | Packet::AnswerTooLarge { .. }
+            | Packet::Declined { .. }
             | Packet::BackupPart(_)
             | Packet::Status(_)
             | Packet::PollReply { .. }

@@ -8,6 +8,7 @@
 use crate::{
     FrontEndId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Service, ServiceTypes,
     Timestamp,
+    protocol::reason_to_decline,
     runtime::{
         EncodeError, MARK_BYTES, MESSAGE_BYTES_MAX,
         wire::{
@@ -44,6 +45,16 @@ impl Codec {
         match message {
             Message::Gossip(gossip) => self.gossip(sender, gossip, None),
             Message::QueryReply { id, ts, answer } => self.answer::<S>(sender, *id, ts, answer),
+            Message::UpdateReply { id, ts, decided: Some(op) }
+                if self.written::<S>() != S::VERSION =>
+            {
+                let (id, ts) = (*id, ts.clone());
+                let packet = match reason_to_decline::<S>(op) {
+                    Some(reason) => Packet::<S>::Declined { id, ts, reason },
+                    None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
+                };
+                Ok(vec![self.encode_long(sender, &packet)?])
+            }
             message => Ok(vec![self.encode_long(sender, &Packet::Message(message.clone()))?]),
         }
     }

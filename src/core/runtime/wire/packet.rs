@@ -67,6 +67,16 @@ pub enum Packet<S: Service> {
         /// The encoded notification or error.
         result: Vec<u8>,
     },
+    /// The reply to a declined ordered update, for a client of an earlier version of the service. Such a
+    /// client cannot read the decided operation.
+    Declined {
+        /// The update.
+        id: RequestId,
+        /// Its timestamp.
+        ts: Timestamp,
+        /// The reason that the service gave.
+        reason: String,
+    },
     /// A client asks for the status of a replica.
     StatusRequest,
     /// How a replica is.

@@ -41,7 +41,8 @@ const KIND_TRANSFER_TO_REPLICA: u8 = 23;
 const KIND_TRANSFER_TO_PEER: u8 = 24;
 const KIND_POLL: u8 = 25;
 const KIND_POLL_REPLY: u8 = 26;
-const KIND_LAST: u8 = KIND_POLL_REPLY;
+const KIND_DECLINED: u8 = 27;
+const KIND_LAST: u8 = KIND_DECLINED;
 
 pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
     match kind {
@@ -80,6 +81,7 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         // It is never sent. A request with data of another version of the service is read as this.
         Packet::OtherVersion { .. } => KIND_QUERY,
         Packet::StatusRequest => KIND_STATUS_REQUEST,
+        Packet::Declined { .. } => KIND_DECLINED,
         Packet::Poll(_) => KIND_POLL,
         Packet::PollReply { .. } => KIND_POLL_REPLY,
         Packet::Status(_) => KIND_STATUS,
@@ -103,6 +105,7 @@ pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::AnswerTooLarge { .. } => "answer too large",
         Packet::OtherVersion { .. } => "request of another version",
         Packet::StatusRequest => "status request",
+        Packet::Declined { .. } => "declined",
         Packet::Poll(_) => "poll",
         Packet::PollReply { .. } => "poll reply",
         Packet::Status(_) => "status",
@@ -160,6 +163,10 @@ pub(in crate::runtime) fn read<S: Service>(
         (KIND_DECIDED, Sender::Replica(_)) => {
             let (id, ts) = (reader.request_id()?, reader.timestamp()?);
             Message::UpdateReply { id, ts, decided: Some(reader.op::<S>()?) }
+        }
+        (KIND_DECLINED, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            return Ok(Packet::Declined { id, ts, reason: reader.take()? });
         }
         (KIND_ANSWER, Sender::Replica(_)) => {
             let (id, ts) = (reader.request_id()?, reader.timestamp()?);
@@ -263,6 +270,7 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
         Packet::StatusRequest => out,
         Packet::OtherVersion { .. } => out,
+        Packet::Declined { id, ts, reason } => out.request_id(*id).timestamp(ts).put(reason),
         Packet::Poll(poll) => poll.write(out),
         Packet::PollReply { id, result } => out.request_id(*id).raw(result),
         Packet::Status(status) => write_status(out, status),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// An update of a [`Store`](super::Store).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StoreOp {
     /// Writes a text.
     Put {

@@ -1,0 +1,75 @@
+//! The proposals of a leader, step by step.
+
+use crate::hosts::{codec, request};
+use chinwag::{
+    Ballot, Effects, Group, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager,
+    RequestId, Sender, Sequencing, Service, Timer, Update, View,
+    runtime::{DATAGRAM_BYTES_MAX, Packet},
+    services::{BankAccount, BankOp},
+};
+
+const GROUP: Group = Group::of(3);
+const VIEW: View = View { round: 1, leader: ReplicaId(0) };
+
+struct Leader(ManagerState<BankAccount>);
+
+impl Leader {
+    /// Starts rm0, which gets this first request and wins the election.
+    fn elected_for(op: BankOp) -> Self {
+        let mut leader = Self(Self::node().start(Replica::empty(3), &mut Effects::default()));
+        leader.update(request(1), op);
+        leader.hears(Sequencing::Joined { view: VIEW, accepted: None, barrier: 0 });
+        leader
+    }
+
+    fn node() -> ReplicaManager {
+        ReplicaManager::new(VIEW.leader, GROUP)
+    }
+
+    fn update(&mut self, id: RequestId, op: BankOp) {
+        let update = Update { id, acknowledged: id.serial, prev: GROUP.zero(), op };
+        self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
+    }
+
+    fn hears(&mut self, vote: Sequencing<BankAccount>) -> Vec<BankOp> {
+        self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Sequencing(vote)))
+    }
+
+    /// Returns the operations that the leader proposes in this step. They must fit into one datagram.
+    fn step(&mut self, input: Input<BankAccount>) -> Vec<BankOp> {
+        let mut fx = Effects::default();
+        Self::node().handle(&mut self.0, input, &mut fx);
+        let proposed = fx.sends.into_iter().find_map(|(_, message)| {
+            let Message::Sequencing(Sequencing::Propose(proposal)) = message.clone() else {
+                return None;
+            };
+            let datagram =
+                codec(GROUP).encode(Sender::Replica(VIEW.leader), &Packet::Message(message));
+            assert!(datagram.unwrap().len() <= DATAGRAM_BYTES_MAX);
+            Some(proposal.records.iter().map(|record| record.update.op.clone()).collect())
+        });
+        proposed.unwrap_or_default()
+    }
+}
+
+#[test]
+fn waiting_requests_share_proposals() {
+    let mut leader = Leader::elected_for(BankOp::Withdraw(0));
+    (0..100).for_each(|client| leader.update(request((1 << 60) + client), BankOp::Withdraw(0)));
+
+    let accept =
+        |count| leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } }).len();
+    let lengths: Vec<_> = (1..=5).map(accept).collect();
+
+    assert_eq!(lengths.iter().sum::<usize>(), 100, "{lengths:?}");
+}
+
+#[test]
+fn abandoned_immediate_update_frees_its_position() {
+    let mut leader = Leader::elected_for(BankOp::Interest(1));
+    let later = RequestId { serial: request(2).serial, ..request(1) };
+
+    leader.update(later, BankOp::Deposit(1));
+
+    assert_eq!(leader.step(Input::Timer(Timer::Order)), [BankAccount::fence().unwrap()]);
+}
