@@ -309,8 +309,9 @@ fn flooded(at: SocketAddr, datagram: impl Fn(u64) -> Vec<u8> + Sync, scenario: i
                 let _ = socket.send_to(&datagram(number), at);
             }
         });
-        scenario();
+        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(scenario));
         floods.store(false, Ordering::Relaxed);
+        ended.unwrap_or_else(|cause| std::panic::resume_unwind(cause));
     });
 }
 

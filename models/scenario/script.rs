@@ -4,7 +4,7 @@ use super::{By, Command, Follower, Run, Stop};
 
 /// Lines of a scenario, and characters of a line, that are read at most.
 const LINES_MAX: usize = 5_000;
-const COLUMNS_MAX: usize = 200;
+const COLUMNS_MAX: usize = 2_000;
 
 /// A scenario as it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use crate::small;
 use chinwag_models::{engine::Interned, model::Model, plain::Plain};
-use small::{Bug, Opinion, SHARE, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
+use small::{Bug, Opinion, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ fn engines_agree_on_every_bug() {
         }
     }
     println!("{compared} compared");
-    assert!(compared > 300 / SHARE, "{compared}");
+    assert!(compared > 300, "{compared}");
 }
 
 /// States beyond which a buggy model is left out.

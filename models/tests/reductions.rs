@@ -6,7 +6,7 @@ use chinwag_models::{
     engine::check_dead,
     model::{Model, Net},
 };
-use small::{Bug, SHARE, SMALL, bug, complete, some_bugs, tables, verdicts};
+use small::{Bug, SMALL, bug, complete, some_bugs, tables, verdicts};
 use std::collections::BTreeSet;
 
 /// States beyond which an unreduced model is left out.
@@ -53,7 +53,7 @@ fn nobody_misses_what_is_dead_or_moot() {
         assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
     }
     println!("{compared} compared");
-    assert!(compared > 300 / SHARE, "{compared}");
+    assert!(compared > 300, "{compared}");
 }
 
 /// Where a client waits as long as it takes, no request gets lost and no manager forgets, it makes no
@@ -72,7 +72,7 @@ fn nobody_misses_late_replies_where_nobody_loses_patience() {
         }
     }
     println!("{compared} compared");
-    assert!(compared > 200 / SHARE, "{compared}");
+    assert!(compared > 200, "{compared}");
 }
 
 /// A client times out because of a late reply, and `eager` hides late replies. So no model of the catalogue

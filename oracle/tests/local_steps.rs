@@ -70,7 +70,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (50, (79_324, 19_969_572)));
+    assert_eq!((small.len(), compare_all(&small)), (52, (81_966, 20_188_024)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.

@@ -30,6 +30,24 @@ const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Stops a replica when it is dropped.
+struct Stops<'a>(&'a AtomicBool);
+
+impl Drop for Stops<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Gives a replica enough steps to compare, even if the clients have preferred the others.
+fn keep_busy(config: &Config, id: u16) {
+    let mut client = client(config);
+    client.set_route(Route::Only(ReplicaId(id)));
+    for _ in 0..20 {
+        client.query(StoreQuery::Get("k0".into())).expect("it is answered");
+    }
+}
+
 fn config() -> Config {
     let addresses = udp::free_addresses(REPLICAS).expect("loopback has ports");
     Config {
@@ -106,6 +124,7 @@ fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
     let config = config();
     let (stop, stop_rm1) = (AtomicBool::new(false), AtomicBool::new(false));
     thread::scope(|scope| {
+        let _also_after_a_panic = (Stops(&stop), Stops(&stop_rm1));
         let serves = |id, is_first, stop| {
             let config = &config;
             scope.spawn(move || serve(config, id, directory, is_first, stop))
@@ -115,12 +134,13 @@ fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
         let rm1 = serves(1, true, &stop_rm1);
         let mut clients = [client(&config), client(&config)];
         (0..UPDATES / 2).for_each(|number| put(&mut clients, number));
+        keep_busy(&config, 1);
         stop_rm1.store(true, Ordering::Relaxed);
         rm1.join().expect("it ends well");
         serves(1, false, &stop);
         (UPDATES / 2..UPDATES).for_each(|number| put(&mut clients, number));
+        keep_busy(&config, 1);
         thread::sleep(Duration::from_millis(300));
-        stop.store(true, Ordering::Relaxed);
     });
     Trace::read(&directory.join("trace")).expect("it can be read")
 }

@@ -4,9 +4,10 @@
 
 use chinwag::{Rules, rules::STANDARD};
 use chinwag_models::{
+    catalogue,
     engine::{self, Options, Report, Tables, search},
     model::{Asks, Links, Model, Net, PLAIN, Serves},
-    mutants::MUTANTS,
+    mutants::{self, Fate, MUTANTS, Mutant},
     party::Disk,
     system::System,
 };
@@ -56,13 +57,12 @@ pub fn bugs() -> Vec<Bug> {
     [("no bug", &STANDARD, Disk::Honest)].into_iter().chain(mutants).collect()
 }
 
-/// How many of the bugs a build without optimisation tries: one in so many. `.ci/run` tries all in the
-/// release build.
-pub const SHARE: usize = if cfg!(debug_assertions) { 8 } else { 1 };
-
-/// The share of the bugs that this build tries.
+/// The bugs that can show in the small models, which have no ordered updates.
 pub fn some_bugs() -> impl Iterator<Item = Bug> {
-    bugs().into_iter().step_by(SHARE)
+    let has_order = |name| catalogue::find(name).is_some_and(|model| model.serves.has_order());
+    let is_of_vote =
+        move |mutant: &Mutant| matches!(mutant.fate, Fate::Dies { model, .. } if has_order(model));
+    bugs().into_iter().filter(move |bug| !mutants::find(bug.0).is_some_and(is_of_vote))
 }
 
 /// The bug of this name.
