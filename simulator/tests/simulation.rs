@@ -67,7 +67,7 @@ const FINDS: [(&str, u64, &str); FOUND] = [
     ("wire: swaps entries", 0, "timestamps refer only to existing updates"),
     ("disk: does not sync names", 6, "written data can be read back"),
     ("host: stops at garbage", 3, "a replica runs as long as its disk works"),
-    ("sends only its own records", 13, "idle replicas are equal"),
+    ("sends only its own records", 0, "idle replicas are equal"),
     ("a read-only replica takes updates", 3, "a read-only replica records no updates"),
     ("does not hear timestamps", 21, "updates are applied after everything their clients had seen"),
     ("executes in key order", 12, "updates are applied in causal order"),
