@@ -6,7 +6,7 @@ use crate::{
     party::ManagerLocal,
     view::View,
 };
-use chinwag::{LogRecord, Order, RecordKey, Request, RequestId, Service};
+use chinwag::{LogRecord, Order, RecordKey, Replica, Request, RequestId, Service};
 
 /// After a step, no update waits whose past is reflected, and no query that could be answered.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
@@ -111,16 +111,21 @@ pub fn logs_drain(view: &View<'_>) -> bool {
 pub fn executed_table_drains(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        // A leader can complete an ordered update after its client has restarted and acknowledged it. The
-        // identifier then stays until the next update of this client.
-        let is_abandoned = |id: &RequestId| {
-            replica.decided(*id).is_some()
-                && id.serial.incarnation < replica.finished(id.front_end).incarnation
-        };
-        replica
-            .executed()
-            .keys()
-            .all(|id| id.serial >= replica.finished(id.front_end) || is_abandoned(id))
+        needless_identifiers(replica) == 0
             || view.lost_beyond().is_some() && replica.log().len() > 0
     })
+}
+
+/// Counts the acknowledged updates in the deduplication table.
+///
+/// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
+/// identifier stays until the next update of this client, and does not count.
+pub fn needless_identifiers<S: Service>(replica: &Replica<S>) -> usize {
+    let is_needless = |id: &&RequestId| {
+        let finished = replica.finished(id.front_end);
+        let is_abandoned =
+            replica.decided(**id).is_some() && id.serial.incarnation < finished.incarnation;
+        id.serial < finished && !is_abandoned
+    };
+    replica.executed().keys().filter(is_needless).count()
 }

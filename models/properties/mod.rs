@@ -12,6 +12,7 @@ mod premises;
 mod sessions;
 mod witnesses;
 
+pub use convergence::needless_identifiers;
 pub use premises::{Premise, premise_of};
 
 use crate::view::View;

@@ -8,8 +8,11 @@ use crate::{
     random::Random,
     scenario::{Scenario, Task},
 };
-use chinwag::{ManagerState, Message, ReplicaId, Sender, Timestamp, runtime::Durability};
+use chinwag::{
+    ManagerState, Message, Order, ReplicaId, Sender, Service, Timestamp, runtime::Durability,
+};
 use chinwag_history::{Outcome, Question, Recorder, Verdict, judge};
+use chinwag_models::properties::needless_identifiers;
 use std::{collections::VecDeque, rc::Rc};
 
 mod caller;
@@ -189,14 +192,15 @@ impl Many {
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
         known.table = state.known_by_peer.clone();
-        let forgotten =
-            replica.executed().keys().filter(|id| id.serial < replica.finished(id.front_end));
         known.left = replica.log().len() + replica.pending_count();
         if known.left == 0 {
-            known.left = forgotten.count();
+            known.left = needless_identifiers(replica);
             known.shown = format!("{:x}", fingerprint(&replica.value().value.value.show()));
         }
         let within = known.replica_ts.covers(&known.value_ts);
+        if let Some(property) = replica.value().value.value.violated() {
+            self.must(false, property);
+        }
         self.must(once, "an update is applied at most once");
         self.must(causal, "updates are applied after everything their clients had seen");
         self.must(within, "the value contains only received updates");
@@ -216,7 +220,9 @@ impl Many {
         let answers = step.notes.received.iter().all(|(sender, message)| match (sender, message) {
             (Sender::FrontEnd(_), Message::Update(update)) if self.common.acknowledged_by == 1 => {
                 let finished = step.state.replica.known(update.id).finished;
+                // An ordered update needs the votes of a majority.
                 finished
+                    || Ledger::order(&update.op) != Order::Causal
                     || step.notes.sent.iter().any(|(_, m)| match m {
                         Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
                             *id == update.id
