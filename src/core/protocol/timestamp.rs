@@ -64,20 +64,24 @@ impl Timestamp {
 
     /// Returns the number of entries, without that of the ordered updates.
     #[expect(clippy::len_without_is_empty, reason = "a group has one updatable manager at least")]
+    #[inline]
     pub fn len(&self) -> usize {
         self.0.len() - 1
     }
 
+    #[inline]
     fn place(&self, of: ReplicaId) -> usize {
         if of == ReplicaId::SEQUENCER { self.len() } else { of.index() }
     }
 
     /// Returns the entry of one replica, or the number of ordered updates.
+    #[inline]
     pub fn get(&self, of: ReplicaId) -> u64 {
         self.0[self.place(of)]
     }
 
     /// Returns the number of ordered updates.
+    #[inline]
     pub fn ordered(&self) -> u64 {
         self.0[self.len()]
     }
@@ -94,6 +98,7 @@ impl Timestamp {
     }
 
     /// Returns whether every entry is at least as large as in `other`.
+    #[inline]
     pub fn covers(&self, other: &Self) -> bool {
         assert_eq!(self.len(), other.len(), "timestamps of two clusters");
         self.0.iter().zip(&other.0).all(|(a, b)| a >= b)

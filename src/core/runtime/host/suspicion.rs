@@ -58,14 +58,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 return Some(Refusal::KeyReused);
             }
         }
-        if self.is_duplicate(update.id) {
+        let is_welcome = !self.room.is_log_full && replica.value_ts().covers(&update.prev);
+        if is_welcome || self.is_duplicate(update.id) {
             return None;
         }
         if self.room.is_log_full {
             return Some(Refusal::LogFull);
-        }
-        if replica.value_ts().covers(&update.prev) {
-            return None;
         }
         let unknown = !replica.replica_ts().covers(&update.prev);
         let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
