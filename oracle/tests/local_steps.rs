@@ -78,7 +78,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {
     let larger = models(|model| model.pinned.0 > SMALL_STATES_MAX && !model.deep);
-    assert_eq!((larger.len(), compare_all(&larger)), (4, (19_759, 54_230_664)));
+    assert_eq!((larger.len(), compare_all(&larger)), (6, (28_131, 63_964_187)));
 }
 
 /// Run it with `--ignored deep`.
