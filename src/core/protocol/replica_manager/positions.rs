@@ -26,7 +26,8 @@ impl ReplicaManager {
         }
         // The preparation ends if another leader has used the position, or if the client has given up.
         let requests = &state.sequencer.requests;
-        let is_wanted = |id| requests.contains_key(&id) && !replica.known(id).finished;
+        let is_wanted =
+            |id| requests.contains_key(&id) && !self.rules.has_position(replica.known(id));
         barrier.take_if(|old| old.position != ordered + 1 || !is_wanted(old.id));
         if let Some(barrier) = barrier.clone() {
             let update = &requests[&barrier.id].update;
