@@ -49,7 +49,7 @@ fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
         (Durability::Fsync, 16),
         (Durability::Fsync, 64),
         (interval, 64),
-        (Durability::Memory, 64),
+        (Durability::Os, 64),
     ];
     let mut before = syncs(directory)?;
     for (durability, outstanding) in cases {
@@ -96,7 +96,7 @@ fn updates(
         gossip_every: Duration::from_millis(100),
         grace: Duration::ZERO,
         durability,
-        acknowledged_by: 1,
+        ack_replicas: 1,
     };
     let data = directory.join("rm0");
     let storage = FileStorage::open(&data, &identity, true)?;

@@ -211,7 +211,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "ring",
         purpose: "three replicas that send gossip only to the next one",
-        updatable: 3,
+        writable: 3,
         scripts: &["uu"],
         asks: Asks::Home(&[0]),
         links: Links::Ring,
@@ -221,7 +221,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "chain",
         purpose: "a partition in which one replica receives effects before their causes",
-        updatable: 3,
+        writable: 3,
         scripts: &["uuu", "u"],
         links: Links::Only(&[(0, 1), (2, 1)]),
         eager: true,
@@ -231,7 +231,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "detour",
         purpose: "three replicas, with fragments that overtake each other on two routes",
-        updatable: 3,
+        writable: 3,
         scripts: &["uu"],
         asks: Asks::Route(&[&[1, 0]]),
         links: Links::Only(&[(0, 1), (1, 2), (2, 0), (0, 2)]),
@@ -340,7 +340,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh",
         purpose: "three replicas that all exchange gossip, and two clients that can use any",
-        updatable: 3,
+        writable: 3,
         scripts: &["u", "u"],
         eager: true,
         pinned: (7_562_041, 34),
@@ -349,7 +349,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "all-at-once",
         purpose: "three replicas and three clients, with repeated requests, loss and a crash",
-        updatable: 3,
+        writable: 3,
         scripts: &["uq", "q", "q"],
         net: Net::Echoes,
         crashes: &[1],
@@ -360,7 +360,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-late",
         purpose: "three replicas with repeated requests, also after records are discarded",
-        updatable: 3,
+        writable: 3,
         scripts: &["uu"],
         net: Net::Echoes,
         late: true,
@@ -371,7 +371,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-twice",
         purpose: "three replicas, an update that is sent to any two, and a client that reads from any",
-        updatable: 3,
+        writable: 3,
         scripts: &["u", "q"],
         net: Net::Copies,
         copies: 2,
@@ -382,7 +382,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-twice-crash",
         purpose: "three replicas, an update that is sent to any two, and a crash at any point",
-        updatable: 3,
+        writable: 3,
         scripts: &["u"],
         net: Net::Copies,
         copies: 2,

@@ -70,7 +70,7 @@ pub struct Model {
     /// Why it is in the catalogue.
     pub purpose: &'static str,
     /// Replicas that take updates.
-    pub updatable: u16,
+    pub writable: u16,
     /// Replicas that do not.
     pub read_only: u16,
     /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
@@ -133,7 +133,7 @@ pub struct Model {
 pub const PLAIN: Model = Model {
     name: "",
     purpose: "",
-    updatable: 2,
+    writable: 2,
     read_only: 0,
     scripts: &[],
     asks: Asks::Any,
@@ -166,13 +166,13 @@ pub const PLAIN: Model = Model {
 impl Model {
     /// Returns the members of the cluster, including a future replacement replica.
     pub fn group(&self) -> Group {
-        let (updatable, replicas) = (self.updatable, self.updatable + self.read_only);
-        Group { updatable, replicas, ..self.standing() }
+        let (writable, replicas) = (self.writable, self.writable + self.read_only);
+        Group { writable, replicas, ..self.standing() }
     }
 
     /// Returns the members at the start, after all earlier replacements.
     fn standing(&self) -> Group {
-        let first = Group::of(self.updatable - self.gone.len() as u16 - u16::from(self.replaces));
+        let first = Group::of(self.writable - self.gone.len() as u16 - u16::from(self.replaces));
         let replaced = |group: Group, old: &u16| {
             group.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
         };
@@ -182,7 +182,7 @@ impl Model {
     /// Returns the replica that is replaced, if any: the first remaining one.
     fn old(&self) -> Option<ReplicaId> {
         let there = |place: &u16| !self.gone.contains(place);
-        (0..self.updatable).find(there).filter(|_| self.replaces).map(ReplicaId)
+        (0..self.writable).find(there).filter(|_| self.replaces).map(ReplicaId)
     }
 
     /// Returns the constants for the properties.
@@ -223,7 +223,7 @@ impl Model {
     /// from the start, with the value zero. Another test covers the growth of timestamps.
     fn epochs(&self, old: ReplicaId) -> [Group; 2] {
         let standing = self.standing();
-        let newcomer = self.updatable - 1;
+        let newcomer = self.writable - 1;
         let before = Group { absent: standing.absent | 1 << newcomer, ..self.group() };
         [before, standing.replacing(old).expect("it is a member")]
     }
@@ -239,15 +239,15 @@ impl Model {
         let node = |group| self.member(id, group, disk, Part::None).node;
         match id {
             id if id == old => self.member(id, before, disk, Part::Old),
-            id if id.0 + 1 == self.updatable => self.member(id, after, disk, Part::New),
+            id if id.0 + 1 == self.writable => self.member(id, after, disk, Part::New),
             id => self.member(id, before, disk, Part::Stays(Box::new(node(after)))),
         }
     }
 
     fn member(&self, id: ReplicaId, group: Group, disk: Disk, part: Part) -> Manager {
         let mut node = ReplicaManager::new(id, group);
-        if self.links == Links::Ring && self.group().is_updatable(id) {
-            node.partners = vec![ReplicaId((id.0 + 1) % self.updatable)];
+        if self.links == Links::Ring && self.group().is_writable(id) {
+            node.partners = vec![ReplicaId((id.0 + 1) % self.writable)];
             node.relays = true;
         }
         if let Links::Only(links) = self.links {
@@ -279,7 +279,7 @@ impl Model {
         let seen = if lies {
             self.group().zero().with(ReplicaId(0), 1)
         } else {
-            Timestamp::zero(self.updatable.into())
+            Timestamp::zero(self.writable.into())
         };
         let route = match self.asks {
             Asks::Route(routes) => Some(routes[index]),

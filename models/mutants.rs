@@ -123,7 +123,7 @@ pub const MUTANTS: &[Mutant] = mutants! {
     "believes any past", "clients are honest",
         { is_plausible: |_, _, _| true } => dies("liar", "an update's timestamp is its dependencies plus itself");
     "a read-only replica takes updates", "it is a replica like the others",
-        { own_entry: |me, updatable| Some(ReplicaId(me.0 % updatable)) } => dies("refused", "a read-only replica records no updates");
+        { own_entry: |me, writable| Some(ReplicaId(me.0 % writable)) } => dies("refused", "a read-only replica records no updates");
     "stamps without the past", "the record carries prev anyway",
         { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => dies("counter", "an update's timestamp is its dependencies plus itself");
     "stamps with all it holds", "the timestamp shows all that the replica knows",
@@ -226,7 +226,7 @@ pub const MUTANTS: &[Mutant] = mutants! {
 
     // ---- replacement ----
     "goes on under the old name", "it is the same machine",
-        { own_entry: |me, updatable| match me.0 { last if last > 1 && last + 1 == updatable => Some(ReplicaId(0)), n => (n < updatable).then_some(me) } } => dies("replace", "timestamps are unique");
+        { own_entry: |me, writable| match me.0 { last if last > 1 && last + 1 == writable => Some(ReplicaId(0)), n => (n < writable).then_some(me) } } => dies("replace", "timestamps are unique");
     "does not count the new one", "it catches up",
         { blocks_discard: |peer, group| group.is_member(peer) && !group.is_newcomer(peer) } => dies("replace", "a log record is discarded only after every replica has it");
     "credits the new replica with the old one's data", "it takes its place in the table",

@@ -16,7 +16,7 @@ use crate::{
     view::{Setting, View},
 };
 use chinwag::{Group, Message, ReplicaId, Rules, Timer, actor::Sortable};
-use player::{ANY_REPLICA, ANY_UPDATABLE};
+use player::{ANY_REPLICA, ANY_WRITABLE};
 use stateright::Model as _;
 use stateright::actor::{
     ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
@@ -98,7 +98,7 @@ impl Plain {
     fn takers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
             ANY_REPLICA => Some(0..self.managers()),
-            ANY_UPDATABLE => Some(0..self.group.updatable.into()),
+            ANY_WRITABLE => Some(0..self.group.writable.into()),
             _ => None,
         }
     }
@@ -139,7 +139,7 @@ impl Plain {
     fn deliver(&self, last: &PlainState, src: Id, dst: Id, msg: Msg) -> Option<PlainState> {
         let direct = Envelope { src, dst, msg };
         let anywhere =
-            [ANY_REPLICA, ANY_UPDATABLE].map(|any| Envelope { dst: any.into(), ..direct.clone() });
+            [ANY_REPLICA, ANY_WRITABLE].map(|any| Envelope { dst: any.into(), ..direct.clone() });
         let posted = anywhere.into_iter().find(|envelope| is_in(&last.network, envelope));
         let mut before = Cow::Borrowed(last);
         if let Some(posted) = &posted {

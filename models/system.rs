@@ -2,7 +2,7 @@
 
 use crate::{
     application::Application,
-    engine::{self, Destination, Expectation, Outcome, PropertyInfo, Verdict},
+    engine::{self, Expectation, Outcome, PropertyInfo, Receivers, Verdict},
     model::{Model, Net},
     party::{ClientLocal, Disk, Life, Local, Manager, ManagerLocal, Party, Sent, Turn},
     properties::{Kind, PROPERTIES, Scope},
@@ -64,8 +64,8 @@ impl System {
     }
 
     /// How the network and the reductions are set for this model.
-    pub fn rules(&self) -> engine::Rules {
-        engine::Rules {
+    pub fn rules(&self) -> engine::ModelOptions {
+        engine::ModelOptions {
             network: match self.model.net {
                 Net::Copies => engine::Network::Bag,
                 _ => engine::Network::Once,
@@ -94,13 +94,11 @@ impl System {
             sends.retain(|sent| sent.0 != chinwag::Destination::Replica(ReplicaId(*to)));
         }
         let to = |destination| match destination {
-            chinwag::Destination::Replica(id) => Destination::Node(id.index()),
-            chinwag::Destination::FrontEnd(id) => {
-                Destination::Node(self.managers() + id.0 as usize)
-            }
-            chinwag::Destination::AnyReplica => Destination::Any { first: 0, end: self.managers() },
-            chinwag::Destination::AnyUpdatable => {
-                Destination::Any { first: 0, end: self.model.updatable.into() }
+            chinwag::Destination::Replica(id) => Receivers::Node(id.index()),
+            chinwag::Destination::FrontEnd(id) => Receivers::Node(self.managers() + id.0 as usize),
+            chinwag::Destination::AnyReplica => Receivers::Any { first: 0, end: self.managers() },
+            chinwag::Destination::AnyWritable => {
+                Receivers::Any { first: 0, end: self.model.writable.into() }
             }
         };
         Outcome { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }

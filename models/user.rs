@@ -217,7 +217,7 @@ pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> 
     let model = Model {
         name,
         purpose: "a model of this service",
-        updatable: replicas,
+        writable: replicas,
         scripts: scripts.leak(),
         crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
         net: if losses { Net::Lossy } else { Net::Once },

@@ -34,7 +34,7 @@ id = 0
 data_dir = "$1"
 durability.level = "$2"
 TOML
-  "$chinwag" replica --init --config "$work/$1.toml" 2>"$work/$1.log" &
+  "$chinwag" serve --init --config "$work/$1.toml" 2>"$work/$1.log" &
   started+=($!)
 }
 

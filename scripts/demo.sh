@@ -50,7 +50,7 @@ for i in 0 1 2; do
   say "kill -9 rm$i (process ${pids[i]}) at $now acknowledged"
   await 30 more_than $((now + 40))
   say "without rm$i: $(acknowledged) acknowledged"
-  "$chinwag" replica --config "cluster/rm$i.toml" 2>>"rm$i.err" &
+  "$chinwag" serve --config "cluster/rm$i.toml" 2>>"rm$i.err" &
   pids[i]=$!
   await 20 answers $i
   say "rm$i is back as process ${pids[i]}: $(tail -n 1 "rm$i.err")"
@@ -64,7 +64,7 @@ agree() {
 }
 await 20 agree
 "$chinwag" status
-for i in 0 1 2; do "$chinwag" query --at $i elements | LC_ALL=C sort >"value.$i"; done
+for i in 0 1 2; do "$chinwag" query --replica $i elements | LC_ALL=C sort >"value.$i"; done
 cat acknowledged.* | LC_ALL=C sort >expected
 for i in 0 1 2; do
   missing=$(LC_ALL=C comm -23 expected "value.$i" | wc -l)

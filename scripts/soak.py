@@ -49,7 +49,7 @@ def write_configurations(work):
 
 def start(work, i):
     new = [] if os.path.exists(f"{work}/rm{i}") else ["--init"]
-    return subprocess.Popen([CHINWAG, "replica", *new, "--config", f"{work}/rm{i}.toml", "--log", "error"])
+    return subprocess.Popen([CHINWAG, "serve", *new, "--config", f"{work}/rm{i}.toml", "--log", "error"])
 
 
 def soak(work, replicas, load):

@@ -40,8 +40,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         replicas: sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
-        updatable: None,
-        keys: None,
+        writable_replicas: None,
+        key_file: None,
         replica: None,
         client: ClientConfig { retry_after_ms: 20, ..ClientConfig::default() },
     };
@@ -62,7 +62,7 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
         gossip_every: PATIENCE,
         grace: Duration::ZERO,
         durability: Durability::Fsync,
-        acknowledged_by: 1,
+        ack_replicas: 1,
     };
     let (storage, counters) = (MemoryStorage::default(), Counters::default());
     let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();

@@ -31,7 +31,7 @@ impl One {
 
     fn serving(service: &str) -> Self {
         let mut one = Self::absent(service);
-        let mut command = one.command(&["replica", "--init"]);
+        let mut command = one.command(&["serve", "--init"]);
         one.replica = Some(command.stderr(Stdio::null()).spawn().unwrap());
         let up = (0..20).any(|_| one.run(&["status", "--timeout-ms", "1000"]).status.success());
         assert!(up, "it does not answer");
@@ -189,7 +189,7 @@ fn the_exit_code_tells_what_is_certain() {
     assert_eq!(code, 1, "{said}");
     let (code, _, said) = one.says(&["query", "wrong"]);
     assert_eq!(code, 2, "{said}");
-    let (code, _, said) = one.says(&["update", "add", "1", "--at", "1"]);
+    let (code, _, said) = one.says(&["update", "add", "1", "--replica", "1"]);
     assert_eq!(code, 2, "{said}");
     assert_eq!(one.says(&["no-such-command"]).0, 2);
     assert_eq!(one.says(&["members"]).0, 0);
@@ -263,11 +263,11 @@ fn every_command_prints_its_result_as_json() {
     assert_eq!(fields(&updated), ["id", "position", "remark", "token", "ts"]);
     assert_eq!(updated["ts"], json!([1]));
     let token = updated["token"].as_str().unwrap();
-    let [answer] = &objects(&one, &["query", "get", "k", "--seen", token, "--json"])[..] else {
+    let [answer] = &objects(&one, &["query", "get", "k", "--token", token, "--json"])[..] else {
         panic!()
     };
     assert_eq!(answer, &json!({ "answer": { "values": [{ "text": "v" }] }, "token": token }));
-    let (code, _, said) = one.says(&["query", "get", "k", "--seen", "nonsense"]);
+    let (code, _, said) = one.says(&["query", "get", "k", "--token", "nonsense"]);
     assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
 
     for (words, expected) in [
@@ -311,7 +311,7 @@ fn keys_are_printed_as_json_without_secrets() {
     let added = objects(&one, &["keys", "add", &ring, "client", "--json"]);
     let new = added[0]["id"].as_u64().unwrap() as u16;
     assert_eq!(added, [key(new, "client", false)]);
-    let all = objects(&one, &["keys", "primary", &ring, &new.to_string(), "--json"]);
+    let all = objects(&one, &["keys", "activate", &ring, &new.to_string(), "--json"]);
     assert_eq!(all, [made[0].clone(), key(old, "client", false), key(new, "client", true)]);
     let left = objects(&one, &["keys", "remove", &ring, &old.to_string(), "--json"]);
     assert_eq!(left, objects(&one, &["keys", "--json", "list", &ring]));

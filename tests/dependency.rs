@@ -35,7 +35,7 @@ fn query_reports_updates_lost_with_a_replica() {
     (0..3).for_each(|_| drop(dependent.update(1).unwrap()));
     let file = cluster.directory.path().join("session");
     let session = ["--session", file.to_str().unwrap()];
-    let done = call(&cluster, &[&["update", "--at", "0", "add", "1"], &session[..]].concat());
+    let done = call(&cluster, &[&["update", "--replica", "0", "add", "1"], &session[..]].concat());
     assert!(done.status.success(), "{done:?}");
     cluster.kill(0);
 

@@ -51,7 +51,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         gossip_every: Duration::from_millis(100),
         grace: Duration::ZERO,
         durability: Default::default(),
-        acknowledged_by: 1,
+        ack_replicas: 1,
     };
     let storage = FileStorage::open(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()

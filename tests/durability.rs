@@ -100,7 +100,7 @@ fn acknowledged_updates_have_the_configured_durability() {
     let cases = [
         (Durability::Fsync, Level::Fsync, [1, 1]),
         (Durability::Interval(interval), Level::Interval, [0, 1]),
-        (Durability::Memory, Level::Memory, [0, 0]),
+        (Durability::Os, Level::Os, [0, 0]),
     ];
     for (durability, level, expected) in cases {
         let mut host = on_disk(durability);
@@ -122,7 +122,7 @@ fn acknowledged_updates_have_the_configured_durability() {
 /// another update.
 #[test]
 fn peers_learn_only_of_synced_updates() {
-    for durability in [Durability::Fsync, Durability::Interval(9_000 * MS), Durability::Memory] {
+    for durability in [Durability::Fsync, Durability::Interval(9_000 * MS), Durability::Os] {
         let mut host = on_disk(durability);
         let mut heard = 0;
         for number in 1..20u32 {
@@ -140,7 +140,7 @@ fn peers_learn_only_of_synced_updates() {
 
 #[test]
 fn reply_waits_until_enough_replicas_hold_the_update() {
-    let config = HostConfig { acknowledged_by: 2, ..config(0) };
+    let config = HostConfig { ack_replicas: 2, ..config(0) };
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     let sent = send(&mut host, MS, &update(1)).unwrap();
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "nobody else holds it");

@@ -121,7 +121,7 @@ fn sample_contains_every_kind_of_input_and_state() {
         count("forgotten", replica.value().0.len() > replica.executed().len());
         count("waiting", !before.waiting.is_empty());
         count("owed", before.pending_acks.contains(&true));
-        count("read-only", !manager.group.is_updatable(manager.id));
+        count("read-only", !manager.group.is_writable(manager.id));
         count("a member was replaced", manager.group.epoch > 0);
         count("newcomer", manager.group.is_newcomer(manager.id));
         let kind = match &act {

@@ -4,7 +4,9 @@
 use crate::hosts::{self, MemoryHost, config, open};
 use chinwag::{
     FrontEndId, Group, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
-    runtime::{Codec, DropReason, Input, MemoryStorage, Packet, UnknownPast, WAITING_UPDATES_MAX},
+    runtime::{
+        Codec, DropReason, Input, MemoryStorage, MissingDependencies, Packet, WAITING_UPDATES_MAX,
+    },
     services::Counter,
 };
 use std::time::Duration;
@@ -60,13 +62,13 @@ fn a_front_end_that_builds_on_what_never_was_fills_its_own_share_and_no_more() {
     assert!(!say(1, 0, [0, 1 << 40]), "what is recorded is answered again");
     assert!(!say(2, 0, [0, 1 << 40]), "others have their own share");
     assert_eq!(host.status().pending, share + 1);
-    assert_eq!(host.observer().dropped[&DropReason::UnknownPast], share);
+    assert_eq!(host.observer().dropped[&DropReason::MissingDependency], share);
 }
 
 #[test]
 fn a_replica_that_is_told_to_takes_no_update_before_what_it_builds_on() {
     let mut host = host();
-    host.set_unknown_past(UnknownPast::Refuse);
+    host.set_missing_dependencies(MissingDependencies::Reject);
     let (sender, message) = update(1, 0, [0, 1]);
     let said = give(&mut host, sender, message.clone());
     let asks = |packet: &Packet<Counter>| matches!(packet, Packet::Message(Message::Pull { .. }));
@@ -99,7 +101,7 @@ fn a_pull_that_claims_updates_that_were_never_made_changes_nothing() {
 #[test]
 fn refusal_for_a_missing_ordered_update_does_not_panic() {
     let mut host = host();
-    host.set_unknown_past(UnknownPast::Refuse);
+    host.set_missing_dependencies(MissingDependencies::Reject);
     let (sender, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
     let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
 

@@ -68,7 +68,7 @@ impl Watched {
 
     fn start_again(&mut self, replica: usize) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-        command.arg("replica").arg("--config").arg(self.file(&format!("rm{replica}.toml")));
+        command.arg("serve").arg("--config").arg(self.file(&format!("rm{replica}.toml")));
         self.again = Some(command.stderr(Stdio::null()).spawn().unwrap());
     }
 
@@ -81,8 +81,10 @@ impl Watched {
     }
 
     fn put(&self, at: &str, value: &str) {
-        let done =
-            self.command(&["update", "--at", at, "put", "secret-key", value]).output().unwrap();
+        let done = self
+            .command(&["update", "--replica", at, "put", "secret-key", value])
+            .output()
+            .unwrap();
         assert!(done.status.success(), "{done:?}");
     }
 
@@ -175,7 +177,7 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
     cluster.signal(0, "STOP");
     cluster.signal(2, "STOP");
     cluster.start_again(1);
-    let query = ["query", "--timeout-ms", "60000", "--at", "1", "get", "secret-key"];
+    let query = ["query", "--timeout-ms", "60000", "--replica", "1", "get", "secret-key"];
     let query = cluster.command(&query).stdout(Stdio::piped()).spawn().unwrap();
     let all = cluster.until("rm1 holds back a query", |all| state(all, 1)["held_queries"] == 1);
     let held = &state(&all, 1)["queries"][0];
@@ -197,8 +199,8 @@ fn live_page_shows_the_new_replica_after_a_replacement() {
 
     let by = udp::free_addresses(1).unwrap()[0].to_string();
     let mut replace = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-    replace.current_dir(cluster.directory.path()).args(["replace", "0", "--by", &by]);
-    replace.args(["--newcomer", "rm3.toml", "rm1.toml", "rm2.toml", "cluster.toml"]);
+    replace.current_dir(cluster.directory.path()).args(["replace", "0", "--with", &by]);
+    replace.args(["--new-config", "rm3.toml", "rm1.toml", "rm2.toml", "cluster.toml"]);
     assert!(replace.output().unwrap().status.success());
     let all = cluster.until("rm0 is replaced", |all| all["replaced"] == json!(["rm0"]));
     let names: Vec<_> =

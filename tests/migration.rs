@@ -108,7 +108,7 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>
         gossip_every: Duration::from_millis(100),
         grace: Duration::ZERO,
         durability: Default::default(),
-        acknowledged_by: 1,
+        ack_replicas: 1,
     };
     Host::open(host, storage, (), Duration::ZERO)
 }

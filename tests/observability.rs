@@ -71,7 +71,7 @@ impl<D: Storage> Bench<D> {
             gossip_every: SECOND / 10,
             grace,
             durability: Durability::Fsync,
-            acknowledged_by: 1,
+            ack_replicas: 1,
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
         GROUP.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
@@ -401,7 +401,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     ring.write(&path).unwrap();
     let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkeys = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();
-    config.keys = Some(path);
+    config.key_file = Some(path);
     let transport = UdpTransport::bind("127.0.0.1:0").unwrap();
     let at = transport.local_addr().unwrap();
     let mut channel = udp::sealed(&config, Party::Replica, transport).unwrap();

@@ -63,8 +63,8 @@ impl Site {
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
-            updatable: None,
-            keys: None,
+            writable_replicas: None,
+            key_file: None,
             replica: None,
             client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
         };
@@ -87,7 +87,7 @@ impl Site {
         let mut command = chinwag();
         let config = self.path(&format!("rm{id}.toml"));
         let log = fs::File::create(self.path(&format!("rm{id}.log"))).unwrap();
-        command.args(["replica", "--init", "--config"]).arg(config).stderr(log);
+        command.args(["serve", "--init", "--config"]).arg(config).stderr(log);
         with(&mut command);
         self.children.push(command.spawn().unwrap());
     }
@@ -161,7 +161,7 @@ fn a_replica_is_ready_when_its_peers_were_there_logs_no_payload_and_stops_soon_u
     let mut client =
         udp::connect::<Store>(&site.config, (FrontEndId(1), 0), seen, PATIENCE).unwrap();
     client.set_route(chinwag::runtime::Route::Only(chinwag::ReplicaId(0)));
-    let secret = site.run(&["update", "--at", "0", "put", "plugh", "xyzzy"]);
+    let secret = site.run(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();
     assert_eq!(openmetrics::read(&text)["chinwag_updates_total"], 1.0);
@@ -369,7 +369,7 @@ fn only_what_cannot_pass_has_an_exit_code_that_systemd_never_restarts() {
     let cases: [(&[&str], i32, &str); 10] = [
         (&["--init", "--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
         (&["--init", "--listen", &udp_port], 1, "replica.listen"),
-        (&["--init", "--http", &tcp_port], 1, "replica.http"),
+        (&["--init", "--http", &tcp_port], 1, "replica.http_listen"),
         (&["--init", "--keys", &none], 1, "none: the key ring cannot be read"),
         (&["--data-dir", &none], 1, "no replica is here"),
         (&["--config", &none], 1, "No such file"),
@@ -380,7 +380,7 @@ fn only_what_cannot_pass_has_an_exit_code_that_systemd_never_restarts() {
     ];
     for (words, expected, why) in cases {
         let mut command = chinwag();
-        command.arg("replica").args(words);
+        command.arg("serve").args(words);
         if !words.contains(&"--config") {
             command.arg("--config").arg(site.path("rm0.toml"));
         }

@@ -73,7 +73,7 @@ fn quiet_replica_replies_after_holding_the_poll() {
 
 #[test]
 fn subscriber_gets_updates_that_were_not_synced() {
-    let mut host = host(Durability::Memory);
+    let mut host = host(Durability::Os);
     give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
     replies(&mut host, MS);
 

@@ -32,17 +32,17 @@ fn run(cluster: &Cluster, words: &[&str]) -> Output {
 
 /// Runs a replica that must stop by itself. Returns its exit code and output.
 fn ends(cluster: &Cluster, file: &str, init: bool) -> (Option<i32>, String) {
-    let words = ["replica", "--config", file, "--init"];
+    let words = ["serve", "--config", file, "--init"];
     said(&run(cluster, &words[..words.len() - usize::from(!init)]))
 }
 
 fn add(cluster: &Cluster, session: &str, file: &str, at: &str, element: &str) {
-    let words = ["update", "--config", file, "--session", session, "--at", at, "add", element];
+    let words = ["update", "--config", file, "--session", session, "--replica", at, "add", element];
     text(&run(cluster, &words));
 }
 
 fn elements(cluster: &Cluster, session: &str, file: &str, at: &str) -> BTreeSet<String> {
-    let words = ["query", "--config", file, "--session", session, "--at", at];
+    let words = ["query", "--config", file, "--session", session, "--replica", at];
     text(&run(cluster, &words)).lines().map(String::from).collect()
 }
 
@@ -92,8 +92,8 @@ fn replaced_replica_that_still_runs_exits() {
     });
     fs::copy(cluster.path(0), cluster.directory.path().join("before.toml")).unwrap();
     let by = udp::free_addresses(1).unwrap()[0].to_string();
-    let words = ["replace", "0", "--by", &by, "rm1.toml", "rm2.toml", "--newcomer", "rm3.toml"];
-    text(&run(&cluster, &[&words[..], &["--although-it-answers"]].concat()));
+    let words = ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
+    text(&run(&cluster, &[&words[..], &["--force"]].concat()));
     take_in(&mut cluster);
     [1, 2].iter().for_each(|id| restart(&mut cluster, *id));
 
@@ -116,7 +116,8 @@ fn replaced(cluster: &mut Cluster) -> String {
     let (directory, backup) = (at("rm0"), at("backup"));
     fs::copy(at("rm0.toml"), at("before.toml")).unwrap();
     let by = udp::free_addresses(1).unwrap()[0].to_string();
-    let replace = ["replace", "0", "--by", &by, "rm1.toml", "rm2.toml", "--newcomer", "rm3.toml"];
+    let replace =
+        ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
 
     // Ann writes to the replica that will be lost. Every acknowledged update is on all replicas.
     add(cluster, "ann", "before.toml", "0", "early");
@@ -173,7 +174,7 @@ fn replaced(cluster: &mut Cluster) -> String {
 
     // The new replica now has its own data, so it restarts like any other.
     cluster.kill(NEWCOMER);
-    let words = ["replica", "--config", "rm3.toml", "--record", "trace"];
+    let words = ["serve", "--config", "rm3.toml", "--record", "trace"];
     let (code, why) = said(&run(cluster, &words));
     assert!(code == Some(2) && why.contains("not after a replacement"), "{why}");
     cluster.run(NEWCOMER, false);
@@ -214,7 +215,7 @@ fn failed_replacement_changes_no_file() {
         ("good.toml", good.to_string()),
         ("own.toml", format!("{good}[replica]\nid = 0\ndata_dir = 'x'\n")),
         ("other.toml", good.replace("'c'", "'d'")),
-        ("reader.toml", good.replace("service", "updatable = 1\nservice")),
+        ("reader.toml", good.replace("service", "writable_replicas = 1\nservice")),
         (
             "newer.toml",
             good.replace("'127.0.0.1:2'", "'127.0.0.1:2', '127.0.0.1:3'") + "replaced = [1]\n",
@@ -227,36 +228,36 @@ fn failed_replacement_changes_no_file() {
     }
     fs::set_permissions(at("good.toml"), fs::Permissions::from_mode(0o640)).unwrap();
     let cases: [(&[&str], i32, &str); 9] = [
-        (&["0", "--by", "127.0.0.1:99", "alone.toml"], 2, "replaced: leaves no replica"),
+        (&["0", "--with", "127.0.0.1:99", "alone.toml"], 2, "replaced: leaves no replica"),
         (
-            &["0", "--by", "127.0.0.1:99", "sixteen.toml"],
+            &["0", "--with", "127.0.0.1:99", "sixteen.toml"],
             2,
             "sixteen.toml: writable_replicas: use 1 to 16",
         ),
         (
-            &["2", "--by", "127.0.0.1:9", "good.toml"],
+            &["2", "--with", "127.0.0.1:9", "good.toml"],
             2,
             "good.toml: 2: no member; the members are 0, 1",
         ),
         (
-            &["1", "--by", "127.0.0.1:9", "newer.toml"],
+            &["1", "--with", "127.0.0.1:9", "newer.toml"],
             2,
             "newer.toml: 1: no member; the members are 0, 2",
         ),
-        (&["1", "--by", "127.0.0.1:1", "good.toml"], 2, "127.0.0.1:1 is listed twice"),
-        (&["1", "--by", "nowhere", "good.toml"], 2, "is not `host:port`"),
+        (&["1", "--with", "127.0.0.1:1", "good.toml"], 2, "127.0.0.1:1 is listed twice"),
+        (&["1", "--with", "nowhere", "good.toml"], 2, "is not `host:port`"),
         (
-            &["0", "--by", "127.0.0.1:9", "own.toml"],
+            &["0", "--with", "127.0.0.1:9", "own.toml"],
             2,
             "own.toml: is the configuration of the replaced",
         ),
         (
-            &["0", "--by", "127.0.0.1:9", "good.toml", "other.toml"],
+            &["0", "--with", "127.0.0.1:9", "good.toml", "other.toml"],
             2,
             "other.toml: not the cluster of",
         ),
         (
-            &["1", "--by", "127.0.0.1:9", "reader.toml"],
+            &["1", "--with", "127.0.0.1:9", "reader.toml"],
             2,
             "replaced: not in a cluster with read-only",
         ),
@@ -272,7 +273,7 @@ fn failed_replacement_changes_no_file() {
 
     // The file keeps its comments, and a second call changes nothing.
     let words =
-        ["replace", "1", "--by", "127.0.0.1:9", "good.toml", "--timeout-ms", "50", "--json"];
+        ["replace", "1", "--with", "127.0.0.1:9", "good.toml", "--timeout-ms", "50", "--json"];
     let run = || text(&chinwag().args(words).current_dir(directory.path()).output().unwrap());
     assert!(run().contains("\"changed\":true"));
     let mode = fs::metadata(at("good.toml")).unwrap().permissions().mode();

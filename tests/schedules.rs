@@ -12,7 +12,7 @@ use proptest::prelude::*;
 /// The members of the cluster.
 #[derive(Clone, Debug)]
 struct Setting {
-    updatable: u16,
+    writable: u16,
     read_only: u16,
     clients: usize,
     copies: u16,
@@ -46,10 +46,10 @@ enum Happening {
 fn setting() -> impl Strategy<Value = Setting> {
     let group = (2..=4u16, 0..=2u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    (group, ways).prop_map(|((updatable, read_only, clients, copies), ways)| {
+    (group, ways).prop_map(|((writable, read_only, clients, copies), ways)| {
         let (batch, pulls, ring, relays) = ways;
         let relays = relays || ring;
-        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays }
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays }
     })
 }
 
@@ -77,22 +77,22 @@ fn happening() -> impl Strategy<Value = Happening> {
 }
 
 fn build(setting: &Setting) -> Cluster {
-    let Setting { updatable, read_only, .. } = *setting;
-    let group = Group::of(updatable).and_read_only(read_only);
+    let Setting { writable, read_only, .. } = *setting;
+    let group = Group::of(writable).and_read_only(read_only);
     let mut cluster = Cluster::build(group, |manager: &mut ReplicaManager| {
         manager.batch = setting.batch;
         manager.pulls = setting.pulls;
         manager.relays = setting.relays;
         let me = manager.id.0;
         if setting.ring {
-            let read_only = group.members().filter(|peer| !group.is_updatable(*peer));
-            manager.partners = match group.is_updatable(manager.id) {
-                true => std::iter::once(ReplicaId((me + 1) % updatable)).chain(read_only).collect(),
+            let read_only = group.members().filter(|peer| !group.is_writable(*peer));
+            manager.partners = match group.is_writable(manager.id) {
+                true => std::iter::once(ReplicaId((me + 1) % writable)).chain(read_only).collect(),
                 // This replica must ask for the tables that the ring relays.
                 false => vec![ReplicaId(0)],
             };
         }
-        if setting.relays && !setting.ring && !group.is_updatable(manager.id) {
+        if setting.relays && !setting.ring && !group.is_writable(manager.id) {
             manager.partners = vec![ReplicaId(0)];
         }
     });

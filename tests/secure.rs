@@ -43,8 +43,8 @@ impl Cluster {
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
-            updatable: None,
-            keys: Some(directory.path().join("ring")),
+            writable_replicas: None,
+            key_file: Some(directory.path().join("ring")),
             replica: None,
             client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
         };
@@ -55,7 +55,7 @@ impl Cluster {
                 id,
                 data_dir: format!("rm{id}").into(),
                 listen: None,
-                http: None,
+                http_listen: None,
                 api: None,
                 api_tokens: None,
                 api_certificate: None,
@@ -64,14 +64,14 @@ impl Cluster {
                 gossip_interval_ms: 20,
                 gossip_batch: 0,
                 log_records_max: None,
-                unknown_past: Default::default(),
+                missing_dependencies: Default::default(),
                 durability: Default::default(),
             };
             let config = Config { replica: Some(replica), ..cluster.config.clone() };
             let path = cluster.directory.path().join(format!("rm{id}.toml"));
             fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
             let mut command = chinwag();
-            command.arg("replica").arg("--config").arg(path).arg("--init").stderr(Stdio::null());
+            command.arg("serve").arg("--config").arg(path).arg("--init").stderr(Stdio::null());
             cluster.children.push(command.spawn().unwrap());
         }
         (0..3).for_each(|id| wait_until(|| cluster.status(id).is_some()));
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     fn client_with(&self, keys: Option<PathBuf>, patience: Duration) -> UdpClient<Counter> {
-        let config = Config { keys, ..self.config.clone() };
+        let config = Config { key_file: keys, ..self.config.clone() };
         let name = (udp::random_front_end().unwrap(), 0);
         udp::connect(&config, name, config.group().zero(), patience).unwrap()
     }
@@ -155,7 +155,7 @@ fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
     let mut early = cluster.client_with(Some(cluster.ring()), PATIENCE);
     early.update(1).unwrap();
     for id in ["3", "4"] {
-        assert!(cluster.keys(&["keys", "primary"], &[id]).status.success());
+        assert!(cluster.keys(&["keys", "activate"], &[id]).status.success());
     }
     cluster.reload();
     early.update(1).unwrap();
@@ -202,7 +202,7 @@ fn revoking_a_name_excludes_only_that_client() {
 #[test]
 fn doctor_names_a_peer_with_an_unknown_key() {
     let cluster = Cluster::start();
-    for words in [["keys", "add", "peer"], ["keys", "primary", "3"], ["keys", "remove", "1"]] {
+    for words in [["keys", "add", "peer"], ["keys", "activate", "3"], ["keys", "remove", "1"]] {
         assert!(cluster.keys(&words[..2], &words[2..]).status.success());
     }
     for child in &cluster.children[..2] {
@@ -233,13 +233,13 @@ fn unsafe_key_rings_and_addresses_are_rejected() {
     let path = |name: &str| directory.path().join(name);
     assert!(chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
     assert!(!chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
-    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:9']\nupdatable = 1\n";
+    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:9']\nwritable_replicas = 1\n";
     let replica =
         "[replica]\nid = 0\ndata_dir = 'd'\nlisten = '0.0.0.0:0'\n".replace(":0'", ":40999'");
     let refused = |config: String| {
         fs::write(path("c.toml"), config).unwrap();
         let output =
-            chinwag().args(["replica", "--init", "--config"]).arg(path("c.toml")).output().unwrap();
+            chinwag().args(["serve", "--init", "--config"]).arg(path("c.toml")).output().unwrap();
         assert_eq!(output.status.code(), Some(2));
         String::from_utf8(output.stderr).unwrap()
     };
@@ -248,7 +248,7 @@ fn unsafe_key_rings_and_addresses_are_rejected() {
 
     fs::set_permissions(path("ring"), fs::Permissions::from_mode(0o644)).unwrap();
     let why = refused(format!(
-        "{text}keys = 'ring'\n{}",
+        "{text}key_file = 'ring'\n{}",
         replica.replace("0.0.0.0:40999", "127.0.0.1:40999")
     ));
     assert!(why.contains("mode 644") && why.contains("chmod 600"), "{why}");
@@ -332,7 +332,7 @@ fn session_moves_between_blocking_and_async_clients() {
     later.merge_token(&client.token()).unwrap();
     assert_eq!(later.query(()).unwrap(), 3);
 
-    let in_the_open = Config { keys: None, ..config.clone() };
+    let in_the_open = Config { key_file: None, ..config.clone() };
     let mut stranger = awaited(&in_the_open, Duration::from_millis(300));
     runtime.block_on(stranger.update(100)).unwrap_err();
     assert_eq!(later.query(()).unwrap(), 3);

@@ -33,8 +33,8 @@ fn only_causal_order_is_offered_and_the_group_is_fixed() {
         Request::Update(_) | Request::Independent(_) | Request::Query(_) | Request::Tell { .. } => {
         }
     }
-    let Group { updatable, replicas, .. } = Group::of(3);
-    assert_eq!((updatable, replicas), (3, 3));
+    let Group { writable, replicas, .. } = Group::of(3);
+    assert_eq!((writable, replicas), (3, 3));
 
     // Different replicas can apply concurrent updates in different orders.
     let mut cluster = common::Cluster::of(2);

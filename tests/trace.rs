@@ -49,8 +49,8 @@ impl Cluster {
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
-            updatable: None,
-            keys: None,
+            writable_replicas: None,
+            key_file: None,
             replica: None,
             client: ClientConfig { retry_after_ms: 200, ..ClientConfig::default() },
         };
@@ -66,12 +66,12 @@ impl Cluster {
                 gossip_batch: 0,
                 log_records_max: None,
                 record: records.then(|| "trace".into()),
-                http: None,
+                http_listen: None,
                 api: None,
                 api_tokens: None,
                 api_certificate: None,
                 api_private_key: None,
-                unknown_past: Default::default(),
+                missing_dependencies: Default::default(),
                 durability: Default::default(),
             };
             let config = Config { replica: Some(replica), ..cluster.config.clone() };
@@ -88,7 +88,7 @@ impl Cluster {
 
     fn run(&mut self, id: u16, init: bool) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-        command.arg("replica").arg("--config").arg(self.path(id));
+        command.arg("serve").arg("--config").arg(self.path(id));
         command.args(init.then_some("--init")).stderr(Stdio::null());
         self.children[usize::from(id)] = Some(command.spawn().unwrap());
     }
@@ -400,7 +400,14 @@ fn incomplete_recording_is_marked() {
     let timer = chinwag::Input::<Counter>::Timer(Timer::Retry { number: 0 });
     for number in 0..10 {
         let input = if number == 0 { StepInput::Started } else { StepInput::Handled(&timer) };
-        let step = Step { input, journal: &[], sends: &[], start: &[], cancel: &[], state: &state };
+        let step = Step {
+            input,
+            journal: &[],
+            sends: &[],
+            start_timers: &[],
+            cancel_timers: &[],
+            state: &state,
+        };
         recorder.stepped(&step);
         Observer::<Counter>::about_to_commit(&mut recorder);
     }

@@ -173,13 +173,13 @@ fn a_session_goes_on_in_another_process_and_at_another_replica() {
     for round in ["1", "2", "3"] {
         for (at, other) in [("0", "1"), ("1", "2"), ("0", "2")] {
             let value = format!("{round}{at}{other}");
-            let words = ["update", "--session", session, "--at", at, "put", "k", &value];
+            let words = ["update", "--session", session, "--replica", at, "put", "k", &value];
             text(&cluster.call(&words));
-            let words = ["query", "--session", session, "--at", other, "get", "k"];
+            let words = ["query", "--session", session, "--replica", other, "get", "k"];
             assert_eq!(text(&cluster.call(&words)), value);
         }
     }
-    let words = ["update", "--at", "2", "put", "k", "v"];
+    let words = ["update", "--replica", "2", "put", "k", "v"];
     let refused = cluster.call(&words);
     assert_eq!(refused.status.code(), Some(1), "a read-only replica takes no updates: {refused:?}");
 }
@@ -240,7 +240,7 @@ fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
     let mut cluster = Cluster::start::<Counter>(1, 0);
     let replica = |config: &Path, init: bool| {
         let mut command = chinwag();
-        command.arg("replica").arg("--config").arg(config).args(init.then_some("--init"));
+        command.arg("serve").arg("--config").arg(config).args(init.then_some("--init"));
         let output = command.output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
@@ -309,7 +309,7 @@ fn copy_of_a_data_directory_does_not_serve_beside_the_original() {
     let moved = format!("data_dir = \"copy\"\nlisten = \"{listen}\"");
     fs::write(at("copy.toml"), config.replace("data_dir = \"rm1\"", &moved)).unwrap();
 
-    let ended = chinwag().args(["replica", "--config"]).arg(at("copy.toml")).output().unwrap();
+    let ended = chinwag().args(["serve", "--config"]).arg(at("copy.toml")).output().unwrap();
 
     let why = String::from_utf8(ended.stderr).unwrap();
     assert_eq!(ended.status.code(), Some(1), "{why}");
@@ -378,7 +378,7 @@ fn a_wiped_directory_does_not_serve_and_a_sound_one_says_what_it_acknowledges() 
 
 #[test]
 fn at_the_weaker_levels_killing_every_process_loses_nothing() {
-    for level in [Level::Interval, Level::Memory] {
+    for level in [Level::Interval, Level::Os] {
         let durability =
             DurabilityConfig { level, interval_ms: 3_600_000, ..DurabilityConfig::default() };
         let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
@@ -392,7 +392,7 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
 
 #[test]
 fn update_waits_for_its_second_replica() {
-    let durability = DurabilityConfig { acknowledged_by: 2, ..DurabilityConfig::default() };
+    let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
     let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.update(1).unwrap();

@@ -70,7 +70,8 @@ fn wait_until(what: &str, done: impl Fn() -> bool) {
 
 /// Returns the texts that one replica shows to clients of this version.
 fn shown(name: &str, directory: &Path, at: usize) -> BTreeSet<String> {
-    let done = run(name, directory, &["query", "--at", &at.to_string(), "--timeout-ms", "3000"]);
+    let done =
+        run(name, directory, &["query", "--replica", &at.to_string(), "--timeout-ms", "3000"]);
     let items: Vec<(serde_json::Value, String, bool)> =
         serde_json::from_slice(&done.stdout).unwrap_or_default();
     items.into_iter().map(|(_, text, _)| text).collect()

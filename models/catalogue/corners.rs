@@ -65,7 +65,7 @@ pub const PATIENCE: Model = Model {
 pub const WIDE: Model = Model {
     name: "wide",
     purpose: "two replicas that remain after five replacements: long timestamps",
-    updatable: 7,
+    writable: 7,
     gone: &[1, 2, 3, 4, 5],
     scripts: &["uu"],
     asks: Asks::Home(&[0]),
@@ -78,7 +78,7 @@ pub const WIDE: Model = Model {
 pub const FAN: Model = Model {
     name: "fan",
     purpose: "a full batch for two partners, and a missing update that only one partner has",
-    updatable: 3,
+    writable: 3,
     scripts: &["uu"],
     asks: Asks::Route(&[&[2, 0]]),
     links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
@@ -92,7 +92,7 @@ pub const FAN: Model = Model {
 pub const ALONE: Model = Model {
     name: "alone",
     purpose: "a single replica, which empties its log without a peer",
-    updatable: 1,
+    writable: 1,
     scripts: &["uu", "q"],
     pinned: (27, 6),
     ..PLAIN
@@ -102,7 +102,7 @@ pub const ALONE: Model = Model {
 pub const REFUSED_TWICE: Model = Model {
     name: "refused-twice",
     purpose: "an update that is sent to a read-only replica first, and is repeated",
-    updatable: 1,
+    writable: 1,
     read_only: 1,
     retries: 1,
     scripts: &["u"],
@@ -116,7 +116,7 @@ pub const REFUSED_TWICE: Model = Model {
 pub const TWO_READERS: Model = Model {
     name: "two-readers",
     purpose: "two read-only replicas that can crash",
-    updatable: 1,
+    writable: 1,
     read_only: 2,
     scripts: &["u"],
     crashes: &[0, 1],
@@ -162,7 +162,7 @@ pub const ORACLE: Model = Model {
 pub const REPLACE_FRAGMENTS: Model = Model {
     name: "replace-fragments",
     purpose: "a replica is replaced while gossip travels in fragments",
-    updatable: 3,
+    writable: 3,
     scripts: &["uu"],
     asks: Asks::Home(&[1]),
     replaces: true,
@@ -196,7 +196,7 @@ pub const INTERRUPTED: Model = Model {
 pub const REPLACE_AGAIN: Model = Model {
     name: "replace-again",
     purpose: "a second replacement in the same cluster",
-    updatable: 4,
+    writable: 4,
     gone: &[0],
     scripts: &["u"],
     replaces: true,
@@ -208,7 +208,7 @@ pub const REPLACE_AGAIN: Model = Model {
 pub const TWINS: Model = Model {
     name: "twins",
     purpose: "two records of one update that are blocked at a third replica",
-    updatable: 3,
+    writable: 3,
     scripts: &["uu"],
     copies: 2,
     net: Net::Copies,

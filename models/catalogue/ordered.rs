@@ -27,7 +27,7 @@ pub const CRASH: Model = Model {
 pub const THREE: Model = Model {
     name: "bank-three",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",
-    updatable: 3,
+    writable: 3,
     scripts: &["u", "u"],
     links: Links::Only(&[]),
     views: 2,
@@ -124,7 +124,7 @@ pub const TAKEOVER: Model = Model {
 pub const INTEREST_THREE: Model = Model {
     name: "interest-three",
     purpose: "interest and a deposit at three replicas",
-    updatable: 3,
+    writable: 3,
     scripts: &["u", "u"],
     asks: Asks::Home(&[2, 0]),
     links: Links::Only(&[]),

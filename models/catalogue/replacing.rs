@@ -6,7 +6,7 @@ use crate::model::{Asks, Model, Net, PLAIN};
 pub const ANY_MOMENT: Model = Model {
     name: "replace",
     purpose: "a replica that is lost or returns from an old copy, and is replaced at any moment",
-    updatable: 3,
+    writable: 3,
     scripts: &["uq", "u"],
     replaces: true,
     pinned: (608_933, 28),
@@ -38,7 +38,7 @@ pub const LATE: Model = Model {
 pub const TWO_STAY: Model = Model {
     name: "replace-two",
     purpose: "the same with two remaining replicas, which must both record the replacement",
-    updatable: 4,
+    writable: 4,
     scripts: &["u"],
     asks: Asks::Home(&[1]),
     deep: true,

@@ -57,7 +57,7 @@ pub struct Cli {
     #[arg(long, value_name = "I/N")]
     pub shard: Option<Shard>,
     /// Print the numbers of states for the catalogue
-    #[arg(long = "print-expected", alias = "pin")]
+    #[arg(long = "print-expected")]
     pub pin: bool,
     /// Options of several commands.
     #[command(flatten)]
@@ -131,7 +131,7 @@ pub enum Command {
     #[command(allow_negative_numbers = true)]
     History(HistoryArgs),
     /// Check that a recorded cluster behaved like the model
-    #[command(allow_negative_numbers = true, name = "conformance", alias = "trace")]
+    #[command(allow_negative_numbers = true, name = "conformance")]
     Trace {
         /// The directory of `chinwag cluster --record DIR`
         #[arg(value_name = "DIR")]

@@ -10,7 +10,7 @@ use chinwag_models::{
     model::Expected,
     mutants::{Fate, MUTANTS},
     properties::{Kind, PROPERTIES, promises},
-    shows::shown_by,
+    reachability::shown_by,
     story,
 };
 

@@ -76,7 +76,7 @@ pub fn read(file: &Path) -> Result<(String, Script), Complaint> {
     Ok((stem(file), script))
 }
 
-const SIMULATED: &str = ": it is one of `simulate`, which has another language: `simulate --scenario FILE \
+const SIMULATED: &str = ": it is one of `simulate`, which has another language: `simulate --plan FILE \
                          --record DIR` records it, and `check explore DIR` shows it";
 
 /// Does it have lines that only scenarios of the simulator have?

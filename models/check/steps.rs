@@ -2,7 +2,7 @@
 
 use chinwag::Timer;
 use chinwag_models::{
-    engine::{Destination, Envelope, System as _},
+    engine::{Envelope, Receivers, System as _},
     story::{self, Action, Snapshot},
     system::{Happens, System},
 };
@@ -13,7 +13,7 @@ pub fn describe(system: &System, action: &Action) -> String {
     let way = |envelope: &Envelope<_>| story::describe_envelope(envelope, &names);
     match action {
         Action::Deliver { envelope, node } => {
-            way(&Envelope { to: Destination::Node(*node), ..envelope.clone() })
+            way(&Envelope { to: Receivers::Node(*node), ..envelope.clone() })
         }
         Action::Fire { node, event: Happens::Timer(Timer::Gossip { to }) } => {
             format!("{} gossips to {to:?}", names[*node])

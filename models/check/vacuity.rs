@@ -40,7 +40,7 @@ fn allowed(model: &Model) -> Vec<&'static str> {
     let says = |what: fn(&Line) -> bool| lines.iter().any(what);
     let updates = says(|line| matches!(line, Line::Update(_) | Line::Independent(_)));
     let queries = says(|line| matches!(line, Line::Query | Line::Ask));
-    let has_peers = model.updatable + model.read_only > 1;
+    let has_peers = model.writable + model.read_only > 1;
     let kinds = [
         ("update", updates),
         ("update reply", updates),

@@ -16,9 +16,9 @@ use chinwag_models::{
     engine::{End, Finding, Report},
     model::{Expected, Model},
     mutants::Mutant,
+    reachability::shown_by,
     render::Run,
     shard::Shard,
-    shows::shown_by,
 };
 
 /// Verifies the models that the command line selects.

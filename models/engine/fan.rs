@@ -34,7 +34,7 @@ impl System for Fan {
     }
 
     fn fire(&self, _: usize, _: &u8, _: &()) -> Outcome<Self> {
-        let [first, second] = self.told.map(Destination::Node);
+        let [first, second] = self.told.map(Receivers::Node);
         let sends = vec![(first, 1), (second, 2)];
         Outcome { local: 1, sends }
     }
@@ -82,7 +82,7 @@ impl System for Fan {
 fn all_messages_that_one_step_made_eager_are_delivered_and_the_states_between_judged() {
     for network in [Network::Set, Network::Once, Network::Bag] {
         for drop_dead in [false, true] {
-            let rules = Rules { drop_dead, eager: true, ..Rules::plain(network) };
+            let rules = ModelOptions { drop_dead, eager: true, ..ModelOptions::plain(network) };
             let tables = Tables::new(Arc::new(Fan { told: [1, 2] }), rules);
             let report = search(&tables, &Options::default(), &mut |_| {});
             assert_eq!((report.unique, report.depth), (2, 1));
@@ -102,7 +102,7 @@ fn all_messages_that_one_step_made_eager_are_delivered_and_the_states_between_ju
 
 #[test]
 fn two_eager_messages_for_one_node_are_reported_since_their_order_is_lost() {
-    let tables = Tables::new(Arc::new(Fan { told: [1, 1] }), Rules::reduced(Network::Once));
+    let tables = Tables::new(Arc::new(Fan { told: [1, 1] }), ModelOptions::reduced(Network::Once));
     let report = search(&tables, &Options::default(), &mut |_| {});
     assert_eq!(report.eager_conflicts, 1);
 }

@@ -1,11 +1,12 @@
 //! The system as a `stateright::Model`, for stateright's own checkers and its explorer.
 //!
-//! The states are the packed search's, with one difference: with [`super::Rules::eager`] an eager delivery is
-//! the only step of a state, so that the explorer shows it. Counts agree when that reduction is off, verdicts
-//! always. Fair continuations are not judged: properties that are expected `Finally` are left out.
+//! The states are the packed search's, with one difference: with [`super::ModelOptions::eager`] an eager
+//! delivery is the only step of a state, so that the explorer shows it. Counts agree when that reduction is
+//! off, verdicts always. Fair continuations are not judged: properties that are expected `Finally` are left
+//! out.
 
 use super::flat::Flat;
-use super::options::Rules;
+use super::options::ModelOptions;
 use super::reader::{Jump, Reader, Touched};
 use super::system::{Expectation, System, Verdict};
 use super::tables::Tables;
@@ -29,7 +30,7 @@ impl<S: System> Clone for Interned<S> {
 
 impl<S: System> Interned<S> {
     /// The model of a system under these rules.
-    pub fn new(system: Arc<S>, rules: Rules) -> Self {
+    pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
         Interned::over(Arc::new(Tables::new(system, rules)))
     }
 

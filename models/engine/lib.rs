@@ -53,12 +53,12 @@ mod toy;
 pub use closure::{Checked, DeadFlaw, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
 pub use interned::{Interned, InternedState, Move};
-pub use options::{Network, Options, Rules};
+pub use options::{ModelOptions, Network, Options};
 pub use report::{End, Finding, Progress, Report};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{
-    Destination, Envelope, Expectation, NODES_MAX, Outcome, PropertyInfo, SILENCE, System, Verdict,
+    Envelope, Expectation, NODES_MAX, Outcome, PropertyInfo, Receivers, SILENCE, System, Verdict,
 };
 pub use tables::Tables;
 pub use taken::{Cause, Taken};

@@ -6,7 +6,7 @@ use super::toy::Toy;
 use super::*;
 use std::sync::Arc;
 
-fn measure(toy: &Toy, rules: Rules, options: &Options) {
+fn measure(toy: &Toy, rules: ModelOptions, options: &Options) {
     let report = search(&Tables::new(Arc::new(toy.clone()), rules), options, &mut |_| {});
     println!(
         "{} threads, liveness {}: {:?}, {} unique, {:.1} steps each, depth {}, widest {}, \
@@ -35,8 +35,8 @@ fn measure(toy: &Toy, rules: Rules, options: &Options) {
 #[ignore = "it measures states a second, and judges nothing"]
 fn speed() {
     for (toy, rules) in [
-        (Toy { crashes: 1, ..Toy::new(3, &[1, 1]) }, Rules::plain(Network::Once)),
-        (Toy::new(3, &[2, 1]), Rules::reduced(Network::Set)),
+        (Toy { crashes: 1, ..Toy::new(3, &[1, 1]) }, ModelOptions::plain(Network::Once)),
+        (Toy::new(3, &[2, 1]), ModelOptions::reduced(Network::Set)),
     ] {
         for (threads, liveness) in [(1, false), (2, false), (2, true)] {
             measure(&toy, rules, &Options { threads, liveness, ..Options::default() });
@@ -49,5 +49,5 @@ fn speed() {
 fn scale() {
     let states_max = Some(110_000_000);
     let options = Options { threads: 2, states_max, ..Options::default() };
-    measure(&Toy::new(3, &[2, 1, 1]), Rules::reduced(Network::Once), &options);
+    measure(&Toy::new(3, &[2, 1, 1]), ModelOptions::reduced(Network::Once), &options);
 }

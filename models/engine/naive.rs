@@ -1,6 +1,6 @@
 //! A breadth-first search that shares nothing with the engine: real states in a hash set. For tests only.
 
-use super::{Destination, Envelope, Network, Rules, System, Verdict};
+use super::{Envelope, ModelOptions, Network, Receivers, System, Verdict};
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -24,7 +24,7 @@ pub struct Counted {
 }
 
 /// Explores everything; reductions are not its business.
-pub fn explore<S: System>(system: &S, rules: Rules) -> Counted {
+pub fn explore<S: System>(system: &S, rules: ModelOptions) -> Counted {
     let mut world = World { locals: Vec::new(), net: Vec::new() };
     for node in 0..system.nodes() {
         let outcome = system.start(node);
@@ -55,7 +55,7 @@ pub fn explore<S: System>(system: &S, rules: Rules) -> Counted {
 fn send<M: Hash + PartialEq>(
     net: &mut Vec<Envelope<M>>,
     src: usize,
-    sends: Vec<(Destination, M)>,
+    sends: Vec<(Receivers, M)>,
     network: Network,
 ) {
     for (to, message) in sends {
@@ -74,7 +74,7 @@ fn send<M: Hash + PartialEq>(
 fn successors<S: System>(
     system: &S,
     world: &World<S::Local, S::Message>,
-    rules: Rules,
+    rules: ModelOptions,
 ) -> Vec<World<S::Local, S::Message>> {
     let mut out = deliveries(system, world, rules);
     if rules.lossy && rules.network != Network::Set {
@@ -99,7 +99,7 @@ fn successors<S: System>(
 fn deliveries<S: System>(
     system: &S,
     world: &World<S::Local, S::Message>,
-    rules: Rules,
+    rules: ModelOptions,
 ) -> Vec<World<S::Local, S::Message>> {
     let mut out = Vec::new();
     for at in first_copies(world) {
@@ -129,7 +129,7 @@ fn note<S: System>(
     counted: &mut Counted,
     system: &S,
     world: &World<S::Local, S::Message>,
-    rules: Rules,
+    rules: ModelOptions,
     depth: usize,
 ) {
     let locals: Vec<_> = world.locals.iter().collect();

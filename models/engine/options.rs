@@ -19,7 +19,7 @@ pub enum Network {
 
 /// The rules of the game: network and reductions. They are part of the [`super::Tables`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub struct Rules {
+pub struct ModelOptions {
     /// The behaviour of the network.
     pub network: Network,
     /// Whether the loss of a message is a separate action. It has no effect with `Network::Set`, where a
@@ -31,15 +31,15 @@ pub struct Rules {
     pub eager: bool,
 }
 
-impl Rules {
+impl ModelOptions {
     /// No loss action and no reduction.
     pub fn plain(network: Network) -> Self {
-        Rules { network, lossy: false, drop_dead: false, eager: false }
+        ModelOptions { network, lossy: false, drop_dead: false, eager: false }
     }
 
     /// Both reductions, no loss action.
     pub fn reduced(network: Network) -> Self {
-        Rules { network, lossy: false, drop_dead: true, eager: true }
+        ModelOptions { network, lossy: false, drop_dead: true, eager: true }
     }
 }
 

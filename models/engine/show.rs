@@ -1,14 +1,14 @@
 //! How states, actions and traces read.
 
-use super::system::{Destination, Envelope, System};
+use super::system::{Envelope, Receivers, System};
 use super::trace::{Action, Snapshot, Stage, Trace};
 use std::fmt::{self, Write};
 
-impl Destination {
+impl Receivers {
     fn describe<S: System>(self, system: &S) -> String {
         match self {
-            Destination::Node(node) => system.node_name(node),
-            Destination::Any { first, end } => {
+            Receivers::Node(node) => system.node_name(node),
+            Receivers::Any { first, end } => {
                 format!("any of {} to {}", system.node_name(first), system.node_name(end - 1))
             }
         }

@@ -85,8 +85,8 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
 
     /// Whether this message is to be delivered at once and alone: a reply that only advances a script.
     ///
-    /// Asked only when [`super::Rules::eager`] is on, and only of messages with one receiver that does not
-    /// ignore them. Once delivered, a message may not be eager at the same node again.
+    /// Asked only when [`super::ModelOptions::eager`] is on, and only of messages with one receiver that does
+    /// not ignore them. Once delivered, a message may not be eager at the same node again.
     fn is_eager(
         &self,
         node: usize,
@@ -139,7 +139,7 @@ pub struct Outcome<S: System> {
     /// The node's next state.
     pub local: S::Local,
     /// The sent messages. Their order has no effect.
-    pub sends: Vec<(Destination, S::Message)>,
+    pub sends: Vec<(Receivers, S::Message)>,
 }
 
 impl<S: System> Outcome<S> {
@@ -151,7 +151,7 @@ impl<S: System> Outcome<S> {
 
 /// The possible receivers of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Destination {
+pub enum Receivers {
     /// This node only.
     Node(usize),
     /// Any one node of a range (anycast).
@@ -163,12 +163,12 @@ pub enum Destination {
     },
 }
 
-impl Destination {
+impl Receivers {
     /// The nodes that may take the message.
     pub fn receivers(self) -> Range<usize> {
         match self {
-            Destination::Node(node) => node..node + 1,
-            Destination::Any { first, end } => first..end,
+            Receivers::Node(node) => node..node + 1,
+            Receivers::Any { first, end } => first..end,
         }
     }
 }
@@ -179,7 +179,7 @@ pub struct Envelope<M> {
     /// The sender.
     pub src: usize,
     /// The possible receivers.
-    pub to: Destination,
+    pub to: Receivers,
     /// The content.
     pub message: M,
 }

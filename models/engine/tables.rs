@@ -3,9 +3,9 @@
 //! Each local step is computed once by the system's own handler and looked up ever after.
 
 use super::arena::{Arena, Interner, Stamped};
-use super::options::{Network, Rules};
+use super::options::{ModelOptions, Network};
 use super::system::{
-    Destination, Envelope, Expectation, NODES_MAX, Outcome, SILENCE, System, Verdict,
+    Envelope, Expectation, NODES_MAX, Outcome, Receivers, SILENCE, System, Verdict,
 };
 use ahash::RandomState;
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ const FACT_SHARDS: usize = 64;
 /// Several searches of the same system under the same rules may share them.
 pub struct Tables<S: System> {
     pub(super) system: Arc<S>,
-    pub(super) rules: Rules,
+    pub(super) rules: ModelOptions,
     pub(super) places: Interner<Place<S>>,
     pub(super) posts: Interner<Post<S>>,
     pub(super) steps: Arena<LocalStep>,
@@ -111,7 +111,7 @@ impl<S: System> Tables<S> {
     /// Empty tables.
     ///
     /// Panics if the system has no node, more than [`NODES_MAX`], or a property with a bit above 62.
-    pub fn new(system: Arc<S>, rules: Rules) -> Self {
+    pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
         let nodes = system.nodes();
         assert!((1..=NODES_MAX).contains(&nodes), "a system has 1 to {NODES_MAX} nodes");
         for property in system.properties() {
@@ -144,7 +144,7 @@ impl<S: System> Tables<S> {
     }
 
     /// The rules.
-    pub fn rules(&self) -> Rules {
+    pub fn rules(&self) -> ModelOptions {
         self.rules
     }
 
@@ -269,7 +269,7 @@ impl<S: System> Tables<S> {
     }
 
     /// The number of a message.
-    pub(super) fn post(&self, src: usize, to: Destination, message: S::Message) -> u32 {
+    pub(super) fn post(&self, src: usize, to: Receivers, message: S::Message) -> u32 {
         let envelope = Envelope { src, to, message };
         let stamp = self.stamp(&(1u8, &envelope));
         self.posts.intern(
@@ -298,7 +298,7 @@ impl<S: System> Tables<S> {
         let entry = self.posts.get(post);
         let Some(sticky) = &entry.sticky else { return post };
         let Envelope { src, message, .. } = &entry.envelope;
-        *sticky[node].get_or_init(|| self.post(*src, Destination::Node(node), message.clone()))
+        *sticky[node].get_or_init(|| self.post(*src, Receivers::Node(node), message.clone()))
     }
 
     /// The number of a kind of action.

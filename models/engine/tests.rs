@@ -15,24 +15,24 @@ fn options(threads: usize) -> Options {
     Options { threads, keep_going: true, ..Options::default() }
 }
 
-fn run(toy: &Toy, rules: Rules, options: &Options) -> Report {
+fn run(toy: &Toy, rules: ModelOptions, options: &Options) -> Report {
     search(&Tables::new(Arc::new(toy.clone()), rules), options, &mut |_| {})
 }
 
 /// Small systems of every kind, with the networks on which they are finite.
-fn systems() -> Vec<(Toy, Rules)> {
+fn systems() -> Vec<(Toy, ModelOptions)> {
     let mut systems = Vec::new();
     let simple = [Toy::new(2, &[2]), Toy::new(2, &[1, 1]), Toy::new(3, &[1])];
     for toy in simple {
-        for rules in NETWORKS.map(Rules::plain) {
+        for rules in NETWORKS.map(ModelOptions::plain) {
             systems.push((Toy { crashes: 1, ..toy.clone() }, rules));
-            systems.push((toy.clone(), Rules { lossy: true, ..rules }));
+            systems.push((toy.clone(), ModelOptions { lossy: true, ..rules }));
         }
     }
-    for rules in [Network::Set, Network::Once].map(Rules::plain) {
+    for rules in [Network::Set, Network::Once].map(ModelOptions::plain) {
         systems.push((Toy { answers: true, retries: true, ..Toy::new(2, &[1]) }, rules));
         let crashing = Toy { answers: true, crashes: 2, ..Toy::new(2, &[1]) };
-        systems.push((crashing.clone(), Rules { lossy: true, ..rules }));
+        systems.push((crashing.clone(), ModelOptions { lossy: true, ..rules }));
         systems.push((Toy { bug: Bug::Invents, ..crashing }, rules));
     }
     systems
@@ -138,7 +138,7 @@ impl Model for Unsettled {
 #[test]
 fn the_interned_model_s_own_properties_are_those_of_the_system() {
     let toy = Toy { crashes: 1, ..Toy::new(2, &[2]) };
-    let model = Interned::new(Arc::new(toy), Rules::plain(Network::Once));
+    let model = Interned::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let names: Vec<_> = model.properties().iter().map(|property| property.name).collect();
     assert_eq!(names.len(), 5, "the one expected finally is left out: {names:?}");
 
@@ -152,7 +152,7 @@ fn reductions_change_counts_but_no_verdict() {
         let options = Options { liveness: true, ..options(2) };
         let full = run(&toy, plain, &options);
         for (drop_dead, eager) in [(true, false), (false, true), (true, true)] {
-            let rules = Rules { drop_dead, eager, ..plain };
+            let rules = ModelOptions { drop_dead, eager, ..plain };
             let reduced = run(&toy, rules, &options);
             assert!(reduced.unique <= full.unique);
             let verdicts = |report: &Report| -> Vec<_> {
@@ -176,7 +176,7 @@ fn reductions_change_counts_but_no_verdict() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shortest_trace_is_as_long_as_the_search_says_and_can_be_replayed() {
     for (toy, plain) in systems() {
-        for rules in [plain, Rules { drop_dead: true, eager: true, ..plain }] {
+        for rules in [plain, ModelOptions { drop_dead: true, eager: true, ..plain }] {
             let tables = Tables::new(Arc::new(toy.clone()), rules);
             let options = Options { liveness: true, ..options(2) };
             let report = search(&tables, &options, &mut |_| {});
@@ -199,7 +199,7 @@ fn the_shortest_trace_is_as_long_as_the_search_says_and_can_be_replayed() {
 
 #[test]
 fn an_impossible_action_is_refused_by_its_place() {
-    let tables = Tables::new(Arc::new(Toy::new(2, &[2])), Rules::plain(Network::Once));
+    let tables = Tables::new(Arc::new(Toy::new(2, &[2])), ModelOptions::plain(Network::Once));
     let witness = shortest(&tables, Target::Witness(BEHIND), &options(1))
         .expect("unbounded")
         .expect("it exists");
@@ -211,7 +211,7 @@ fn an_impossible_action_is_refused_by_its_place() {
 #[test]
 fn a_search_stops_at_the_first_violated_level() {
     let toy = Toy { bug: Bug::Invents, ..Toy::new(2, &[3]) };
-    let rules = Rules::plain(Network::Once);
+    let rules = ModelOptions::plain(Network::Once);
     let first = run(&toy, rules, &Options { keep_going: false, ..options(2) });
     let all = run(&toy, rules, &options(2));
     assert_eq!((first.end, all.end), (End::Violation, End::Exhaustive));
@@ -223,7 +223,7 @@ fn a_search_stops_at_the_first_violated_level() {
 fn a_search_that_a_bound_cut_off_says_so() {
     static ENOUGH: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
-    let rules = Rules::plain(Network::Once);
+    let rules = ModelOptions::plain(Network::Once);
     let ends = [
         (Options { depth_max: Some(3), ..options(2) }, End::Depth),
         (Options { states_max: Some(1000), ..options(2) }, End::States),
@@ -242,7 +242,7 @@ fn a_search_that_a_bound_cut_off_says_so() {
 fn a_search_for_the_shortest_way_that_a_bound_cut_off_says_so() {
     static ENOUGH: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Once));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let ends = [
         (Options { depth_max: Some(3), ..options(1) }, End::Depth),
         (Options { states_max: Some(1000), ..options(1) }, End::States),
@@ -258,7 +258,7 @@ fn a_search_for_the_shortest_way_that_a_bound_cut_off_says_so() {
 
 #[test]
 fn a_bound_that_cuts_nothing_off_leaves_a_search_exhaustive() {
-    let (toy, rules) = (Toy::new(2, &[1]), Rules::plain(Network::Once));
+    let (toy, rules) = (Toy::new(2, &[1]), ModelOptions::plain(Network::Once));
     let free = run(&toy, rules, &options(1));
     let depth_max = Some(free.depth + 1);
     let bound = run(&toy, rules, &Options { depth_max, ..options(1) });
@@ -270,9 +270,9 @@ fn a_sound_system_is_live_on_every_network_it_is_made_for() {
     let on_lossless = Toy::new(3, &[1, 1]);
     let on_any = Toy { answers: true, ..Toy::new(2, &[2]) };
     for (toy, rules) in [
-        (on_lossless, Rules::plain(Network::Once)),
-        (on_any.clone(), Rules { lossy: true, ..Rules::plain(Network::Once) }),
-        (on_any, Rules::plain(Network::Set)),
+        (on_lossless, ModelOptions::plain(Network::Once)),
+        (on_any.clone(), ModelOptions { lossy: true, ..ModelOptions::plain(Network::Once) }),
+        (on_any, ModelOptions::plain(Network::Set)),
     ] {
         let report = run(&toy, rules, &Options { liveness: true, ..options(2) });
         assert_eq!(report.violations().count(), 0, "{toy:?}: {:?}", report.findings);
@@ -285,7 +285,7 @@ fn a_client_that_gives_up_is_found_when_a_message_is_lost() {
     let toy = Toy { answers: true, bug: Bug::GivesUp, ..Toy::new(2, &[2]) };
     let options = Options { liveness: true, ..options(2) };
     for network in [Network::Once, Network::Set] {
-        let rules = Rules { lossy: true, ..Rules::plain(network) };
+        let rules = ModelOptions { lossy: true, ..ModelOptions::plain(network) };
         let tables = Tables::new(Arc::new(toy.clone()), rules);
         let report = search(&tables, &options, &mut |_| {});
         let found: Vec<_> = report.violations().map(|f| (f.property.bit, f.depth)).collect();
@@ -302,7 +302,7 @@ fn a_client_that_gives_up_is_found_when_a_message_is_lost() {
 #[test]
 fn a_server_that_chatters_is_found_and_its_trace_shows_the_round() {
     let toy = Toy { bug: Bug::Chatters, ..Toy::new(2, &[1]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Once));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let options = Options { liveness: true, ..options(1) };
     let report = search(&tables, &options, &mut |_| {});
     let silence = report.findings.last().expect("the engine's own property is the last");
@@ -317,7 +317,7 @@ fn a_server_that_chatters_is_found_and_its_trace_shows_the_round() {
 
 #[test]
 fn liveness_is_not_called_checked_when_it_was_not() {
-    let report = run(&Toy::new(2, &[1]), Rules::plain(Network::Once), &options(1));
+    let report = run(&Toy::new(2, &[1]), ModelOptions::plain(Network::Once), &options(1));
     let unchecked: Vec<_> = report.findings.iter().filter(|f| !f.checked).collect();
     assert_eq!(unchecked.len(), 2);
     assert!(!report.is_proof());
@@ -326,7 +326,7 @@ fn liveness_is_not_called_checked_when_it_was_not() {
 #[test]
 fn dead_messages_stay_dead_in_a_sound_system() {
     let toy = Toy { crashes: 1, answers: true, ..Toy::new(2, &[2]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Set));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(2), &mut |_| {});
     let checked = check_dead(&tables).expect("the toy's dead messages are dead");
     assert!(checked.dead > 0 && checked.kept > 0);
@@ -335,7 +335,7 @@ fn dead_messages_stay_dead_in_a_sound_system() {
 #[test]
 fn a_dead_message_that_a_crash_revives_is_found() {
     let toy = Toy { crashes: 1, answers: true, bug: Bug::BuriesAnswers, ..Toy::new(2, &[1]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Set));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(1), &mut |_| {});
     let flaw = check_dead(&tables).expect_err("a crash forgets what was heard");
     assert!(matches!(flaw.message, toy::Message::Heard { .. }), "{flaw:?}");
@@ -345,7 +345,7 @@ fn a_dead_message_that_a_crash_revives_is_found() {
 #[test]
 fn a_message_that_is_called_dead_and_has_an_effect_is_found() {
     let toy = Toy { bug: Bug::BuriesGossip, ..Toy::new(2, &[1]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Once));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     search(&tables, &options(1), &mut |_| {});
     let flaw = check_dead(&tables).expect_err("gossip has an effect");
     assert!(matches!(flaw.reason, DeadReason::HasEffect(_)), "{flaw:?}");
@@ -355,7 +355,7 @@ fn a_message_that_is_called_dead_and_has_an_effect_is_found() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn progress_is_told_and_memory_is_accounted_for() {
     let toy = Toy { crashes: 2, retries: true, answers: true, ..Toy::new(2, &[2, 2]) };
-    let tables = Tables::new(Arc::new(toy), Rules::plain(Network::Set));
+    let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     let mut told = 0;
     let options = Options { time_max: Some(Duration::from_secs(2)), ..options(2) };
     let report = search(&tables, &options, &mut |progress| {
@@ -371,7 +371,7 @@ fn the_interned_model_can_be_served_and_its_steps_read_well() {
     // Only that it compiles: the explorer takes a port.
     let _serve = |model: Interned<Toy>| model.checker().serve("localhost:0");
 
-    let model = Interned::new(Arc::new(Toy::new(2, &[1])), Rules::plain(Network::Once));
+    let model = Interned::new(Arc::new(Toy::new(2, &[1])), ModelOptions::plain(Network::Once));
     let start = model.init_states().remove(0);
     let (action, after) = model.next_steps(&start).remove(0);
     assert_eq!(model.format_action(&action), "node 2 -> node 0: Remember { number: 0 }");

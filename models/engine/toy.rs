@@ -1,6 +1,6 @@
 //! A toy system for the tests: clients ask servers to remember numbers, servers tell each other.
 
-use super::{Destination, Expectation, Outcome, PropertyInfo, System, Verdict};
+use super::{Expectation, Outcome, PropertyInfo, Receivers, System, Verdict};
 
 /// Numbers of a client: bit `NUMBERS * client + number` of a set stands for one.
 const NUMBERS: u32 = 4;
@@ -86,8 +86,8 @@ impl Toy {
         1 << (NUMBERS * (node - self.servers) as u32 + u32::from(number))
     }
 
-    fn request(&self, node: usize, acked: u8) -> Vec<(Destination, Message)> {
-        let to = Destination::Any { first: 0, end: self.servers };
+    fn request(&self, node: usize, acked: u8) -> Vec<(Receivers, Message)> {
+        let to = Receivers::Any { first: 0, end: self.servers };
         let has_more = acked < self.clients[node - self.servers];
         has_more.then_some((to, Message::Remember { number: acked })).into_iter().collect()
     }
@@ -124,7 +124,7 @@ impl System for Toy {
         match (*local, *message) {
             (Local::Server { known, peers, crashes }, Message::Remember { number }) => {
                 let known = known | self.bit(src, number);
-                let answer = (Destination::Node(src), Message::Remembered { number });
+                let answer = (Receivers::Node(src), Message::Remembered { number });
                 Some(Outcome {
                     local: Local::Server { known, peers, crashes },
                     sends: vec![answer],
@@ -136,7 +136,7 @@ impl System for Toy {
                 if self.bug == Bug::Invents && heard & 1 == 1 && heard & !known != 0 {
                     all |= 2;
                 }
-                let answer = (Destination::Node(src), Message::Heard { known: all });
+                let answer = (Receivers::Node(src), Message::Heard { known: all });
                 let next = Local::Server { known: all, peers, crashes };
                 let sends: Vec<_> = self.answers.then_some(answer).into_iter().collect();
                 (next != *local || !sends.is_empty()).then_some(Outcome { local: next, sends })
@@ -175,7 +175,7 @@ impl System for Toy {
                 let mut sends = Vec::new();
                 for peer in (0..self.servers).filter(|peer| *peer != node) {
                     if known & !peers[peer] != 0 || self.bug == Bug::Chatters {
-                        sends.push((Destination::Node(peer), Message::Gossip { known }));
+                        sends.push((Receivers::Node(peer), Message::Gossip { known }));
                         peers[peer] |= if self.answers { 0 } else { known };
                     }
                 }

@@ -143,7 +143,7 @@ impl ClientStep<'_> {
                 place
             }
             (Routing::Any, true) => Destination::AnyReplica,
-            (Routing::Any, false) => Destination::AnyUpdatable,
+            (Routing::Any, false) => Destination::AnyWritable,
         };
         (0..copies).map(|_| place()).collect()
     }

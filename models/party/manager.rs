@@ -112,7 +112,7 @@ impl ManagerLocal {
 impl Manager {
     /// The first state.
     pub fn start(&self) -> ManagerLocal {
-        let empty = Replica::empty(self.node.group.updatable.into());
+        let empty = Replica::empty(self.node.group.writable.into());
         let (state, broken) = self.boot(&self.node, empty.clone());
         ManagerLocal {
             state,
@@ -287,7 +287,7 @@ impl Manager {
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= broken::REPLY;
                     }
-                    if !self.node.group.is_updatable(self.node.id)
+                    if !self.node.group.is_writable(self.node.id)
                         && !before.state.replica.known(*id).executed
                         && !before.state.replica.known(*id).waiting
                     {

@@ -55,13 +55,13 @@ impl ManagerStep<'_> {
         self.node.group.members().filter(move |peer| *peer != me)
     }
 
-    fn is_updatable(&self) -> bool {
-        self.node.group.is_updatable(self.node.id)
+    fn is_writable(&self) -> bool {
+        self.node.group.is_writable(self.node.id)
     }
 
     /// Does this say that the replica made more updates than it remembers?
     fn is_beyond(&self, ts: &Timestamp) -> bool {
-        self.is_updatable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
+        self.is_writable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
     }
 
     /// Why an update must be refused, if it must.
@@ -69,7 +69,7 @@ impl ManagerStep<'_> {
         let replica = &self.before.replica;
         let waits = !replica.value_ts().covers(&update.prev);
         match () {
-            () if !self.is_updatable() => Some(Refusal::ReadOnly),
+            () if !self.is_writable() => Some(Refusal::ReadOnly),
             () if self.is_beyond(&update.prev) => Some(Refusal::MissingDependency),
             () if waits && replica.pending_count() >= self.node.limits.pending_updates => {
                 Some(Refusal::Overloaded)
@@ -139,7 +139,7 @@ impl ManagerStep<'_> {
 
     /// Is the state one that a replica can have, with its index of waiting updates?
     fn is_sound(&self) -> bool {
-        self.after.replica.is_sound(self.node.group.updatable.into())
+        self.after.replica.is_sound(self.node.group.writable.into())
     }
 
     /// The records that were in the log before, or came in this step.
@@ -370,7 +370,7 @@ impl ManagerStep<'_> {
     /// hold it. A read-only replica keeps nothing for another one.
     fn collects_all(&self) -> bool {
         let replica = &self.after.replica;
-        let matters = |peer: &ReplicaId| self.is_updatable() || self.node.group.is_updatable(*peer);
+        let matters = |peer: &ReplicaId| self.is_writable() || self.node.group.is_writable(*peer);
         replica.discarded().entries().all(|(origin, gone)| {
             let key = chinwag::RecordKey { origin, seq: gone + 1 };
             let table = &self.after.known_by_peer;

@@ -100,7 +100,7 @@ impl Manager {
         match turn {
             Turn::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             Turn::Restored => {
-                let empty = || Replica::empty(self.node.group.updatable.into());
+                let empty = || Replica::empty(self.node.group.writable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
                 self.reboot(&mut next);
                 (next.life, next.said) = (Life::Restored, 0);

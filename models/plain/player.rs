@@ -20,7 +20,7 @@ pub struct Player(pub(super) Party);
 ///
 /// The alternative, to choose when the request is sent, has the same behaviours and more states.
 pub(super) const ANY_REPLICA: usize = 1_000;
-pub(super) const ANY_UPDATABLE: usize = 1_001;
+pub(super) const ANY_WRITABLE: usize = 1_001;
 
 impl Player {
     fn group(&self) -> Group {
@@ -44,7 +44,7 @@ impl Player {
                 Destination::Replica(id) => id.index(),
                 Destination::FrontEnd(id) => usize::from(self.group().replicas) + id.0 as usize,
                 Destination::AnyReplica => ANY_REPLICA,
-                Destination::AnyUpdatable => ANY_UPDATABLE,
+                Destination::AnyWritable => ANY_WRITABLE,
             };
             o.send(Id::from(dst), Sortable(message));
         }

@@ -10,7 +10,7 @@ use chinwag::{RecordKey, ReplicaId, Timestamp};
 /// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
 /// one row for each member, and the value agrees with the deduplication table.
 pub fn is_in_good_shape(view: &View<'_>) -> bool {
-    let entries = usize::from(view.setting.group.updatable);
+    let entries = usize::from(view.setting.group.writable);
     kept(view, broken::UNSOUND)
         && view.managers.iter().all(|(_, m)| {
             let (replica, table) = (&m.state.replica, &m.state.known_by_peer);
@@ -25,7 +25,7 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
 /// No timestamp counts updates that its replica has not recorded.
 pub fn nothing_from_the_future(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
-        !view.setting.group.is_updatable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
+        !view.setting.group.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
     let honest = view.setting.honest;
     let managers = view.manager_pairs().all(|((_, a), (k, m))| {
@@ -102,7 +102,7 @@ pub fn knowledge_is_true(view: &View<'_>) -> bool {
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     let group = view.setting.group;
     view.manager_pairs().all(|((i, a), (j, b))| {
-        let matters = group.is_updatable(i) || group.is_updatable(j);
+        let matters = group.is_writable(i) || group.is_writable(j);
         !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
     })
 }

@@ -16,8 +16,8 @@ use crate::{
 impl<F: Follower> Stage<F> {
     /// The cluster in one line.
     pub(super) fn in_short(&self) -> String {
-        let Model { updatable, read_only, links, batch, pulls, replaces, .. } = &self.model;
-        let mut parts = vec![format!("{updatable} replicas")];
+        let Model { writable, read_only, links, batch, pulls, replaces, .. } = &self.model;
+        let mut parts = vec![format!("{writable} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*read_only > 0, format!("{read_only} read-only"));
         also(*links == Links::Ring, "gossip round a ring".into());
@@ -26,7 +26,7 @@ impl<F: Follower> Stage<F> {
         also(!links.is_empty(), format!("gossip only from {}", links.join(", ")));
         also(*batch > 0, format!("gossip after {batch} updates"));
         also(*pulls, "managers ask for what they miss".into());
-        also(*replaces, format!("rm{} may take the place of rm0", updatable - 1));
+        also(*replaces, format!("rm{} may take the place of rm0", writable - 1));
         also(self.fragments, "one record a message".into());
         parts.extend(self.bug.map(|bug| format!("seeded bug \"{}\"", bug.name)));
         parts.join("; ")

@@ -91,7 +91,7 @@ fn about(
 
 /// The cluster and its clients.
 fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) -> Vec<String> {
-    let mut lines = vec![format!("replicas {}", model.updatable)];
+    let mut lines = vec![format!("replicas {}", model.writable)];
     let mut also = |says: bool, line: String| lines.extend(says.then_some(line));
     also(model.read_only > 0, format!("read-only {}", model.read_only));
     also(model.serves != Serves::Transcript, format!("service {}", service(model)));
@@ -120,7 +120,7 @@ fn client(model: &Model, index: usize) -> String {
     let lies = model.liar && index + 1 == model.scripts.len();
     let claims = match lies {
         true => {
-            format!(" claims {:?}", Timestamp::zero(model.updatable.into()).with(ReplicaId(0), 1))
+            format!(" claims {:?}", Timestamp::zero(model.writable.into()).with(ReplicaId(0), 1))
         }
         false => String::new(),
     };

@@ -68,7 +68,7 @@ impl<F: Follower> Stage<F> {
         if self.follower.has_datagrams() {
             return Err(Stop::Unusable("hosts replace nobody here".into()));
         }
-        if self.model.updatable < 3 {
+        if self.model.writable < 3 {
             let why =
                 "one that is lost, one that stays and one that comes: say `replicas 3` before";
             return Err(Stop::Unusable(why.into()));

@@ -23,7 +23,7 @@ impl<F: Follower> Stage<F> {
                 client..client + 1
             }
             Destination::AnyReplica => 0..managers,
-            Destination::AnyUpdatable => 0..self.model.updatable.into(),
+            Destination::AnyWritable => 0..self.model.writable.into(),
         };
         let contact = match &self.locals[from] {
             Local::Client(client) => client.state.contact.index(),

@@ -6,8 +6,8 @@
 
 use super::{
     Follower,
-    beside::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
     command::CLIENTS_MAX,
+    follower::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
 };
 use crate::{application::Application, party::Sent};
 use chinwag::{
@@ -51,7 +51,7 @@ impl Follower for &mut Live {
             gossip_every: GOSSIP_EVERY,
             grace: Duration::ZERO,
             durability: Durability::default(),
-            acknowledged_by: 1,
+            ack_replicas: 1,
         };
         let members = usize::from(node.group.replicas);
         while self.doors.len() < members + CLIENTS_MAX {
@@ -70,14 +70,14 @@ impl Follower for &mut Live {
         sends: &[Sent],
         state: &ManagerState<Application>,
     ) -> Result<(), String> {
-        beside::step(*self, id, input, sends, state)
+        follower::step(*self, id, input, sends, state)
     }
 
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
         let host = self.hosts[id.index()].host.take();
         let storage = host.map_or_else(MemoryStorage::default, Host::into_storage);
         self.open(id, storage, Duration::ZERO)?;
-        beside::compare(*self, id, state)
+        follower::compare(*self, id, state)
     }
 
     fn back_up(&mut self, id: ReplicaId) -> Result<(), String> {
@@ -88,11 +88,11 @@ impl Follower for &mut Live {
     fn restore(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
         let storage = self.hosts[id.index()].backup.clone();
         self.open(id, storage, GRACE)?;
-        beside::compare(*self, id, state)
+        follower::compare(*self, id, state)
     }
 
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String> {
-        beside::lost(*self, id, input)
+        follower::lost(*self, id, input)
     }
 }
 

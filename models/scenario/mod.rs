@@ -4,7 +4,6 @@
 //! on hosts with sockets ([`Live`]), and must come to the same. `models/scenarios/README.md` has the
 //! language. Nothing is left to chance: no message moves and no timer fires unless the scenario says so.
 
-pub mod beside;
 mod chronicle;
 mod command;
 mod diff;
@@ -12,6 +11,7 @@ mod examples;
 mod export;
 mod fault;
 mod flight;
+pub mod follower;
 mod live;
 mod run;
 mod script;

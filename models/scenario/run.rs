@@ -42,10 +42,10 @@ impl<F: Follower> Run<F> {
 
     /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
-        let (model, updatable) = (self.stage.in_short(), self.stage.model.updatable);
+        let (model, writable) = (self.stage.in_short(), self.stage.model.writable);
         let mut recording = self.stage.chronicle.unwrap_or_default().recording;
         recording.run.model = model;
-        recording.run.notation = story::notation(updatable);
+        recording.run.notation = story::notation(writable);
         recording
     }
 
@@ -53,7 +53,7 @@ impl<F: Follower> Run<F> {
     pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), Stop> {
         let stage = &mut self.stage;
         match command {
-            Command::Replicas(n) => stage.set_up(|s| s.model.updatable = *n),
+            Command::Replicas(n) => stage.set_up(|s| s.model.writable = *n),
             Command::ReadOnly(n) => stage.set_up(|s| s.model.read_only = *n),
             Command::Fragments => stage.set_up(|s| s.fragments = true),
             Command::Pulls => stage.set_up(|s| s.model.pulls = true),

@@ -150,7 +150,7 @@ impl<F: Follower> Stage<F> {
         self.model.liar |= claims.is_some();
         let seen = claims.unwrap_or(group.zero());
         let is_there = home.is_none_or(|home| home < group.replicas);
-        if seen.len() != usize::from(group.updatable) || !is_there {
+        if seen.len() != usize::from(group.writable) || !is_there {
             return Err(Stop::Unusable("the cluster has another number of replicas".into()));
         }
         let fills = self.fragments && self.follower.has_datagrams();

@@ -4,7 +4,7 @@
 
 use crate::{
     application::{Application, Tags, name, names},
-    engine::{Destination, Envelope},
+    engine::{Envelope, Receivers},
     party::{ClientLocal, FOREVER, Life, Local, ManagerLocal, broken},
     view::Record,
 };
@@ -215,8 +215,8 @@ pub(super) fn told(body: &[u8]) -> String {
 pub fn describe_envelope(envelope: &Envelope<Message<Application>>, lanes: &[String]) -> String {
     let lane = |node: usize| lanes.get(node).map_or("?", |lane| lane.as_str());
     let to = match envelope.to {
-        Destination::Node(node) => lane(node).to_owned(),
-        Destination::Any { first, end } => format!("any of {} to {}", lane(first), lane(end - 1)),
+        Receivers::Node(node) => lane(node).to_owned(),
+        Receivers::Any { first, end } => format!("any of {} to {}", lane(first), lane(end - 1)),
     };
     format!("{} -> {to}: {}", lane(envelope.src), label(&envelope.message))
 }

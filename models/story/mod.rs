@@ -66,7 +66,7 @@ pub fn tell(system: &System, trace: &Trace<System>, about: &About<'_>) -> Run {
         lanes: lanes(&names, &telling.starts),
         steps: telling.steps,
         repeats_from,
-        notation: notation(system.model.updatable),
+        notation: notation(system.model.writable),
         replay: about.replay.to_owned(),
         ..Run::default()
     };
@@ -192,8 +192,8 @@ fn lanes(names: &[String], starts: &[&Local]) -> Vec<Lane> {
 }
 
 /// How the short forms of a story are read.
-pub fn notation(updatable: u16) -> String {
-    let counts: Vec<_> = (0..updatable).map(|rm| u16::from(rm == 0).to_string()).collect();
+pub fn notation(writable: u16) -> String {
+    let counts: Vec<_> = (0..writable).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(
         "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
          rm0:1 is the first log record of rm0, fe0#0 the first request of fe0, and <a b> the updates that a \
@@ -210,7 +210,7 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
 
 /// Describes the bounds of a model, without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
-    let mut parts = vec![format!("{} replicas", model.updatable)];
+    let mut parts = vec![format!("{} replicas", model.writable)];
     if model.read_only > 0 {
         parts.push(format!("{} read-only", model.read_only));
     }

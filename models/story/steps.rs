@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     application::Application,
-    engine::{self, Destination, Envelope, Stage, System as _},
+    engine::{self, Envelope, Receivers, Stage, System as _},
     party::{Local, Party, Turn},
     render::{MessageRef, SentMessage, Step, StepKind},
     system::{Happens, System},
@@ -96,12 +96,7 @@ impl<'a> Telling<'a> {
         MessageRef { id, label: label(&letter.message), from: Some(letter.src) }
     }
 
-    fn push(
-        &mut self,
-        mut step: Step,
-        node: usize,
-        sends: Vec<(Destination, Message<Application>)>,
-    ) {
+    fn push(&mut self, mut step: Step, node: usize, sends: Vec<(Receivers, Message<Application>)>) {
         for (to, message) in sends {
             let sent = SentMessage { id: self.next_id, to: only(to), label: label(&message) };
             self.ids.insert(Letter { src: node, to, message }, self.next_id);
@@ -112,10 +107,10 @@ impl<'a> Telling<'a> {
     }
 }
 
-fn only(to: Destination) -> Option<usize> {
+fn only(to: Receivers) -> Option<usize> {
     match to {
-        Destination::Node(node) => Some(node),
-        Destination::Any { first, end } => (end == first + 1).then_some(first),
+        Receivers::Node(node) => Some(node),
+        Receivers::Any { first, end } => (end == first + 1).then_some(first),
     }
 }
 
@@ -124,7 +119,7 @@ pub fn happening(
     system: &System,
     action: &Action,
     before: &Snapshot,
-) -> (usize, String, Vec<(Destination, Message<Application>)>) {
+) -> (usize, String, Vec<(Receivers, Message<Application>)>) {
     match action {
         Action::Deliver { envelope, node } => {
             let (node, src, message) = (*node, envelope.src, &envelope.message);

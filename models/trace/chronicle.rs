@@ -41,7 +41,7 @@ impl Chronicle {
     /// Creates the chronicle of a new cluster.
     pub fn new(group: Group) -> Self {
         let mut recording = Recording::default();
-        recording.run.notation = story::notation(group.updatable);
+        recording.run.notation = story::notation(group.writable);
         for id in group.members() {
             let (name, kind, start) = (format!("{id:?}"), LaneKind::Manager, Value::Null);
             recording.join(Lane { name, kind, start }, Value::Null);
@@ -163,7 +163,7 @@ impl Chronicle {
         let id = self.next();
         let to = match to {
             Destination::Replica(id) => id.index(),
-            Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyUpdatable => {
+            Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyWritable => {
                 self.clients
             }
         };

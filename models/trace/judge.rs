@@ -105,7 +105,7 @@ impl<S: Service> Judge<S> {
     /// A record is discarded only after every replica that needs it has it.
     fn discarded(&self, players: &[Player<S>], me: ReplicaId, upto: &Timestamp) -> Judged {
         let needs = |peer: ReplicaId| {
-            peer != me && (self.group.is_updatable(me) || self.group.is_updatable(peer))
+            peer != me && (self.group.is_writable(me) || self.group.is_writable(peer))
         };
         for peer in self.group.members().filter(|peer| needs(*peer)) {
             let held = replica_ts(&players[peer.index()]);

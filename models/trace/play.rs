@@ -57,7 +57,7 @@ impl<S: Service> Player<S> {
     /// From here on, until the next start, nothing was journalled.
     pub fn keep(&mut self) {
         if self.kept.is_none() {
-            let empty = || Replica::empty(self.node.group.updatable.into());
+            let empty = || Replica::empty(self.node.group.writable.into());
             let replica = self.state.as_ref().map_or_else(empty, |state| state.replica.clone());
             self.kept = Some(replica);
         }
@@ -80,8 +80,8 @@ impl<S: Service> Player<S> {
         let mut differences = Vec::new();
         compare_lists("journalled", (&step.journal, &fx.journal), journalled, &mut differences);
         compare_lists("sent", (&step.sends, &fx.sends), sent, &mut differences);
-        compare("timers started", &step.start, &fx.start_timers, &mut differences);
-        compare("timers stopped", &step.cancel, &fx.cancel_timers, &mut differences);
+        compare("timers started", &step.start_timers, &fx.start_timers, &mut differences);
+        compare("timers stopped", &step.cancel_timers, &fx.cancel_timers, &mut differences);
         compare_states(&step.after, &summary, &mut differences);
         if !differences.is_empty() {
             let why = "the handlers come to something else from the same state and input".into();
@@ -97,7 +97,7 @@ impl<S: Service> Player<S> {
         recovered: Digest,
         fx: &mut Effects<Witnessed<S>>,
     ) -> Result<(), Objection> {
-        let empty = || Replica::empty(self.node.group.updatable.into());
+        let empty = || Replica::empty(self.node.group.writable.into());
         let now = self.state.take().map(|state| state.replica);
         let replica = self.kept.take().or(now).unwrap_or_else(empty);
         let found = Digest::of(&replica);
@@ -199,7 +199,7 @@ fn sent<S: Service>((to, message): &(Destination, Message<Witnessed<S>>)) -> Str
     let to = match to {
         Destination::Replica(id) => format!("{id:?}"),
         Destination::FrontEnd(id) => format!("{id:?}"),
-        Destination::AnyReplica | Destination::AnyUpdatable => "any".to_owned(),
+        Destination::AnyReplica | Destination::AnyWritable => "any".to_owned(),
     };
     format!("{message:?} to {to}")
 }
@@ -248,8 +248,8 @@ fn compare_states(was: &TraceState, is: &TraceState, differences: &mut Vec<Diffe
     counts("records that wait", &was.pending, &is.pending);
     counts("executed table", &was.executed, &is.executed);
     counts("queries that wait", &was.waiting, &is.waiting);
-    compare("timestamp table", &was.table, &is.table, differences);
-    compare("receipts owed", &was.owed, &is.owed, differences);
+    compare("timestamp table", &was.known_by_peer, &is.known_by_peer, differences);
+    compare("pending acknowledgements", &was.pending_acks, &is.pending_acks, differences);
     compare("updates since the last batch", &was.unsent, &is.unsent, differences);
     compare("the queries that wait (a digest)", &was.queries, &is.queries, differences);
     if differences.is_empty() {

@@ -3,7 +3,7 @@
 use chinwag::{
     Group, Service,
     runtime::{
-        REPLICAS_MAX, TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceStep, UPDATABLE_MAX,
+        REPLICAS_MAX, TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceStep, WRITABLE_MAX,
         trace_file_name,
     },
     services::Counter,
@@ -116,7 +116,7 @@ impl<S: Service> Trace<S> {
             let problem = "there is no trace; `chinwag cluster --record DIR` makes one";
             return Err(TraceError { place: "trace".into(), problem: problem.into() });
         };
-        let of_cluster = |h: &TraceHeader| (h.cluster, h.service.clone(), h.updatable, h.replicas);
+        let of_cluster = |h: &TraceHeader| (h.cluster, h.service.clone(), h.writable, h.replicas);
         for boot in &self.boots {
             let wrong = |problem: &str| Err(TraceError::at(&boot.file, 1, problem));
             if of_cluster(&boot.header) != of_cluster(&first.header) {
@@ -178,19 +178,19 @@ impl<S: Service> Boot<S> {
     }
 
     fn validate(&self) -> Result<(), TraceError> {
-        let TraceHeader { format, updatable, replicas, node, partners, .. } = &self.header;
+        let TraceHeader { format, writable, replicas, node, partners, .. } = &self.header;
         let wrong = |problem: String| Err(TraceError::at(&self.file, 1, problem));
         if format != TRACE_FORMAT {
             return wrong(format!("its format is {format:?}; this program reads {TRACE_FORMAT:?}"));
         }
-        let sizes = (1..=UPDATABLE_MAX.min((*replicas).into())).contains(&(*updatable).into())
+        let sizes = (1..=WRITABLE_MAX.min((*replicas).into())).contains(&(*writable).into())
             && usize::from(*replicas) <= REPLICAS_MAX
             && node < replicas
             && partners.iter().all(|peer| peer.0 < *replicas && peer.0 != *node);
         if !sizes {
             return wrong("there is no such replica in such a cluster".into());
         }
-        let entries = usize::from(*updatable);
+        let entries = usize::from(*writable);
         let mut commit = 0;
         for (seq, step) in (0..).zip(&self.steps) {
             let line = seq as usize + 2;

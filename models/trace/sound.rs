@@ -26,7 +26,7 @@ pub fn bytes_of<S: Service>(
 
 /// Checks the conditions that the codec requires of a message.
 fn is_in_shape<S: Service>(group: Group, message: &Message<S>) -> bool {
-    let fits = |ts: &Timestamp| ts.len() == usize::from(group.updatable);
+    let fits = |ts: &Timestamp| ts.len() == usize::from(group.writable);
     let update_fits = |update: &Update<S>| fits(&update.prev);
     match message {
         Message::Update(update) => update_fits(update),
@@ -35,7 +35,7 @@ fn is_in_shape<S: Service>(group: Group, message: &Message<S>) -> bool {
             fits(&gossip.ts)
                 && gossip.table.iter().all(fits)
                 && gossip.log.iter().all(|r| {
-                    (group.is_updatable(r.origin) || r.origin == ReplicaId::SEQUENCER)
+                    (group.is_writable(r.origin) || r.origin == ReplicaId::SEQUENCER)
                         && fits(&r.ts)
                         && update_fits(&r.update)
                 })

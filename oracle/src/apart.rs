@@ -2,10 +2,10 @@
 //! under which a new replica asks for a copy.
 
 use crate::{
-    alpha::{Names, replay},
     error::Mismatch,
     oracle::{Oracle, same, same_replica},
-    plain::{self, Gossip},
+    reference::{self, Gossip},
+    renaming::{Names, replay},
     value::Mirror,
 };
 use chinwag::{
@@ -30,7 +30,7 @@ impl Oracle {
         let before = names.replica(me, &checkpoint, &[]).encode();
         let arguments = vec![self.params(manager.group), before, changes.encode()];
         let proved = self.program.call(self.replay_journal, arguments, self.depth_max)?;
-        let mut proved = plain::Replica::decode(&proved)?;
+        let mut proved = reference::Replica::decode(&proved)?;
 
         let mut recovered = checkpoint;
         let value = recovered.value().clone();
@@ -59,7 +59,7 @@ impl Oracle {
         let (from, to) = (0, 1);
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
-        let nothing = Replica::empty(group.updatable.into());
+        let nothing = Replica::empty(group.writable.into());
         let names = Names::of(&nothing, std::iter::empty(), [&input]);
         let sizes = pieces.iter().map(|piece| piece.log.len() as u64);
         let sizes: Vec<_> = sizes.take(pieces.len().saturating_sub(1)).collect();

@@ -1,25 +1,25 @@
 //! Runs the functions that Coq proved (`proofs/extracted/core.json`), and compares the replica of
 //! [`chinwag`] with them.
 //!
-//! One step at a time: `alpha(rust_step(state, input)) = proved_step(alpha(state), input)`, where `alpha`
-//! translates states and messages. The messages and journal entries of the step are compared as well. This
-//! relies on this crate, Coq's extraction, and the statement of the theorem (`proofs/README.md`).
+//! One step at a time: `renaming(rust_step(state, input)) = proved_step(renaming(state), input)`, where
+//! `renaming` translates states and messages. The messages and journal entries of the step are compared as
+//! well. This relies on this crate, Coq's extraction, and the statement of the theorem (`proofs/README.md`).
 //!
 //! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
 //! The client is not compared either.
 
-mod alpha;
 mod apart;
 mod error;
 mod eval;
 mod guard;
 mod oracle;
 mod ordered;
-mod plain;
-mod plain_ordered;
 mod program;
 mod recorded;
+mod reference;
+mod reference_ordered;
 mod registers;
+mod renaming;
 mod trace;
 mod value;
 

@@ -1,11 +1,11 @@
 //! Compares a step of a Rust replica with the proved step.
 
 use crate::{
-    alpha::{self, APPLY, Names, replay, ts},
     error::{Error, Mismatch},
     eval::DEPTH_MAX,
-    plain::{self, Change, Id, Manager, Out, Record, Ts, Work},
     program::{Program, Term},
+    reference::{self, Change, Id, Manager, Out, Record, Ts, Work},
+    renaming::{self, APPLY, Names, replay, ts},
     value::{Closure, Mirror, Tag, TermId, Value},
 };
 use chinwag::{
@@ -138,7 +138,7 @@ impl Oracle {
     ) -> Result<ManagerState<S>, Mismatch> {
         let names = Names::of(&saved, std::iter::empty(), None);
         let before = names.replica(of.unwrap_or(manager.id).0.into(), &saved, table).encode();
-        let mut arguments = vec![self.params(manager.group), alpha::config(manager).encode()];
+        let mut arguments = vec![self.params(manager.group), renaming::config(manager).encode()];
         let function = match of {
             Some(_) => {
                 arguments.push(u64::from(manager.id.0).encode());
@@ -217,7 +217,7 @@ impl Oracle {
         };
         let state = names.manager(me, before).encode();
         let mut arguments =
-            vec![self.params(manager.group), alpha::config(manager).encode(), state];
+            vec![self.params(manager.group), renaming::config(manager).encode(), state];
         arguments.extend(rest);
         Some((function, arguments))
     }
@@ -227,11 +227,11 @@ impl Oracle {
         let noting = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
-        let updatable = u64::from(group.updatable).encode();
-        let read_only = u64::from(group.replicas - group.updatable).encode();
+        let writable = u64::from(group.writable).encode();
+        let read_only = u64::from(group.replicas - group.writable).encode();
         let nothing = Vec::<u64>::new().encode();
         let (apply, also) = (noting(self.apply), noting(self.also));
-        Value::made(Tag::PARAMS, [updatable, read_only, apply, also, nothing])
+        Value::made(Tag::PARAMS, [writable, read_only, apply, also, nothing])
     }
 }
 
@@ -351,7 +351,7 @@ pub(crate) fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch
     same("unsent updates", &rust.unsent, &proved.unsent)
 }
 
-pub(crate) fn same_replica(a: &plain::Replica, b: &plain::Replica) -> Result<(), Mismatch> {
+pub(crate) fn same_replica(a: &reference::Replica, b: &reference::Replica) -> Result<(), Mismatch> {
     same("number of the manager", &a.me, &b.me)?;
     same("replica timestamp", &a.replica_ts, &b.replica_ts)?;
     same("value timestamp", &a.value_ts, &b.value_ts)?;

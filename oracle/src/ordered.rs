@@ -1,13 +1,13 @@
 //! Compares a step of a Rust replica that orders updates with the proved step.
 
 use crate::{
-    alpha::{self, Names, replay, ts},
     error::{Error, Mismatch},
     oracle::{Oracle, Step, same, same_state},
-    plain::{Manager, Record, Ts},
-    plain_ordered::{
+    reference::{Manager, Record, Ts},
+    reference_ordered::{
         Ballot, Given, Note, OrderedWork, Orderer, Promise, Proposal, Role, Seat, View, Wanted,
     },
+    renaming::{self, Names, replay, ts},
     value::{Mirror, Value},
 };
 use chinwag::{
@@ -107,9 +107,9 @@ impl Oracle {
         given: &Given,
     ) -> Result<OrderedWork, Error> {
         // In Coq, the entry of ordered updates is the place of a replica that does not exist.
-        let entry = u64::from(manager.group.updatable);
-        let params = self.params(Group::of(manager.group.updatable + 1));
-        let mut config = alpha::config(manager);
+        let entry = u64::from(manager.group.writable);
+        let params = self.params(Group::of(manager.group.writable + 1));
+        let mut config = renaming::config(manager);
         config.absent.push(entry);
         let decide = decide(Rc::clone(names), manager.group, value.clone());
         let batch = (manager.limits.ordered_batch as u64).encode();

@@ -1,10 +1,10 @@
 //! The register map for which the law of services was proved, for comparisons with the Rust one.
 
 use crate::{
-    alpha::ts,
     error::Error,
     oracle::Oracle,
-    plain::{Id, Ts},
+    reference::{Id, Ts},
+    renaming::ts,
     value::{Mirror, Tag, Value},
 };
 use chinwag::{AppliedUpdate, FrontEndId, RequestId, Serial, Timestamp, services::StoreOp};
@@ -12,7 +12,7 @@ use chinwag::{AppliedUpdate, FrontEndId, RequestId, Serial, Timestamp, services:
 /// A value of the proved map. It is empty at first.
 pub struct Registers<'a> {
     oracle: &'a Oracle,
-    updatable: u64,
+    writable: u64,
     value: Value,
 }
 
@@ -51,9 +51,9 @@ impl Mirror for Plain {
 }
 
 impl<'a> Registers<'a> {
-    /// Creates an empty map for a cluster with this many updatable replicas.
-    pub fn new(oracle: &'a Oracle, updatable: usize) -> Registers<'a> {
-        Registers { oracle, updatable: updatable as u64, value: Vec::<Plain>::new().encode() }
+    /// Creates an empty map for a cluster with this many writable replicas.
+    pub fn new(oracle: &'a Oracle, writable: usize) -> Registers<'a> {
+        Registers { oracle, writable: writable as u64, value: Vec::<Plain>::new().encode() }
     }
 
     /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
@@ -82,7 +82,7 @@ impl<'a> Registers<'a> {
         let program = &self.oracle.program;
         let function = match first {
             true => {
-                arguments.insert(0, self.updatable.encode());
+                arguments.insert(0, self.writable.encode());
                 program.find("put_or_delete")?
             }
             false => program.find("stamp_again")?,

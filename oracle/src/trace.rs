@@ -6,10 +6,10 @@
 //! the end is as good as the real one.
 
 use crate::{
-    alpha::{self, Names, replay, ts},
     error::Error,
     oracle::Oracle,
-    plain::{Id, Out, Work},
+    reference::{Id, Out, Work},
+    renaming::{self, Names, replay, ts},
     value::{Mirror, Tag, Value},
 };
 use chinwag::{
@@ -142,7 +142,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
                 _ => None,
             })
         };
-        let nothing = Replica::empty(group.updatable.into());
+        let nothing = Replica::empty(group.writable.into());
         let names = Names::of(&nothing, std::iter::empty(), inputs());
         let queries = inputs().filter_map(|input| match input {
             Input::Message(_, Message::Query { id, query, .. }) => Some((*id, query)),
@@ -166,7 +166,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         for update in issued.values() {
             let request = checker.names.request(update).encode();
             let input = Value::made(Tag::ISSUED, [request]);
-            let config = alpha::config(&ReplicaManager::new(chinwag::ReplicaId(0), group));
+            let config = renaming::config(&ReplicaManager::new(chinwag::ReplicaId(0), group));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =
@@ -215,7 +215,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         let [replica_ts, value_ts, discarded] = &event.after;
         let fields = [
             u64::from(me).encode(),
-            alpha::config(manager).encode(),
+            renaming::config(manager).encode(),
             input,
             outs.encode(),
             journal.collect::<Vec<_>>().encode(),

@@ -81,14 +81,14 @@ fn first_counts() -> BoxedStrategy<u64> {
     .boxed()
 }
 
-/// Clusters of up to seven updatable replicas and two read-only ones.
+/// Clusters of up to seven writable replicas and two read-only ones.
 fn clusters() -> BoxedStrategy<Setting> {
     let group = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
     let setting = (group, ways, first_counts()).prop_map(|(group, ways, first)| {
-        let (updatable, read_only, clients, copies) = group;
+        let (writable, read_only, clients, copies) = group;
         let (batch, pulls, ring, relays) = ways;
-        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays, first }
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
     });
     setting.boxed()
 }
@@ -97,9 +97,9 @@ fn clusters() -> BoxedStrategy<Setting> {
 /// with an update that it depends on.
 fn three() -> BoxedStrategy<Setting> {
     let setting = |(batch, pulls, first)| {
-        let (updatable, read_only, clients, copies) = (3, 0, 3, 1);
+        let (writable, read_only, clients, copies) = (3, 0, 3, 1);
         let (ring, relays) = (false, false);
-        Setting { updatable, read_only, clients, copies, batch, pulls, ring, relays, first }
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
     };
     (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
 }

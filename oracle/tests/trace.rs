@@ -16,11 +16,11 @@ fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Records a run of three updatable replicas, a read-only one and two clients, with lost, repeated and
+/// Records a run of three writable replicas, a read-only one and two clients, with lost, repeated and
 /// fragmented messages and crashes.
 fn recorded(oracle: &Oracle) -> Trace {
     let setting = Setting {
-        updatable: 3,
+        writable: 3,
         read_only: 1,
         clients: 2,
         copies: 2,

@@ -56,8 +56,8 @@ fn config() -> Config {
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
-        updatable: None,
-        keys: None,
+        writable_replicas: None,
+        key_file: None,
         replica: None,
         client: ClientConfig { retry_after_ms: 200, ..ClientConfig::default() },
     }
@@ -73,12 +73,12 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         gossip_batch: 4,
         log_records_max: None,
         record: None,
-        http: None,
+        http_listen: None,
         api: None,
         api_tokens: None,
         api_certificate: None,
         api_private_key: None,
-        unknown_past: Default::default(),
+        missing_dependencies: Default::default(),
         durability: Default::default(),
     };
     let identity = config.identity::<Store>(ReplicaId(id));

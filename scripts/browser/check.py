@@ -236,9 +236,9 @@ def record(chinwag, directory, trace):
                                stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     try:
         config = json.loads(process.stdout.readline())["config"]
-        subprocess.run([chinwag, "update", "--config", config, "--at", "0", "add", "5"], check=True,
+        subprocess.run([chinwag, "update", "--config", config, "--replica", "0", "add", "5"], check=True,
                        stdout=subprocess.DEVNULL)
-        subprocess.run([chinwag, "query", "--config", config, "--at", "1"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([chinwag, "query", "--config", config, "--replica", "1"], check=True, stdout=subprocess.DEVNULL)
     finally:
         process.terminate()
         process.wait()

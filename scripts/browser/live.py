@@ -47,7 +47,7 @@ class Cluster:
     def start(self, replica):
         """Starts one again that was killed."""
         config = os.path.join(self.directory, f"rm{replica}.toml")
-        process = subprocess.Popen([self.program, "replica", "--config", config], stderr=subprocess.DEVNULL)
+        process = subprocess.Popen([self.program, "serve", "--config", config], stderr=subprocess.DEVNULL)
         self.again.append(process)
         self.pids[replica] = process.pid
 
@@ -55,7 +55,7 @@ class Cluster:
         """A command of a session, begun."""
         return subprocess.Popen(
             [self.program, word, "--config", os.path.join(self.directory, "cluster.toml"),
-             "--session", os.path.join(self.directory, of), "--timeout-ms", "60000", "--at", str(at), *words],
+             "--session", os.path.join(self.directory, of), "--timeout-ms", "60000", "--replica", str(at), *words],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
 
     def add(self, at, element, of="ann"):

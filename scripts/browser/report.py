@@ -36,7 +36,7 @@ def fits(page, name, pictures):
 
 def a_violation_is_shown_with_how_it_comes_about(page, program, pictures):
     with tempfile.TemporaryDirectory() as directory:
-        page.open(run(program, directory, 1, "--only", MODEL, "--mutant", BUG))
+        page.open(run(program, directory, 1, "--model", MODEL, "--mutant", BUG))
         page.wait("document.querySelector('.verdict.bad h2')?.innerText.includes('FOUND')")
         text = page.evaluate("document.body.innerText")
         for words in [BUG, "The protocol contains the seeded bug", "VIOLATED: read your writes (4 steps)"]:

@@ -9,8 +9,8 @@ use crate::{
     network::{Network, Place},
     node::{Common, INBOX_MAX, Node, Suspect},
     outcome::{Counts, End},
+    plan::{Plan, Setting},
     random::Random,
-    scenario::{Scenario, Setting},
     slips::{DiskSlip, HostSlip, Slip},
 };
 use chinwag::{
@@ -38,11 +38,11 @@ enum Event {
     Step(ReplicaId),
     /// A replica starts again.
     Start(ReplicaId),
-    /// The fault with this index in the scenario begins.
+    /// The fault with this index in the plan begins.
     Fault(usize),
     /// A fault ends.
     Over(ReplicaId, Kind),
-    /// A client performs the errand with this index in the scenario.
+    /// A client performs the errand with this index in the plan.
     Errand(usize),
     /// A process restarts with the configuration that contains the replacement.
     Changed(replacing::Starts),
@@ -53,7 +53,7 @@ enum Event {
 /// The state of a run.
 pub struct Cluster<J: Judge> {
     /// The description of the run.
-    pub scenario: Scenario,
+    pub plan: Plan,
     /// The settings of all hosts.
     pub common: Common,
     /// Microseconds since the start.
@@ -67,7 +67,7 @@ pub struct Cluster<J: Judge> {
     callers: Vec<J::Caller>,
     clients: Vec<clients::Seat>,
     vanished: Vec<bool>,
-    /// Clients outside of the scenario, by address, and the datagrams that they have not taken yet.
+    /// Clients outside of the plan, by address, and the datagrams that they have not taken yet.
     pub guests: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
     /// Whether a test has exchanged a disk itself. It then also judges which replicas stop.
     has_foreign_disk: bool,
@@ -87,28 +87,22 @@ pub struct Cluster<J: Judge> {
 
 impl<J: Judge> Cluster<J> {
     /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
-    pub fn new(
-        scenario: &Scenario,
-        slip: Option<Slip>,
-        tells: bool,
-        record: Option<&Path>,
-    ) -> Self {
-        let Setting { replicas, updatable, acknowledged_by, batch, clients, fragment, .. } =
-            scenario.set;
-        let group = Group::of(updatable as u16).and_read_only((replicas - updatable) as u16);
-        let durability = match scenario.level {
+    pub fn new(plan: &Plan, slip: Option<Slip>, tells: bool, record: Option<&Path>) -> Self {
+        let Setting { replicas, writable, ack_replicas, batch, clients, fragment, .. } = plan.set;
+        let group = Group::of(writable as u16).and_read_only((replicas - writable) as u16);
+        let durability = match plan.level {
             Level::Fsync => Durability::Fsync,
             Level::Interval => Durability::Interval(Duration::from_millis(50)),
-            Level::Memory => Durability::Memory,
+            Level::Os => Durability::Os,
         };
-        let (acknowledged_by, batch, fragment) =
-            (acknowledged_by as u16, batch as u32, fragment as usize);
-        let replaced = scenario.replaced();
-        let common = Common { group, replaced, durability, acknowledged_by, batch, fragment, slip };
-        let judge = J::new(scenario, &common);
+        let (ack_replicas, batch, fragment) =
+            (ack_replicas as u16, batch as u32, fragment as usize);
+        let replaced = plan.replaced();
+        let common = Common { group, replaced, durability, ack_replicas, batch, fragment, slip };
+        let judge = J::new(plan, &common);
         let clients: Vec<_> = (0..clients as u16).map(clients::Seat::new).collect();
         let caller = |(number, seat): (u16, &clients::Seat)| {
-            judge.caller(number, Driver::new(seat.setup(scenario, &common), &common))
+            judge.caller(number, Driver::new(seat.setup(plan, &common), &common))
         };
         let places = common.group(true).places();
         let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
@@ -118,20 +112,20 @@ impl<J: Judge> Cluster<J> {
             queue: BTreeMap::new(),
             next: 0,
             nodes: nodes.collect(),
-            network: Network::new(scenario.seed, scenario.set),
+            network: Network::new(plan.seed, plan.set),
             callers: (0..).zip(&clients).map(caller).collect(),
             vanished: vec![false; clients.len()],
             clients,
             guests: BTreeMap::new(),
             has_foreign_disk: false,
             judge,
-            dice: Random::of(&[scenario.seed, 0xd15c]),
+            dice: Random::of(&[plan.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,
             counts: Counts::default(),
             under_way: 0,
             end: None,
             story: tells.then(Vec::new),
-            scenario: scenario.clone(),
+            plan: plan.clone(),
         };
         cluster.begin();
         cluster
@@ -153,9 +147,9 @@ impl<J: Judge> Cluster<J> {
             let disk = SimDisk { slip, ..SimDisk::default() };
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }
-        let times = self.scenario.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
+        let times = self.plan.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
         times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Fault(i)));
-        let times = self.scenario.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
+        let times = self.plan.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
         times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Errand(i)));
     }
 
@@ -184,7 +178,7 @@ impl<J: Judge> Cluster<J> {
             Event::Datagram { to, from, bytes } => self.arrive(to, from, bytes),
             Event::Step(id) => self.step(id),
             Event::Start(id) => self.restart(id),
-            Event::Fault(number) => self.fault(self.scenario.faults[number]),
+            Event::Fault(number) => self.fault(self.plan.faults[number]),
             Event::Over(id, kind) => self.over(id, kind),
             Event::Errand(number) => self.errand(number),
             Event::Changed(who) => self.changed(who),
@@ -212,7 +206,7 @@ impl<J: Judge> Cluster<J> {
         self.end.get_or_insert(End::Broken(what));
     }
 
-    /// Replicas come first, then the clients of the scenario, then one place for all guests.
+    /// Replicas come first, then the clients of the plan, then one place for all guests.
     fn place(&self, address: SocketAddr) -> Option<Place> {
         let nodes = self.nodes.iter().map(|node| node_address(node.id));
         let mut all = nodes.chain(self.clients.iter().map(|seat| seat.address));
@@ -220,7 +214,7 @@ impl<J: Judge> Cluster<J> {
         all.position(|one| one == address).map(|place| place as Place).or_else(guests)
     }
 
-    /// The number of replicas and of clients of the scenario.
+    /// The number of replicas and of clients of the plan.
     fn everyone(&self) -> Place {
         (self.nodes.len() + self.clients.len()) as Place
     }

@@ -1,11 +1,11 @@
-//! Draws a scenario from a seed. Each seed draws first which kinds of faults there are at all, so that some
+//! Draws a plan from a seed. Each seed draws first which kinds of faults there are at all, so that some
 //! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
 
-pub use crate::scenario::{BANK, INTEREST};
+pub use crate::plan::{BANK, INTEREST};
 use crate::{
     fault::{Fault, KINDS, Kind, LATER},
+    plan::{CLIENTS_MAX, Errand, Plan, REPLICAS_MAX, Setting, Task},
     random::Random,
-    scenario::{CLIENTS_MAX, Errand, REPLICAS_MAX, Scenario, Setting, Task},
     users,
 };
 use chinwag::runtime::Level;
@@ -17,47 +17,47 @@ const SMALL_MS: u64 = 12_000;
 /// Duration of faults and requests in a run of thousands of updates.
 const LARGE_MS: u64 = 60_000;
 
-impl Scenario {
-    /// Returns the scenario of this seed, with thousands of updates or with a few.
+impl Plan {
+    /// Returns the plan of this seed, with thousands of updates or with a few.
     pub fn of_seed(seed: u64, large: bool) -> Self {
-        scenario(seed, large)
+        plan(seed, large)
     }
 }
 
-/// Returns the scenario of a seed.
-pub fn scenario(seed: u64, large: bool) -> Scenario {
+/// Returns the plan of a seed.
+pub fn plan(seed: u64, large: bool) -> Plan {
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
     of_service(seed, large, is_bank)
 }
 
-/// Returns a scenario with ordered updates, in which leaders lose power during and between their votes.
-pub fn with_crashing_leaders(seed: u64, large: bool) -> Scenario {
-    let mut scenario = of_service(seed, large, true);
+/// Returns a plan with ordered updates, in which leaders lose power during and between their votes.
+pub fn with_crashing_leaders(seed: u64, large: bool) -> Plan {
+    let mut plan = of_service(seed, large, true);
     let mut random = Random::of(&[seed, 0x1ead]);
-    let Scenario { errands, faults, set, serves, .. } = &mut scenario;
+    let Plan { errands, faults, set, serves, .. } = &mut plan;
     for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
         let at_ms = random.one(errands).at_ms + random.between(1, 6 * set.delay_ms);
         let (much, for_ms) = (random.below(5), random.one(&[10, 300, 1_000, 3_000]));
         faults.push(Fault { at_ms, kind: Kind::CrashLeader, who: 0, much, for_ms });
     }
     faults.sort_by_key(|fault| fault.at_ms);
-    scenario
+    plan
 }
 
-fn of_service(seed: u64, large: bool, is_bank: bool) -> Scenario {
+fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
     let read_only = if random.chance(300) { random.below(replicas) } else { 0 };
-    let updatable = replicas - read_only;
+    let writable = replicas - read_only;
     let clients = random.between(1, if large { u64::from(CLIENTS_MAX) } else { 5 });
     let set = Setting {
         replicas,
-        updatable,
+        writable,
         clients,
         copies: if random.chance(300) { random.between(1, 3) } else { 1 },
         batch: random.one(&[0, 0, 0, 1, 4]),
-        acknowledged_by: if random.chance(150) { random.between(1, updatable) } else { 1 },
+        ack_replicas: if random.chance(150) { random.between(1, writable) } else { 1 },
         calm_ms: length,
         loss: random.one(&[0, 0, 20, 100, 300, 500]),
         twice: random.one(&[0, 0, 50, 300]),
@@ -73,7 +73,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Scenario {
         [Serves::Transcript, Serves::Counter, Serves::Set, Serves::Registers, Serves::Board];
     let level = match random.below(10) {
         0 => Level::Interval,
-        1 => Level::Memory,
+        1 => Level::Os,
         _ => Level::Fsync,
     };
     let serves = match is_bank {
@@ -100,23 +100,23 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Scenario {
         faults.retain(|fault| fault.kind != Kind::Sever);
     }
     faults.sort_by_key(|fault| fault.at_ms);
-    Scenario { seed, set, serves, level, errands, faults }
+    Plan { seed, set, serves, level, errands, faults }
 }
 
 /// In some runs, a datagram carries few records. So even a few updates need several fragments, and these can
 /// overtake each other. Requests are also sent to several replicas. These choices have their own random
-/// numbers, so that the rest of a seed's scenario does not change.
+/// numbers, so that the rest of a seed's plan does not change.
 fn in_pieces(seed: u64, set: Setting) -> Setting {
     let mut random = Random::of(&[seed, set.large, 0xf1ec]);
     if !random.chance(150) {
         return set;
     }
     let replicas = random.one(&[3, 3, 3, 4, 5]);
-    let (updatable, acknowledged_by) = (replicas, 1);
+    let (writable, ack_replicas) = (replicas, 1);
     let fragment = random.one(&[1, 1, 1, 2, 3]);
     let (copies, loss) = (random.between(2, 3), random.one(&[100, 300, 500]));
     let (stray, delay_ms) = (random.one(&[20, 200]), random.one(&[5, 20, 100]));
-    let several = Setting { replicas, updatable, acknowledged_by, ..set };
+    let several = Setting { replicas, writable, ack_replicas, ..set };
     Setting { fragment, copies, loss, stray, delay_ms, ..several }
 }
 
@@ -179,19 +179,19 @@ fn faults(random: &mut Random, set: &Setting, level: Level, length: u64) -> Vec<
 
 /// Links that are severed permanently. A line through all writable replicas remains, and a link from there to
 /// each read-only replica, because read-only replicas forward nothing. They have their own random numbers, so
-/// that the rest of a seed's scenario does not change.
+/// that the rest of a seed's plan does not change.
 fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x5e7e]);
     // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
-    if set.replicas < 3 || set.acknowledged_by > 1 || !random.chance(150) {
+    if set.replicas < 3 || set.ack_replicas > 1 || !random.chance(150) {
         return Vec::new();
     }
-    let mut line: Vec<_> = (0..set.updatable).collect();
+    let mut line: Vec<_> = (0..set.writable).collect();
     for last in (1..line.len()).rev() {
         line.swap(last, random.below(last as u64 + 1) as usize);
     }
     let mut stay: Vec<_> = line.windows(2).map(|pair| [pair[0], pair[1]]).collect();
-    stay.extend((set.updatable..set.replicas).map(|last| [random.below(set.updatable), last]));
+    stay.extend((set.writable..set.replicas).map(|last| [random.below(set.writable), last]));
     let mut faults = Vec::new();
     for (who, much) in (0..set.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
         let goes = !stay.contains(&[who, much]) && !stay.contains(&[much, who]);
@@ -204,7 +204,7 @@ fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
 }
 
 /// Draws the kinds of [`LATER`] except replacements, each in a quarter of the runs. They have their own
-/// random numbers, so that the rest of a seed's scenario does not change.
+/// random numbers, so that the rest of a seed's plan does not change.
 fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x1a7e]);
     let (length, mut faults) = (set.calm_ms, Vec::new());
@@ -240,7 +240,7 @@ fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
 
 /// In a quarter of the suitable runs, a replica is replaced, and further faults affect the new replica and
 /// the others meanwhile. In some runs, clients continue their sessions in other processes. All this has its
-/// own random numbers, so that the rest of a seed's scenario does not change.
+/// own random numbers, so that the rest of a seed's plan does not change.
 fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x4e91]);
     let mut faults = Vec::new();
@@ -250,7 +250,7 @@ fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
             faults.push(Fault { at_ms, kind: Kind::Renew, who, much: 0, for_ms: 0 });
         }
     }
-    let may = set.replicas > 1 && set.updatable == set.replicas && set.large == 0;
+    let may = set.replicas > 1 && set.writable == set.replicas && set.large == 0;
     if !may || !random.chance(250) {
         return faults;
     }

@@ -102,7 +102,7 @@ pub const KINDS: &[(Kind, &str)] = &[
 ];
 
 impl Kind {
-    /// Returns the name in scenarios and reports.
+    /// Returns the name in plans and reports.
     pub fn name(self) -> &'static str {
         KINDS.iter().find(|(kind, _)| *kind == self).expect("all kinds are there").1
     }

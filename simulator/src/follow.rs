@@ -19,7 +19,7 @@ use chinwag_models::{
     party::Sent,
     scenario::{
         Follower,
-        beside::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
+        follower::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
     },
 };
 use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
@@ -57,7 +57,7 @@ impl Follower for &mut Followers {
             gossip_every: GOSSIP_EVERY,
             grace: Duration::ZERO,
             durability: common.durability,
-            acknowledged_by: common.acknowledged_by,
+            ack_replicas: common.ack_replicas,
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -72,7 +72,7 @@ impl Follower for &mut Followers {
         sends: &[Sent],
         state: &ManagerState<Application>,
     ) -> Result<(), String> {
-        beside::step(*self, id, input, sends, state)
+        follower::step(*self, id, input, sends, state)
     }
 
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
@@ -81,7 +81,7 @@ impl Follower for &mut Followers {
         let (left, config) =
             (host.storage_mut().file.disk().lose_power(1, || false), config.clone());
         self.hosts[id.index()].host = self.open(&config, left, None)?;
-        beside::compare(*self, id, state)
+        follower::compare(*self, id, state)
     }
 
     /// Saves a copy of the synced data.
@@ -95,11 +95,11 @@ impl Follower for &mut Followers {
         let Member { config, backup, .. } = &self.hosts[id.index()];
         let (config, copy) = (HostConfig { grace: GRACE, ..config.clone() }, backup.clone());
         self.hosts[id.index()].host = self.open(&config, copy, None)?;
-        beside::compare(*self, id, state)
+        follower::compare(*self, id, state)
     }
 
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String> {
-        beside::lost(*self, id, input)
+        follower::lost(*self, id, input)
     }
 }
 
@@ -183,5 +183,5 @@ fn common(node: &ReplicaManager) -> Common {
     let (group, batch) = (node.group, node.batch);
     let durability = Durability::Fsync;
     let replaced = None;
-    Common { group, replaced, durability, acknowledged_by: 1, batch, fragment: 0, slip: None }
+    Common { group, replaced, durability, ack_replicas: 1, batch, fragment: 0, slip: None }
 }

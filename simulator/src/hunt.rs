@@ -1,9 +1,9 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
-    outcome::{End, Outcome},
+    outcome::{End, RunResult},
+    plan::Plan,
     run::run,
-    scenario::Scenario,
     slips::Slip,
 };
 use chinwag_models::shard::Shard;
@@ -44,11 +44,11 @@ pub struct Sum {
 
 impl Sum {
     /// Adds the outcome of a run.
-    pub fn add(&mut self, seed: u64, scenario: &Scenario, outcome: &Outcome) {
+    pub fn add(&mut self, seed: u64, plan: &Plan, outcome: &RunResult) {
         self.runs += 1;
         self.virtual_ms += outcome.virtual_ms;
         self.looks += outcome.looks;
-        self.updates += scenario.updates() as u64;
+        self.updates += plan.updates() as u64;
         self.healed_ms_max = self.healed_ms_max.max(outcome.healed_ms.unwrap_or(0));
         match &outcome.end {
             End::Sound => {}
@@ -62,7 +62,7 @@ impl Sum {
     }
 }
 
-fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
+fn happened(outcome: &RunResult) -> Vec<(String, u64)> {
     let (weather, counts) = (&outcome.weather, &outcome.counts);
     let mut all = vec![
         ("datagrams sent", weather.sent),
@@ -100,7 +100,7 @@ fn happened(outcome: &Outcome) -> Vec<(String, u64)> {
 /// the result does not depend on the threads and their order.
 pub fn seeds(
     (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
-    draw: impl Fn(u64) -> Scenario + Sync,
+    draw: impl Fn(u64) -> Plan + Sync,
     (slip, threads): (Option<Slip>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
@@ -127,12 +127,12 @@ pub fn seeds(
                         lock(&sum).not_run += 1;
                         continue;
                     }
-                    let scenario = draw(seed);
-                    let outcome = run(&scenario, slip, false);
+                    let plan = draw(seed);
+                    let outcome = run(&plan, slip, false);
                     if stops_at_first && matches!(outcome.end, End::Broken(_)) {
                         over.store(true, Ordering::Relaxed);
                     }
-                    lock(&sum).add(seed, &scenario, &outcome);
+                    lock(&sum).add(seed, &plan, &outcome);
                 }
             });
         }
@@ -165,7 +165,7 @@ pub struct Hunted {
 pub fn hunt(
     (name, slip, equivalent): (&'static str, Slip, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
-    draw: impl Fn(u64) -> Scenario,
+    draw: impl Fn(u64) -> Plan,
 ) -> Hunted {
     let mut hunted = Hunted { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {

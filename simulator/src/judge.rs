@@ -1,10 +1,10 @@
-//! The interface of the judges: `few` checks every property with the model checker's view, and `many` checks
-//! sums.
+//! The interface of the judges: `exact` checks every property with the model checker's view, and `by_sums`
+//! checks sums.
 
 use crate::{
     driver::Driver,
     node::{Common, Notes},
-    scenario::{Scenario, Task},
+    plan::{Plan, Task},
 };
 use chinwag::{Change, FrontEndId, ManagerState, ReplicaId, Service, runtime::ClientSetup};
 use std::time::Duration;
@@ -86,7 +86,7 @@ pub trait Judge {
     type Caller: Caller<Self::Service>;
 
     /// Creates a judge before the first event.
-    fn new(scenario: &Scenario, common: &Common) -> Self;
+    fn new(plan: &Plan, common: &Common) -> Self;
 
     /// Creates this client before its first request.
     fn caller(&self, client: u16, driver: Driver<Self::Service>) -> Self::Caller;

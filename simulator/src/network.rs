@@ -1,7 +1,7 @@
 //! The fate of a datagram in flight. Each link has its own random numbers, which depend on the number of its
 //! datagrams.
 
-use crate::{random::Random, scenario::Setting};
+use crate::{plan::Setting, random::Random};
 use chinwag::{
     Service,
     runtime::{Codec, DATAGRAM_BYTES_MAX},

@@ -75,7 +75,7 @@ pub struct Common {
     /// The durability of acknowledged updates.
     pub durability: Durability,
     /// The number of replicas that must hold an update before its client gets the reply.
-    pub acknowledged_by: u16,
+    pub ack_replicas: u16,
     /// Gossip is also sent after this many updates.
     pub batch: u32,
     /// The largest number of records in a datagram of gossip. If zero, as many as fit.
@@ -113,7 +113,7 @@ impl Common {
 
     fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {
         let mut node = ReplicaManager::new(id, self.group(after));
-        node.batch = if self.acknowledged_by > 1 { 1 } else { self.batch };
+        node.batch = if self.ack_replicas > 1 { 1 } else { self.batch };
         if let Some(Slip::Rules(mutant)) = self.slip {
             node = node.with_rules(mutant.rules);
         }
@@ -130,7 +130,7 @@ impl Common {
             gossip_every: Duration::from_millis(100),
             grace: if alone || careless { Duration::ZERO } else { START_GRACE },
             durability: self.durability,
-            acknowledged_by: self.acknowledged_by,
+            ack_replicas: self.ack_replicas,
         }
     }
 }

@@ -51,7 +51,7 @@ pub struct Counts {
 
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct RunResult {
     /// How it ended.
     pub end: End,
     /// A hash of all events.

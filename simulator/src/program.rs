@@ -3,7 +3,7 @@
 //! The program only passes its options on. `simulate --help` lists the exit codes.
 
 use crate::{
-    End, Outcome, SCENARIO_BEGINS, Scenario, draw,
+    End, PLAN_BEGINS, Plan, RunResult, draw,
     hunt::{self, Hunted, Sum},
     recorded, run, shrink,
     slips::{self, Slip},
@@ -30,10 +30,10 @@ const AFTER: &str = "Examples:
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
   simulate --seeds 20 --large            runs of thousands of updates
   simulate --seed 7 --record DIR         record one run for `check explore DIR`
-  simulate --scenario FILE               repeat the scenario that a failing run printed
+  simulate --plan FILE               repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
   simulate --mutant \"makes a single\" --seeds 100
-                                         the smallest scenario that finds one
+                                         the smallest plan that finds one
 
 Exit codes:
   0  no violation; with --mutants, all bugs were found except the harmless ones
@@ -53,16 +53,16 @@ struct Cli {
     #[arg(long, default_value_t = 1)]
     seeds: u64,
     /// Run only a share of the seeds, to split the work over machines; `check merge` joins the reports.
-    #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["scenario", "mutants"])]
+    #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "mutants"])]
     shard: Option<Shard>,
     /// Write a report of many seeds as JSON.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "mutants"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "mutants"])]
     json: Option<PathBuf>,
     /// Run thousands of updates, judged by sums. Otherwise up to 32, judged by every property.
     #[arg(long)]
     large: bool,
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
-    #[arg(long, conflicts_with = "scenario")]
+    #[arg(long, conflicts_with = "plan")]
     kill_leaders: bool,
     /// The number of threads.
     #[arg(long, default_value_t = 1)]
@@ -70,17 +70,17 @@ struct Cli {
     /// Start no further run after this many seconds.
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u64>,
-    /// Run the scenario in this file instead.
+    /// Run the plan in this file instead.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "large"])]
-    scenario: Option<PathBuf>,
-    /// Print the scenario and each event, and for a failing run also its causes.
+    plan: Option<PathBuf>,
+    /// Print the plan and each event, and for a failing run also its causes.
     #[arg(long)]
     story: bool,
     /// Simulate this seeded bug: its name, or a unique part of the name.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     /// Search for each seeded bug, with at most --seeds runs each.
-    #[arg(long, conflicts_with_all = ["mutant", "scenario"])]
+    #[arg(long, conflicts_with_all = ["mutant", "plan"])]
     mutants: bool,
     /// Record the steps of a single run to this new directory, for `check conformance` and `check explore`.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["seeds", "large", "mutants"])]
@@ -91,8 +91,8 @@ struct Cli {
 }
 
 impl Cli {
-    fn draw(&self, seed: u64) -> Scenario {
-        let draw = if self.kill_leaders { draw::with_crashing_leaders } else { draw::scenario };
+    fn draw(&self, seed: u64) -> Plan {
+        let draw = if self.kill_leaders { draw::with_crashing_leaders } else { draw::plan };
         draw(seed, self.large)
     }
 }
@@ -146,18 +146,17 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
     })?;
     let seeds = first..=last;
-    if let Some(path) = &cli.scenario {
+    if let Some(path) = &cli.plan {
         let text = std::fs::read_to_string(path).map_err(|error| {
             let remedy = match error.kind() {
                 std::io::ErrorKind::NotFound => "; a failing run prints one, and so does --story",
                 _ => "",
             };
-            (2, format!("--scenario {}: {error}{remedy}", path.display()))
+            (2, format!("--plan {}: {error}{remedy}", path.display()))
         })?;
-        let scenario = Scenario::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
-        let scenario =
-            scenario.map_err(|why| (2, format!("--scenario {}: {why}", path.display())))?;
-        return one(&scenario, slip, cli);
+        let plan = Plan::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
+        let plan = plan.map_err(|why| (2, format!("--plan {}: {why}", path.display())))?;
+        return one(&plan, slip, cli);
     }
     if cli.mutants {
         return Ok(mutants(cli, seeds));
@@ -206,17 +205,17 @@ fn of_the_clock() -> u64 {
     since.map_or(0, |since| u64::from(since.subsec_nanos()) << 20)
 }
 
-/// Runs one scenario. If it fails, also searches for the smallest scenario with the same failure.
-fn one(scenario: &Scenario, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
+/// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
+fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
     let outcome = match &cli.record {
         Some(directory) => {
-            fresh(directory, scenario)?;
-            recorded(scenario, slip, cli.story, directory)
+            fresh(directory, plan)?;
+            recorded(plan, slip, cli.story, directory)
         }
-        None => run(scenario, slip, cli.story),
+        None => run(plan, slip, cli.story),
     };
     if cli.story {
-        print!("{scenario}");
+        print!("{plan}");
         outcome.story.iter().for_each(|line| println!("{line}"));
     }
     show(&outcome);
@@ -224,10 +223,10 @@ fn one(scenario: &Scenario, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure
         return Ok(0);
     }
     if !cli.no_shrink {
-        let (small, runs) = shrink::shrink(scenario, slip);
+        let (small, runs) = shrink::shrink(plan, slip);
         let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
-        println!("\n# the smallest scenario found in {runs} runs; again by");
-        println!("{SCENARIO_BEGINS}: simulate --scenario FILE{}", with.unwrap_or_default());
+        println!("\n# the smallest plan found in {runs} runs; again by");
+        println!("{PLAN_BEGINS}: simulate --plan FILE{}", with.unwrap_or_default());
         print!("{small}");
         if !cli.story {
             println!("# its end:");
@@ -239,12 +238,12 @@ fn one(scenario: &Scenario, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure
 }
 
 /// Creates the directory of a recording. It must be empty, because its files could belong to another run.
-fn fresh(directory: &Path, scenario: &Scenario) -> Result<(), Failure> {
+fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
     let wrong = |why: String| (2, format!("--record {}: {why}", directory.display()));
-    if scenario.set.large == 1 {
+    if plan.set.large == 1 {
         return Err(wrong("a run of thousands of updates is not recorded".into()));
     }
-    if scenario.replaced().is_some() {
+    if plan.replaced().is_some() {
         let why = "a run with a replacement is not recorded, because `check conformance` cannot check \
              it; leave out the `fault .. replace`";
         return Err(wrong(why.into()));
@@ -257,8 +256,8 @@ fn fresh(directory: &Path, scenario: &Scenario) -> Result<(), Failure> {
     }
 }
 
-fn show(outcome: &Outcome) {
-    let Outcome { end, digest, virtual_ms, healed_ms, counts, .. } = outcome;
+fn show(outcome: &RunResult) {
+    let RunResult { end, digest, virtual_ms, healed_ms, counts, .. } = outcome;
     let end = match end {
         End::Sound => "sound".to_owned(),
         End::Broken(what) => format!("BROKEN: {what}"),

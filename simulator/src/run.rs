@@ -1,12 +1,12 @@
 //! A complete run. After a phase with faults, the replicas must converge within a limit of virtual time.
 
-pub use crate::outcome::{Counts, End, Outcome};
+pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
+    by_sums::BySums,
     cluster::Cluster,
-    few::Few,
+    exact::Exact,
     judge::{Judge, Moment},
-    many::Many,
-    scenario::Scenario,
+    plan::Plan,
     slips::Slip,
 };
 use std::{panic, path::Path};
@@ -25,28 +25,28 @@ const LATEST_MS: u64 = 260_000;
 /// not advance.
 const EVENTS_MAX: [u64; 2] = [1_000_000, 20_000_000];
 
-/// Runs a scenario, with or without a seeded bug. If `tells` is set, the outcome contains the events as text.
-pub fn run(scenario: &Scenario, slip: Option<Slip>, tells: bool) -> Outcome {
-    match scenario.set.large {
-        1 => run_with::<Many>(scenario, slip, tells, None),
-        _ => run_with::<Few>(scenario, slip, tells, None),
+/// Runs a plan, with or without a seeded bug. If `tells` is set, the outcome contains the events as text.
+pub fn run(plan: &Plan, slip: Option<Slip>, tells: bool) -> RunResult {
+    match plan.set.large {
+        1 => run_with::<BySums>(plan, slip, tells, None),
+        _ => run_with::<Exact>(plan, slip, tells, None),
     }
 }
 
-/// Runs a scenario of few updates, and records the steps of every replica to this directory in the format of
+/// Runs a plan of few updates, and records the steps of every replica to this directory in the format of
 /// real replicas. `check conformance` and `check explore` read it.
-pub fn recorded(scenario: &Scenario, slip: Option<Slip>, tells: bool, directory: &Path) -> Outcome {
-    run_with::<Few>(scenario, slip, tells, Some(directory))
+pub fn recorded(plan: &Plan, slip: Option<Slip>, tells: bool, directory: &Path) -> RunResult {
+    run_with::<Exact>(plan, slip, tells, Some(directory))
 }
 
 fn run_with<J: Judge>(
-    scenario: &Scenario,
+    plan: &Plan,
     slip: Option<Slip>,
     tells: bool,
     record: Option<&Path>,
-) -> Outcome {
-    let mut cluster = Cluster::<J>::new(scenario, slip, tells, record);
-    let whole = panic::AssertUnwindSafe(|| go(&mut cluster, scenario.set.calm_ms * 1_000));
+) -> RunResult {
+    let mut cluster = Cluster::<J>::new(plan, slip, tells, record);
+    let whole = panic::AssertUnwindSafe(|| go(&mut cluster, plan.set.calm_ms * 1_000));
     let healed_ms = match panic::catch_unwind(whole) {
         Ok(healed) => healed,
         Err(cause) => {
@@ -57,7 +57,7 @@ fn run_with<J: Judge>(
         }
     };
     cluster.finish();
-    Outcome {
+    RunResult {
         end: cluster.end.clone().unwrap_or(End::Sound),
         digest: cluster.digest,
         virtual_ms: cluster.now / 1_000,

@@ -3,8 +3,8 @@
 
 use crate::{
     outcome::End,
+    plan::{Plan, Task},
     run::run,
-    scenario::{Scenario, Task},
     slips::Slip,
 };
 
@@ -14,10 +14,10 @@ const DICE: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(4
 /// The largest number of runs to reduce one failure.
 pub const RUNS_MAX: u64 = 600;
 
-/// Returns the smallest scenario that violates the same property, and the number of runs.
-pub fn shrink(scenario: &Scenario, slip: Option<Slip>) -> (Scenario, u64) {
-    let End::Broken(what) = run(scenario, slip, false).end else { return (scenario.clone(), 1) };
-    let mut shrinker = Shrinker { best: scenario.clone(), slip, what: gist(&what), runs: 1 };
+/// Returns the smallest plan that violates the same property, and the number of runs.
+pub fn shrink(plan: &Plan, slip: Option<Slip>) -> (Plan, u64) {
+    let End::Broken(what) = run(plan, slip, false).end else { return (plan.clone(), 1) };
+    let mut shrinker = Shrinker { best: plan.clone(), slip, what: gist(&what), runs: 1 };
     loop {
         let before = shrinker.best.clone();
         shrinker.round();
@@ -33,7 +33,7 @@ fn gist(what: &str) -> String {
 }
 
 struct Shrinker {
-    best: Scenario,
+    best: Plan,
     slip: Option<Slip>,
     what: String,
     runs: u64,
@@ -41,8 +41,8 @@ struct Shrinker {
 
 impl Shrinker {
     fn round(&mut self) {
-        self.lists(|scenario| &mut scenario.faults);
-        self.lists(|scenario| &mut scenario.errands);
+        self.lists(|plan| &mut plan.faults);
+        self.lists(|plan| &mut plan.errands);
         self.settings();
         // Random events differ in a smaller cluster, so several seeds are tried.
         for count in 1..self.best.set.replicas {
@@ -53,22 +53,22 @@ impl Shrinker {
         while self.without_a_client() {}
     }
 
-    /// Keeps this scenario as the best one if it fails in the same way. Returns whether it does.
-    fn tries(&mut self, scenario: Scenario) -> bool {
-        if self.runs >= RUNS_MAX || Scenario::parse(&scenario.to_string()).is_err() {
+    /// Keeps this plan as the best one if it fails in the same way. Returns whether it does.
+    fn tries(&mut self, plan: Plan) -> bool {
+        if self.runs >= RUNS_MAX || Plan::parse(&plan.to_string()).is_err() {
             return false;
         }
         self.runs += 1;
-        let end = run(&scenario, self.slip, false).end;
+        let end = run(&plan, self.slip, false).end;
         let same = matches!(end, End::Broken(what) if gist(&what) == self.what);
         if same {
-            self.best = scenario;
+            self.best = plan;
         }
         same
     }
 
     /// Removes parts of a list, from long ones to short ones.
-    fn lists<T: Clone>(&mut self, list: fn(&mut Scenario) -> &mut Vec<T>) {
+    fn lists<T: Clone>(&mut self, list: fn(&mut Plan) -> &mut Vec<T>) {
         let mut size = list(&mut self.best).len();
         while size > 0 {
             let mut from = 0;
@@ -95,13 +95,12 @@ impl Shrinker {
             ("copies", 1),
             ("batch", 0),
             ("fragment", 0),
-            ("acknowledged_by", 1),
+            ("ack_replicas", 1),
             ("large", 0),
         ];
         for (name, value) in CALMER {
             let mut calmer = self.best.clone();
-            let place =
-                crate::scenario::Setting::NAMES.iter().position(|(known, ..)| *known == name);
+            let place = crate::plan::Setting::NAMES.iter().position(|(known, ..)| *known == name);
             let number = &mut calmer.set.all();
             let number = place.and_then(|place| number.get_mut(place));
             let changed = number.is_some_and(|number| std::mem::replace(*number, value) != value);
@@ -122,8 +121,8 @@ impl Shrinker {
         let mut fewer = self.best.clone();
         fewer.seed = seed.unwrap_or(fewer.seed);
         fewer.set.replicas = last;
-        fewer.set.updatable = fewer.set.updatable.min(last);
-        fewer.set.acknowledged_by = fewer.set.acknowledged_by.min(fewer.set.updatable);
+        fewer.set.writable = fewer.set.writable.min(last);
+        fewer.set.ack_replicas = fewer.set.ack_replicas.min(fewer.set.writable);
         // The new replica has the highest number, so its number changes with the size of the cluster.
         for fault in fewer.faults.iter_mut().filter(|fault| !fault.kind.is_clients()) {
             let is_newcomer = u64::from(fault.who) == self.best.set.replicas;
@@ -136,9 +135,8 @@ impl Shrinker {
 
     /// Removes one client without requests, and renumbers the later ones. Returns whether there was one.
     fn without_a_client(&mut self) -> bool {
-        let busy = |scenario: &Scenario, client: u16| {
-            scenario
-                .errands
+        let busy = |plan: &Plan, client: u16| {
+            plan.errands
                 .iter()
                 .any(|errand| errand.client == client || errand.what == Task::Tell(client))
         };

@@ -1,11 +1,11 @@
-//! Reads and writes the text form of a scenario. `scenario.rs` checks the constraints between its lines.
+//! Reads and writes the text form of a plan. `plan.rs` checks the constraints between its lines.
 
 use crate::{
     draw,
     fault::{Fault, Kind},
-    scenario::{
-        BANK, CLIENTS_MAX, Errand, INTEREST, LINES_MAX, MILLISECONDS_MAX, SCENARIO_BEGINS,
-        Scenario, Setting, Task,
+    plan::{
+        BANK, CLIENTS_MAX, Errand, INTEREST, LINES_MAX, MILLISECONDS_MAX, PLAN_BEGINS, Plan,
+        Setting, Task,
     },
     users,
 };
@@ -24,29 +24,29 @@ const SERVICES: &[(Serves, &str)] = &[
 ];
 
 const LEVELS: &[(Level, &str)] =
-    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Memory, "os")];
+    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Os, "os")];
 
-impl Scenario {
+impl Plan {
     /// Reads the text form.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut scenario = draw::scenario(0, false);
-        (scenario.errands, scenario.faults) = (Vec::new(), Vec::new());
+        let mut plan = draw::plan(0, false);
+        (plan.errands, plan.faults) = (Vec::new(), Vec::new());
         if text.lines().count() > LINES_MAX {
             return Err(format!("more than {LINES_MAX} lines: leave some out"));
         }
-        let begins = text.lines().position(|line| line.starts_with(SCENARIO_BEGINS));
+        let begins = text.lines().position(|line| line.starts_with(PLAN_BEGINS));
         let lines = (1..).zip(text.lines()).skip(begins.unwrap_or(0));
         if lines.clone().all(|(_, line)| line.split('#').next().is_none_or(|l| l.trim().is_empty()))
         {
-            return Err("there is no scenario in it".into());
+            return Err("there is no plan in it".into());
         }
         for (number, line) in lines {
             let line = line.split('#').next().unwrap_or_default();
             let words: Vec<_> = line.split_whitespace().collect();
-            let read = scenario.line(&words);
+            let read = plan.line(&words);
             read.map_err(|what| format!("line {number}: {what}"))?;
         }
-        scenario.sound().map(|()| scenario)
+        plan.sound().map(|()| plan)
     }
 
     fn line(&mut self, words: &[&str]) -> Result<(), String> {
@@ -54,8 +54,7 @@ impl Scenario {
             [] => {}
             ["service", "model", model] => {
                 let there = users::operations(whole(model, u64::MAX)?);
-                self.serves =
-                    there.ok_or("only the program of that service can run this scenario")?;
+                self.serves = there.ok_or("only the program of that service can run this plan")?;
             }
             ["service", name] => self.serves = known(SERVICES, name)?,
             ["durability", name] => self.level = known(LEVELS, name)?,
@@ -105,8 +104,8 @@ fn whole(text: &str, most: u64) -> Result<u64, String> {
     number.ok_or_else(|| format!("`{text}` is not a number up to {most}"))
 }
 
-/// The text that [`Scenario::parse`] reads.
-impl fmt::Display for Scenario {
+/// The text that [`Plan::parse`] reads.
+impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;

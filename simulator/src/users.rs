@@ -46,7 +46,7 @@ impl WithService for Operations {
 
 #[cfg(test)]
 mod tests {
-    use crate::Scenario;
+    use crate::Plan;
     use chinwag::runtime::command::{AsJson, Only};
     use chinwag::{AppliedUpdate, Model, Request, Service, model};
     use serde::{Deserialize, Serialize};
@@ -76,14 +76,14 @@ mod tests {
         }
     }
 
-    /// The reduced scenario of a failure can have a different seed than the original run.
+    /// The reduced plan of a failure can have a different seed than the original run.
     #[test]
-    fn scenario_keeps_its_model_when_its_seed_changes() {
+    fn plan_keeps_its_model_when_its_seed_changes() {
         super::install::<Only<AsJson<Largest>>>().unwrap();
         for seed in 0..6 {
-            let scenario = Scenario { seed: seed + 1, ..Scenario::of_seed(seed, false) };
-            let again = Scenario::parse(&scenario.to_string()).unwrap();
-            assert_eq!(again.serves, scenario.serves);
+            let plan = Plan { seed: seed + 1, ..Plan::of_seed(seed, false) };
+            let again = Plan::parse(&plan.to_string()).unwrap();
+            assert_eq!(again.serves, plan.serves);
         }
     }
 }

@@ -16,7 +16,7 @@ pub struct Wide<S: Service> {
 impl<S: Service> Wide<S> {
     /// Translates this step.
     pub fn of(step: &Step<'_, S>, group: Group) -> Self {
-        let entries = usize::from(group.updatable);
+        let entries = usize::from(group.writable);
         let received =
             step.notes.received.iter().map(|(from, m)| (*from, message(m, entries))).collect();
         let sent = step.notes.sent.iter().map(|(to, m)| (*to, message(m, entries))).collect();
@@ -38,7 +38,7 @@ impl<S: Service> Wide<S> {
 
 /// Translates the state of a replica into the timestamps of this group.
 pub fn state<S: Service>(state: &ManagerState<S>, group: Group) -> ManagerState<S> {
-    let (entries, rows) = (usize::from(group.updatable), usize::from(group.replicas));
+    let (entries, rows) = (usize::from(group.writable), usize::from(group.replicas));
     let mut wide = state.clone();
     wide.replica = state.replica.widened(entries);
     wide.known_by_peer.iter_mut().for_each(|row| *row = row.widened(entries));

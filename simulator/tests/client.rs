@@ -4,8 +4,9 @@ use crate::support::blocking::Shared;
 use chinwag::{
     Refusal, ReplicaId, Service,
     runtime::{
-        ClientError, Clock, HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingUpdates, PROBE_EVERY,
-        RequestPolicy, Route, SILENT_AFTER, SessionError, SessionToken, UnknownPast,
+        ClientError, Clock, HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingDependencies,
+        MissingUpdates, PROBE_EVERY, RequestPolicy, Route, SILENT_AFTER, SessionError,
+        SessionToken,
     },
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
 };
@@ -247,7 +248,9 @@ fn timeout_without_evidence_reports_no_lost_updates() {
 fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
     let token = phantom(&refusing);
-    (0..3).for_each(|replica| refusing.host(replica).set_unknown_past(UnknownPast::Refuse));
+    (0..3).for_each(|replica| {
+        refusing.host(replica).set_missing_dependencies(MissingDependencies::Reject)
+    });
     let mut client = refusing.client(1, PATIENCE, PLAIN);
     client.merge_token(&token).unwrap();
     let error = client.update(1).unwrap_err();

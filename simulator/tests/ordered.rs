@@ -2,26 +2,26 @@
 
 use chinwag::runtime::command::ReadyMade;
 use chinwag_models::trace;
-use chinwag_simulator::{End, Scenario, draw, fault::Kind, recorded, run};
+use chinwag_simulator::{End, Plan, draw, fault::Kind, recorded, run};
 use std::path::Path;
 
-fn three_replicas(rest: &str) -> Scenario {
+fn three_replicas(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\ndurability fsync\nreplicas 3\nupdatable 3\nclients 1\ncopies 1\nbatch 0\n\
-         acknowledged_by 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
+        "seed 7\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\nbatch 0\n\
+         ack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
          delay_ms 1\nlarge 0\n{rest}\n"
     );
-    Scenario::parse(&text).unwrap()
+    Plan::parse(&text).unwrap()
 }
 
 #[test]
 fn voter_with_a_full_disk_keeps_running() {
-    let scenario = three_replicas(
-        "service bank\nreplicas 7\nupdatable 7\nseed 203833375457394\ndo 2029 0 update\ndo 5236 0 update\n\
+    let plan = three_replicas(
+        "service bank\nreplicas 7\nwritable 7\nseed 203833375457394\ndo 2029 0 update\ndo 5236 0 update\n\
          fault 747 partition 6 114 4627\nfault 2258 full 4 0 4389",
     );
 
-    assert_eq!(run(&scenario, None, false).end, End::Sound);
+    assert_eq!(run(&plan, None, false).end, End::Sound);
 }
 
 /// The fourth update pays interest. It is declined if a replica is down.
@@ -29,11 +29,11 @@ fn voter_with_a_full_disk_keeps_running() {
 fn recording_of_immediate_updates_is_accepted() {
     for (fault, is_paid) in [("", true), ("fault 900 kill 2 0 4000", false)] {
         let updates = "do 1000 0 update\n".repeat(5);
-        let scenario = three_replicas(&format!("service interest\n{updates}{fault}"));
+        let plan = three_replicas(&format!("service interest\n{updates}{fault}"));
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("interest-{is_paid}"));
         let _ = std::fs::remove_dir_all(&directory); // It need not be there.
 
-        let outcome = recorded(&scenario, None, true, &directory);
+        let outcome = recorded(&plan, None, true, &directory);
 
         assert_eq!(outcome.end, End::Sound);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
@@ -46,11 +46,11 @@ fn recording_of_immediate_updates_is_accepted() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn crashes_of_leaders_reveal_a_bug_of_the_vote() {
-    let scenarios = || (0..100).map(|seed| draw::with_crashing_leaders(seed, false));
-    let crashes = |scenario| run(&scenario, None, false).counts.faults.remove(&Kind::CrashLeader);
+    let plans = || (0..100).map(|seed| draw::with_crashing_leaders(seed, false));
+    let crashes = |plan| run(&plan, None, false).counts.faults.remove(&Kind::CrashLeader);
 
-    assert!(scenarios().take(10).filter_map(crashes).sum::<u64>() > 10);
+    assert!(plans().take(10).filter_map(crashes).sum::<u64>() > 10);
     assert!(
-        scenarios().any(|one| crate::support::broken(&one, "ignores accepted proposals").is_some())
+        plans().any(|one| crate::support::broken(&one, "ignores accepted proposals").is_some())
     );
 }

@@ -26,21 +26,18 @@ fn seeds_that_do_not_exist_are_rejected() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn failing_run_is_printed_as_a_failing_scenario() {
+fn failing_run_is_printed_as_a_failing_plan() {
     let bug = "answers too early";
     let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);
     let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{printed}");
-    assert!(
-        printed.contains("simulate --scenario FILE --mutant \"answers too early\""),
-        "{printed}"
-    );
+    assert!(printed.contains("simulate --plan FILE --mutant \"answers too early\""), "{printed}");
 
-    let file = std::env::temp_dir().join(format!("chinwag-scenario-{}", std::process::id()));
+    let file = std::env::temp_dir().join(format!("chinwag-plan-{}", std::process::id()));
     fs::write(&file, &output.stdout).expect("it can be written");
     let name = file.to_str().expect("a plain name");
-    let again = simulate(&["--scenario", name, "--mutant", bug, "--no-shrink"]);
-    let without = simulate(&["--scenario", name]);
+    let again = simulate(&["--plan", name, "--mutant", bug, "--no-shrink"]);
+    let without = simulate(&["--plan", name]);
     fs::remove_file(&file).expect("it is there");
     assert_eq!(again.status.code(), Some(1), "{}", String::from_utf8_lossy(&again.stderr));
     assert_eq!(without.status.code(), Some(0), "{}", String::from_utf8_lossy(&without.stderr));

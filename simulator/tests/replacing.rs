@@ -1,22 +1,22 @@
 //! Replacement of a replica while clients continue, and the updates that are lost with it.
 
 use crate::support;
-use chinwag_simulator::{End, Outcome, Scenario, fault::Kind, run, shrink::shrink};
+use chinwag_simulator::{End, Plan, RunResult, fault::Kind, run, shrink::shrink};
 
 use support::{broken, slip};
 
-/// Returns a scenario of three replicas and two clients that write and read before and after `rest`.
-fn set_of_three(rest: &str) -> Scenario {
+/// Returns a plan of three replicas and two clients that write and read before and after `rest`.
+fn set_of_three(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\nservice set\ndurability fsync\nreplicas 3\nupdatable 3\nclients 2\ncopies 1\n\
-         batch 0\nacknowledged_by 1\nfragment 0\ncalm_ms 9000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\n\
+        "seed 7\nservice set\ndurability fsync\nreplicas 3\nwritable 3\nclients 2\ncopies 1\n\
+         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 9000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\n\
          stray 0\ndelay_ms 5\nlarge 0\ndo 1000 0 update\ndo 1100 0 query\ndo 1200 1 update\n\
          do 1300 0 tell 1\ndo 5500 0 update\ndo 5600 1 query\ndo 5700 1 update\ndo 6000 0 query\n{rest}\n"
     );
-    Scenario::parse(&text).expect("it makes sense")
+    Plan::parse(&text).expect("it makes sense")
 }
 
-fn told(outcome: &Outcome, what: &str) -> bool {
+fn told(outcome: &RunResult, what: &str) -> bool {
     outcome.story.iter().any(|line| line.contains(what))
 }
 
@@ -66,9 +66,9 @@ const CUT: u64 = 36;
 
 /// Only client 0 can reach rm0. It gets updates acknowledged by this replica alone, and then the replica is
 /// lost.
-fn unheard(acknowledged_by: u16) -> Scenario {
+fn unheard(ack_replicas: u16) -> Plan {
     set_of_three(&format!(
-        "acknowledged_by {acknowledged_by}\ndo 2000 0 update\ndo 2100 0 update\n\
+        "ack_replicas {ack_replicas}\ndo 2000 0 update\ndo 2100 0 update\n\
          fault 1900 partition 0 17 1600\nfault 3450 replace 0 0 1000"
     ))
 }
@@ -97,18 +97,18 @@ fn update_on_two_replicas_survives_the_loss_of_one() {
 #[test]
 fn sessions_go_on_in_other_processes() {
     let ends = "do 2000 1 update\nfault 2001 renew 1 0 0\ndo 2002 1 update\nfault 2500 renew 0 0 0";
-    let scenario = set_of_three(ends);
-    let outcome = run(&scenario, None, false);
+    let plan = set_of_three(ends);
+    let outcome = run(&plan, None, false);
     assert_eq!(outcome.end, End::Sound);
     assert_eq!(outcome.counts.faults[&Kind::Renew], 2);
-    assert!(broken(&scenario, "client: keeps its incarnation").is_some());
+    assert!(broken(&plan, "client: keeps its incarnation").is_some());
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_replacement_is_made_small() {
     let name = "does not count the new one";
-    let (small, _) = shrink(&Scenario::of_seed(47, false), Some(slip(name)));
+    let (small, _) = shrink(&Plan::of_seed(47, false), Some(slip(name)));
     assert!(
         broken(&small, name).is_some_and(|what| what.contains("only after every replica has it"))
     );
@@ -121,17 +121,17 @@ fn a_failing_replacement_is_made_small() {
 fn impossible_replacement_is_rejected_with_a_reason() {
     let text = set_of_three("fault 3000 replace 0 0 1000").to_string();
     let cases = [
-        ("replicas 3", "replicas 4", "set updatable to replicas"),
+        ("replicas 3", "replicas 4", "set writable to replicas"),
         ("large 0", "large 1", "set large to 0"),
         ("large 0", "large 0\nfault 1 replace 1 0 0", "only one replica is replaced"),
         ("large 0", "large 0\nfault 1 sever 0 1 0", "leave out `fault .. sever`"),
         ("replace 0", "replace 3", "no valid target"),
-        ("replicas 3\nupdatable 3", "replicas 1\nupdatable 1", "set replicas to 2"),
+        ("replicas 3\nwritable 3", "replicas 1\nwritable 1", "set replicas to 2"),
     ];
     for (from, to, why) in cases {
         let changed = text.replace(from, to);
         assert_ne!(changed, text, "{from}");
-        let refused = Scenario::parse(&changed).expect_err(to);
+        let refused = Plan::parse(&changed).expect_err(to);
         assert!(refused.contains(why), "{to}: {refused}");
     }
 }

@@ -3,9 +3,7 @@
 use crate::support;
 use chinwag::runtime::command::ReadyMade;
 use chinwag_models::{recording::Judged, trace};
-use chinwag_simulator::{
-    End, SCENARIO_BEGINS, Scenario, fault::Kind, recorded, run, shrink::shrink,
-};
+use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
 use std::path::Path;
 
 use support::{broken, slip};
@@ -14,11 +12,11 @@ use support::{broken, slip};
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_depends_on_its_seed_alone() {
     for (seed, large) in [(3, false), (4, false), (1, true)] {
-        let scenario = Scenario::of_seed(seed, large);
-        let (once, again) = (run(&scenario, None, false), run(&scenario, None, false));
+        let plan = Plan::of_seed(seed, large);
+        let (once, again) = (run(&plan, None, false), run(&plan, None, false));
         assert_eq!(once, again, "seed {seed}");
         if !large {
-            let other = run(&Scenario { seed: seed + 1, ..scenario }, None, false);
+            let other = run(&Plan { seed: seed + 1, ..plan }, None, false);
             assert_ne!(once.digest, other.digest, "seed {seed}");
         }
     }
@@ -29,7 +27,7 @@ fn a_run_depends_on_its_seed_alone() {
 fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
     for seed in 0..32 {
-        let outcome = run(&Scenario::of_seed(seed, false), None, false);
+        let outcome = run(&Plan::of_seed(seed, false), None, false);
         assert!(!matches!(outcome.end, End::Broken(_)), "seed {seed}: {:?}", outcome.end);
         kinds.extend(outcome.counts.faults.into_keys());
     }
@@ -39,9 +37,9 @@ fn a_corpus_of_seeds_is_sound() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_of_thousands_of_updates_is_sound() {
-    let scenario = Scenario::of_seed(2, true);
-    assert!(scenario.updates() > 1_200, "{}", scenario.updates());
-    assert_eq!(run(&scenario, None, false).end, End::Sound);
+    let plan = Plan::of_seed(2, true);
+    assert!(plan.updates() > 1_200, "{}", plan.updates());
+    assert_eq!(run(&plan, None, false).end, End::Sound);
 }
 
 /// Finds each bug with one seed. `simulate --mutants` searches for all of them.
@@ -50,7 +48,7 @@ fn a_run_of_thousands_of_updates_is_sound() {
 fn seeded_bugs_of_every_layer_are_found() {
     let found: [(&str, u64, &str); FOUND] = FINDS;
     for (name, seed, by) in found {
-        let what = broken(&Scenario::of_seed(seed, false), name);
+        let what = broken(&Plan::of_seed(seed, false), name);
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
     }
 }
@@ -105,10 +103,10 @@ const LATER: [(Kind, &str, u64, &str); 5] = [
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_later_fault_finds_a_bug_of_its_own() {
     for (kind, name, seed, by) in LATER {
-        let what = broken(&Scenario::of_seed(seed, false), name);
+        let what = broken(&Plan::of_seed(seed, false), name);
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
         for seed in (0..12).chain([seed]) {
-            let mut without = Scenario::of_seed(seed, false);
+            let mut without = Plan::of_seed(seed, false);
             // A replacement also ends processes of clients.
             let ends = |other| kind == Kind::Renew && other == Kind::Replace;
             without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
@@ -122,62 +120,62 @@ fn each_later_fault_finds_a_bug_of_its_own() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_run_is_made_small() {
-    let scenario = Scenario::of_seed(1, false);
-    let (small, _) = shrink(&scenario, Some(slip("makes a single pass")));
+    let plan = Plan::of_seed(1, false);
+    let (small, _) = shrink(&plan, Some(slip("makes a single pass")));
     let what = broken(&small, "makes a single pass");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
     assert!(small.errands.len() <= 6 && small.faults.len() <= 1, "{small}");
-    assert!(small.errands.len() < scenario.errands.len(), "{small}");
+    assert!(small.errands.len() < plan.errands.len(), "{small}");
     assert_eq!(run(&small, None, false).end, End::Sound);
 }
 
 #[test]
-fn a_scenario_is_read_back_as_it_was_written() {
+fn a_plan_is_read_back_as_it_was_written() {
     for seed in 0..200 {
-        let scenario = Scenario::of_seed(seed, seed % 50 == 0);
-        assert_eq!(Scenario::parse(&scenario.to_string()), Ok(scenario));
+        let plan = Plan::of_seed(seed, seed % 50 == 0);
+        assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
     }
 }
 
 #[test]
-fn a_scenario_that_makes_no_sense_is_refused() {
+fn a_plan_that_makes_no_sense_is_refused() {
     let cases = [
         ("replicas 10", "line 1: `10` is not a number up to 9"),
         ("replicas 0", "line 1: `replicas` must be at least 1"),
-        ("", "there is no scenario in it"),
-        ("# nothing\n\n", "there is no scenario in it"),
+        ("", "there is no plan in it"),
+        ("# nothing\n\n", "there is no plan in it"),
         ("\ncolour 3", "line 2: unknown name `colour`"),
         ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
         ("fault 5 flood 0 0 0", "there is no fault `flood`"),
         ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
-        ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 crash 2 0 0", "no valid target"),
-        ("replicas 2\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
+        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 crash 2 0 0", "no valid target"),
+        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
         // rm2 is read-only, so it does not forward the records of rm0 to rm1.
-        ("replicas 3\nupdatable 2\nacknowledged_by 1\nfault 5 sever 0 1 0", "leave one of them"),
-        ("replicas 3\nupdatable 3\nacknowledged_by 2\nfault 5 sever 0 1 0", "acknowledged_by to 1"),
+        ("replicas 3\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
+        ("replicas 3\nwritable 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
     ];
     for (text, why) in cases {
-        let refused = Scenario::parse(text).expect_err(text);
+        let refused = Plan::parse(text).expect_err(text);
         assert!(refused.contains(why), "{text}: {refused}");
     }
 }
 
 #[test]
-fn report_of_a_failing_run_can_be_read_as_a_scenario() {
-    let scenario = Scenario::of_seed(7, false);
+fn report_of_a_failing_run_can_be_read_as_a_plan() {
+    let plan = Plan::of_seed(7, false);
     let printed = format!(
-        "seed 7, 1 in all\nBROKEN: something\n\n{SCENARIO_BEGINS}: simulate\n{scenario}# its end:\n"
+        "seed 7, 1 in all\nBROKEN: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
     );
-    assert_eq!(Scenario::parse(&printed), Ok(scenario));
+    assert_eq!(Plan::parse(&printed), Ok(plan));
 }
 
-fn counter_of_three(rest: &str) -> Scenario {
+fn counter_of_three(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nupdatable 3\nclients 1\ncopies 1\n\
-         batch 0\nacknowledged_by 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
+        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\n\
+         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
          delay_ms 5\nlarge 0\n{rest}\n"
     );
-    Scenario::parse(&text).expect("it makes sense")
+    Plan::parse(&text).expect("it makes sense")
 }
 
 /// An update reaches the other end over the third replica, and a client reads it there. The logs wait for the
@@ -185,16 +183,16 @@ fn counter_of_three(rest: &str) -> Scenario {
 #[test]
 fn updates_find_their_way_around_a_severed_link() {
     let asked = "do 1100 0 update\ndo 1300 2 update\ndo 1500 1 update\ndo 2000 0 query";
-    let scenario = counter_of_three(&format!("clients 3\nfault 1000 sever 0 2 0\n{asked}"));
-    let outcome = run(&scenario, None, true);
+    let plan = counter_of_three(&format!("clients 3\nfault 1000 sever 0 2 0\n{asked}"));
+    let outcome = run(&plan, None, true);
 
     assert_eq!(outcome.end, End::Sound);
     assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
     assert!(outcome.weather.cut > 0, "nothing was lost there");
     assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
-    let stuck = broken(&scenario, "sends only its own records");
+    let stuck = broken(&plan, "sends only its own records");
     assert_eq!(stuck.as_deref(), Some("idle replicas are equal (within 60000 ms of calm)"));
-    let logs = broken(&scenario, "never discards");
+    let logs = broken(&plan, "never discards");
     assert_eq!(logs.as_deref(), Some("logs are eventually empty (within 60000 ms of calm)"));
 }
 
@@ -212,17 +210,17 @@ fn restore_without_a_backup_changes_nothing() {
 #[test]
 fn replica_with_lost_state_refuses_to_serve() {
     for swap in ["backup 0 0 0\nfault 4000 restore 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"] {
-        let scenario = counter_of_three(&format!(
+        let plan = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
              do 5000 0 update\nfault 1500 {swap}"
         ));
-        let outcome = run(&scenario, None, false);
+        let outcome = run(&plan, None, false);
         assert_eq!(outcome.end, End::Sound);
         assert_eq!((outcome.counts.swapped, outcome.counts.refused), (1, 1));
         assert!(
             outcome.counts.faults.len() > 1 && !outcome.counts.faults.contains_key(&Kind::Crash)
         );
-        assert!(broken(&scenario, "host: ignores its peers' reports").is_some());
+        assert!(broken(&plan, "host: ignores its peers' reports").is_some());
     }
 }
 
@@ -236,9 +234,9 @@ fn recording_of_a_simulation_is_an_execution_of_the_model() {
     for seed in RECORDED {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
         let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-        let scenario = Scenario::of_seed(seed, false);
-        let outcome = recorded(&scenario, None, false, &directory);
-        assert_eq!(outcome, run(&scenario, None, false), "seed {seed}");
+        let plan = Plan::of_seed(seed, false);
+        let outcome = recorded(&plan, None, false, &directory);
+        assert_eq!(outcome, run(&plan, None, false), "seed {seed}");
         let verdict = trace::check_directory::<ReadyMade>(&directory).expect("it is a trace");
         assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
         let recording = trace::record_directory::<ReadyMade>(&directory).expect("it is a trace");
@@ -250,8 +248,8 @@ fn recording_of_a_simulation_is_an_execution_of_the_model() {
 fn recording_with_a_seeded_bug_is_rejected_at_its_step() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    let scenario = Scenario::of_seed(RECORDED[0], false);
-    recorded(&scenario, Some(slip("never discards")), false, &directory);
+    let plan = Plan::of_seed(RECORDED[0], false);
+    recorded(&plan, Some(slip("never discards")), false, &directory);
     let recording = trace::record_directory::<ReadyMade>(&directory).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
     assert!(why.contains("is refused: the handlers come to something else"), "{why}");
@@ -269,7 +267,7 @@ fn recording_with_a_seeded_bug_is_rejected_at_its_step() {
 fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    recorded(&Scenario::of_seed(RECORDED[0], false), None, false, &directory);
+    recorded(&Plan::of_seed(RECORDED[0], false), None, false, &directory);
     for file in std::fs::read_dir(&directory).expect("it was just written") {
         let path = file.expect("it can be listed").path();
         let text = std::fs::read_to_string(&path).expect("a trace is text");
@@ -322,11 +320,11 @@ fn byte_order_mark_before_a_trace_is_ignored() {
 #[test]
 fn power_loss_during_recovery_loses_nothing() {
     for step in 1..=3 {
-        let scenario = counter_of_three(&format!(
+        let plan = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\nfault 3000 crash-start 0 {step} 100\n\
              do 3500 0 update\ndo 4000 0 query"
         ));
-        let outcome = run(&scenario, None, false);
+        let outcome = run(&plan, None, false);
         assert_eq!(outcome.end, End::Sound);
         assert_eq!(outcome.counts.recoveries_cut, 1, "step {step}");
     }
@@ -335,11 +333,11 @@ fn power_loss_during_recovery_loses_nothing() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn false_dependencies_of_clients_are_rejected() {
-    let scenario = counter_of_three(
+    let plan = counter_of_three(
         "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
          fault 4500 boast 0 10 0\nfault 4600 boast 1 10 0\ndo 5000 0 query",
     );
-    let outcome = run(&scenario, None, false);
+    let outcome = run(&plan, None, false);
     assert_eq!((outcome.end, outcome.counts.faults[&Kind::Boast]), (End::Sound, 2));
-    assert!(broken(&scenario, "believes any past").is_some());
+    assert!(broken(&plan, "believes any past").is_some());
 }

@@ -247,7 +247,7 @@ impl<S: Hashable> Party<S> {
     }
 
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
-        let Group { replicas, updatable, .. } = self.group();
+        let Group { replicas, writable, .. } = self.group();
         for (copy, (to, message)) in fx.sends.into_iter().enumerate() {
             let message = Sortable(message);
             match to {
@@ -256,7 +256,7 @@ impl<S: Hashable> Party<S> {
                     o.send(Id::from(usize::from(replicas) + id.0 as usize), message);
                 }
                 Destination::AnyReplica => choose(copy, replicas, message, o),
-                Destination::AnyUpdatable => choose(copy, updatable, message, o),
+                Destination::AnyWritable => choose(copy, writable, message, o),
             }
         }
         fx.start_timers.into_iter().for_each(|timer| o.set_timer(timer, model_timeout()));
@@ -287,7 +287,7 @@ impl<S: Hashable> Actor for Party<S> {
             Party::Manager(manager) => {
                 let disk = match saved {
                     Some(Saved::Replica(replica)) => replica.clone(),
-                    _ => Replica::empty(manager.group.updatable.into()),
+                    _ => Replica::empty(manager.group.writable.into()),
                 };
                 PartyState::Manager { state: manager.start(disk.clone(), &mut fx), disk }
             }

@@ -41,7 +41,7 @@ pub struct BackupArgs {
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// The replica to back up. The default is the one with the most updates.
-    #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
+    #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
     /// How long to wait for data, in milliseconds.
     #[arg(long, default_value_t = 10_000)]

@@ -41,7 +41,7 @@ pub struct CallArgs {
     #[arg(long)]
     session: Option<PathBuf>,
     /// Continue after the session with this token, which --json prints.
-    #[arg(long = "token", alias = "seen")]
+    #[arg(long = "token")]
     seen: Option<String>,
     /// Send the request to this replica only.
     #[arg(long = "replica", alias = "at", value_name = "NUMBER")]

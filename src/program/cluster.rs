@@ -6,7 +6,7 @@ use crate::{
 use chinwag::{
     Group, ReplicaId,
     runtime::{
-        Clock, Config, REPLICAS_MAX, ReplicaConfig, UPDATABLE_MAX,
+        Clock, Config, REPLICAS_MAX, ReplicaConfig, WRITABLE_MAX,
         command::Services,
         create_private_directory, replace_file,
         udp::{self, SystemClock},
@@ -232,7 +232,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
             )));
         }
         let group = found.group();
-        let there = [group.updatable, group.replicas - group.updatable];
+        let there = [group.writable, group.replicas - group.writable];
         for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
             if let Some(wanted) =
                 wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
@@ -265,8 +265,8 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
-        updatable: Some(args.replicas.unwrap_or(REPLICAS)),
-        keys: Some(KEYS.into()),
+        writable_replicas: Some(args.replicas.unwrap_or(REPLICAS)),
+        key_file: Some(KEYS.into()),
         replica: None,
         client: Default::default(),
     };
@@ -283,7 +283,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         };
         let (http, api) = (Some(http[id.index()].to_string()), Some(api));
         let replica = ReplicaConfig::new(id.0, format!("{id:?}").into());
-        config.replica = Some(ReplicaConfig { http, api, ..replica });
+        config.replica = Some(ReplicaConfig { http_listen: http, api, ..replica });
         write(path, &config)?;
     }
     config.replica = None;
@@ -301,8 +301,8 @@ fn free_http(count: u16) -> io::Result<Vec<SocketAddr>> {
 /// Returns the number of replicas, if it is valid.
 fn size(args: &ClusterArgs) -> Result<u16, Failure> {
     let (replicas, read_only) = (args.replicas.unwrap_or(REPLICAS), args.read_only.unwrap_or(0));
-    if !(1..=UPDATABLE_MAX).contains(&replicas.into()) {
-        return Err(Failure::operator(format!("--replicas: use 1 to {UPDATABLE_MAX}")));
+    if !(1..=WRITABLE_MAX).contains(&replicas.into()) {
+        return Err(Failure::operator(format!("--replicas: use 1 to {WRITABLE_MAX}")));
     }
     let most = REPLICAS_MAX - usize::from(replicas);
     if usize::from(read_only) > most {

@@ -114,7 +114,7 @@ fn summary(found: &Inspection) -> Value {
         "service": identity.service,
         "replica": identity.replica.0,
         "replicas": identity.group.replicas,
-        "updatable": identity.group.updatable,
+        "writable": identity.group.writable,
         "image": found.image.as_ref().map(|(number, image)| {
             json!({ "number": number, "bytes": image.len() })
         }),

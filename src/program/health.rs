@@ -15,7 +15,7 @@ pub fn members(args: &StatusArgs) -> Result<(), Failure> {
     let places = group.places().zip(&config.replicas);
     for (replica, name) in places.filter(|(replica, _)| group.is_member(*replica)) {
         let address = udp::lookup(name).map(|address| address.to_string());
-        let takes = if group.is_updatable(replica) { "updates" } else { "queries only" };
+        let takes = if group.is_writable(replica) { "updates" } else { "queries only" };
         let at = address.as_deref().unwrap_or("no address");
         match args.json {
             true => println!(
@@ -158,7 +158,7 @@ impl Asked<'_> {
 
 /// Finds differences between the replicas.
 fn among(all: &[(ReplicaId, &Status)]) -> Option<String> {
-    let levels = |(_, status): &(_, &Status)| (status.durability, status.acknowledged_by);
+    let levels = |(_, status): &(_, &Status)| (status.durability, status.ack_replicas);
     let first = all.first().map(levels)?;
     let differs = all.iter().any(|status| levels(status) != first);
     differs.then(|| {

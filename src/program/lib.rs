@@ -268,7 +268,7 @@ fn check<P: Services>(command: &Do) -> Option<ExitCode> {
     let (first, words) = match command {
         Do::Check(Words { words }) => (None, words),
         Do::Explore(Words { words }) => (Some("explore"), words),
-        Do::Trace(Words { words }) => (Some("trace"), words),
+        Do::Trace(Words { words }) => (Some("conformance"), words),
         Do::Simulate(Words { words }) => {
             return Some(chinwag_simulator::program::simulate::<P>(
                 output::program_name(),
@@ -284,7 +284,7 @@ fn check<P: Services>(command: &Do) -> Option<ExitCode> {
 /// Reads a configuration, with another key ring if one is given.
 fn config_with(path: &Path, keys: Option<&PathBuf>) -> Result<Config, Failure> {
     let mut config = read_config(path)?;
-    config.keys = keys.cloned().or(config.keys);
+    config.key_file = keys.cloned().or(config.key_file);
     Ok(config)
 }
 

@@ -42,8 +42,8 @@ pub struct ReplaceArgs {
     #[arg(long, value_name = "DIR", requires = "newcomer")]
     data_dir: Option<String>,
     /// Replace the replica although it answers. Updates that only this replica has are lost.
-    #[arg(long = "force", alias = "although-it-answers")]
-    although_it_answers: bool,
+    #[arg(long)]
+    force: bool,
     /// Print the changes, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -77,7 +77,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     let new = ReplicaId(first.config.group().replicas - 1);
     let newcomer =
         args.newcomer.as_ref().map(|path| newcomer(path, &all, new, args)).transpose()?;
-    if !args.although_it_answers {
+    if !args.force {
         is_silent(first, args)?;
     }
     let changes = all.iter().filter(|file| !file.already).chain(&newcomer);
@@ -127,10 +127,8 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
     replicas.push_formatted(address);
     let replaced = config.replaced.iter().chain([&args.place]).map(|place| i64::from(*place));
     document["replaced"] = value(replaced.collect::<toml_edit::Array>());
-    if let Some(updatable) = config.updatable {
-        let is_old = document.contains_key("updatable");
-        let key = if is_old { "updatable" } else { "writable_replicas" };
-        document[key] = value(i64::from(updatable) + 1);
+    if let Some(writable) = config.writable_replicas {
+        document["writable_replicas"] = value(i64::from(writable) + 1);
     }
     let text = document.to_string();
     let config = Config::parse(&path, &text).map_err(Failure::operator)?;

@@ -79,13 +79,13 @@ impl ReplicaArgs {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
         }
-        config.keys = self.keys.clone().or(config.keys);
+        config.key_file = self.keys.clone().or(config.key_file);
         if let Some(replica) = &mut config.replica {
             replica.id = self.id.unwrap_or(replica.id);
             let text =
                 |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
             text(&self.listen, &mut replica.listen);
-            text(&self.http, &mut replica.http);
+            text(&self.http, &mut replica.http_listen);
             text(&self.api, &mut replica.api);
             replica.record = self.record.clone().or(replica.record.take());
             if let Some(data_dir) = &self.data_dir {

@@ -102,7 +102,7 @@ pub fn data_client<S: Service>(config: &Config, wait: Duration) -> Result<UdpCli
 
 /// Describes the durability of acknowledged updates in a few words.
 pub fn acknowledges(status: &Status) -> String {
-    match status.acknowledged_by {
+    match status.ack_replicas {
         1 => status.durability.to_string(),
         count => format!("{} of {count}", status.durability),
     }

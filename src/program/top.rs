@@ -263,8 +263,9 @@ mod tests {
 
     fn config(replicas: usize) -> Config {
         let addresses: Vec<_> = (0..replicas).map(|i| format!("10.0.0.{i}:4001")).collect();
-        let text =
-            format!("cluster = 'c'\nservice = 'kv'\nupdatable = 2\nreplicas = {addresses:?}");
+        let text = format!(
+            "cluster = 'c'\nservice = 'kv'\nwritable_replicas = 2\nreplicas = {addresses:?}"
+        );
         Config::parse("c.toml".as_ref(), &text).unwrap()
     }
 
@@ -282,7 +283,7 @@ mod tests {
             other_versions: 0,
             dropped: 0,
             durability: Level::Interval,
-            acknowledged_by: 3,
+            ack_replicas: 3,
             full: true,
             log_full: false,
             was_full: false,

@@ -69,13 +69,13 @@ pub struct Cluster {
     pub events: Vec<(Sender, Event<Transcript>)>,
     /// Replicas that exchange messages only with clients, and not with other replicas.
     pub isolated: BTreeSet<ReplicaId>,
-    /// The replica that receives the messages to `AnyReplica` and `AnyUpdatable`.
+    /// The replica that receives the messages to `AnyReplica` and `AnyWritable`.
     pub choice: ReplicaId,
     ghost: Ghost,
 }
 
 impl Cluster {
-    /// Creates a cluster of updatable replicas that gossip to all others, and only by timer.
+    /// Creates a cluster of writable replicas that gossip to all others, and only by timer.
     pub fn of(replicas: u16) -> Self {
         Self::build(Group::of(replicas), |_| ())
     }
@@ -85,7 +85,7 @@ impl Cluster {
             let mut party = ReplicaManager::new(id, group).with_rules(rules());
             configure(&mut party);
             let mut fx = Effects::default();
-            let empty = Replica::empty(group.updatable.into());
+            let empty = Replica::empty(group.writable.into());
             let state = Some(party.start(empty, &mut fx));
             assert_eq!(
                 fx.start_timers.len(),
@@ -288,7 +288,7 @@ impl Cluster {
     /// crash.
     pub fn recover(&mut self, manager: ReplicaId) {
         let Manager { party, state, journal } = &mut self.managers[manager.index()];
-        let mut replica = Replica::empty(self.group.updatable.into());
+        let mut replica = Replica::empty(self.group.writable.into());
         for change in journal {
             replica.commit(party.rules(), change);
         }
@@ -332,7 +332,7 @@ impl Cluster {
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
-                Destination::AnyReplica | Destination::AnyUpdatable => Sender::Replica(self.choice),
+                Destination::AnyReplica | Destination::AnyWritable => Sender::Replica(self.choice),
                 Destination::FrontEnd(to) => Sender::FrontEnd(to),
             };
             let seen = match (from, &message) {

@@ -45,7 +45,7 @@ impl Ghost {
             records: BTreeMap::new(),
             stamps: HashMap::new(),
             received: vec![BTreeSet::new(); n],
-            folded: vec![Replica::empty(group.updatable.into()); n],
+            folded: vec![Replica::empty(group.writable.into()); n],
             forgotten: vec![BTreeSet::new(); n],
             texts: BTreeMap::new(),
             seen: Vec::new(),
@@ -175,7 +175,7 @@ impl Ghost {
     fn discarded(&self, me: ReplicaId, upto: &Timestamp, replica: &Replica<Transcript>) {
         for key in self.received[me.index()].iter().filter(|k| k.seq <= upto.get(k.origin)) {
             for peer in self.group.members() {
-                let matters = self.group.is_updatable(me) || self.group.is_updatable(peer);
+                let matters = self.group.is_writable(me) || self.group.is_writable(peer);
                 let holds = self.received[peer.index()].contains(key);
                 assert!(holds || !matters, "{me:?} discards {key:?}, which {peer:?} lacks");
             }

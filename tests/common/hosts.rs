@@ -30,7 +30,7 @@ pub fn config(id: u16, group: Group) -> HostConfig {
         gossip_every: GOSSIP_EVERY,
         grace: Duration::ZERO,
         durability: Durability::Fsync,
-        acknowledged_by: 1,
+        ack_replicas: 1,
     }
 }
 

@@ -136,7 +136,7 @@ fn status(ts: &Timestamp) -> Status {
         dropped: u64::MAX,
         other_versions: 0,
         durability: Level::Fsync,
-        acknowledged_by: 2,
+        ack_replicas: 2,
         full: true,
         log_full: true,
         was_full: true,

@@ -87,8 +87,8 @@ impl Cluster {
             replicas: addresses.iter().map(|address| address.to_string()).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
-            updatable: Some(replicas),
-            keys,
+            writable_replicas: Some(replicas),
+            key_file: keys,
             replica: None,
             client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
         };
@@ -116,7 +116,7 @@ impl Cluster {
 
     pub fn run(&mut self, id: u16, init: bool) {
         let mut command = chinwag();
-        command.arg("replica").arg("--config").arg(self.path(id));
+        command.arg("serve").arg("--config").arg(self.path(id));
         command.args(init.then_some("--init")).stderr(Stdio::null());
         self.children[usize::from(id)] = Some(command.spawn().unwrap());
     }

@@ -66,8 +66,8 @@ impl Cluster {
             replicas: addresses.iter().map(SocketAddr::to_string).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
-            updatable: None,
-            keys,
+            writable_replicas: None,
+            key_file: keys,
             replica: None,
             client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
         };
@@ -123,7 +123,7 @@ impl Cluster {
     /// as a command.
     pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
         let chinwag = env!("CARGO_BIN_EXE_chinwag");
-        let words = [through, &[chinwag, "replica", "--config"]].concat();
+        let words = [through, &[chinwag, "serve", "--config"]].concat();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(self.path(&format!("rm{id}.toml")));
         command.args(init.then_some("--init")).stdin(Stdio::null()).stderr(self.log(id));

@@ -28,22 +28,22 @@ done
 cat >cluster.toml <<END
 cluster = "namespaces"
 service = "set"
-keys = "ring"
+key_file = "ring"
 replicas = ["$(net 0):7400", "$(net 1):7400", "$(net 2):7400"]
 END
 for id in 0 1 2; do
   { cat cluster.toml; printf '[replica]\nid = %d\ndata_dir = "rm%d"\nrecord = "trace"\ngossip_interval_ms = 20\n' $id $id; } >"rm$id.toml"
-  ip netns exec "rm$id" "$chinwag" replica --config "rm$id.toml" --init 2>"rm$id.log" &
+  ip netns exec "rm$id" "$chinwag" serve --config "rm$id.toml" --init 2>"rm$id.log" &
   pids[id]=$!
 done
 trap 'kill -9 "${pids[@]}" 2>/dev/null || true' EXIT
 
 # A client beside replica $1, which asks $2; elements that are acknowledged are printed.
 add() {
-  inside "$1" "$chinwag" update --config cluster.toml --session "client$1" --at "$2" add "$3" >/dev/null
+  inside "$1" "$chinwag" update --config cluster.toml --session "client$1" --replica "$2" add "$3" >/dev/null
   echo "$3"
 }
-answer() { inside "$1" "$chinwag" query --config cluster.toml --session "client$1" --at "$2" | tr '\n' ' '; }
+answer() { inside "$1" "$chinwag" query --config cluster.toml --session "client$1" --replica "$2" | tr '\n' ' '; }
 
 # Until every replica answers the same, asked from beside each.
 agree() {

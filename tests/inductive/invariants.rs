@@ -149,7 +149,7 @@ pub fn peers(manager: &ReplicaManager) -> impl Iterator<Item = ReplicaId> + use<
 
 /// Returns whether the replica keeps records for the peer. A read-only replica keeps none for another one.
 fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
-    manager.group.is_updatable(manager.id) || manager.group.is_updatable(peer)
+    manager.group.is_writable(manager.id) || manager.group.is_writable(peer)
 }
 
 /// The peer has acknowledged the records that were discarded here. A replacement replica has them from the

@@ -144,7 +144,7 @@ fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord
 }
 
 fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
-    let entries = usize::from(group.updatable);
+    let entries = usize::from(group.writable);
     let mut replica = Replica::empty(entries);
     let replica_ts = vector(g, entries);
     let records = records(g, &group.zero(), &replica_ts);
@@ -156,7 +156,7 @@ fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
 }
 
 fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
-    let entries = usize::from(manager.group.updatable);
+    let entries = usize::from(manager.group.writable);
     let mut state = manager.start(replica(g, manager.group), &mut Effects::default());
     for peer in manager.group.members() {
         let mut row = vector(g, entries);
@@ -180,7 +180,7 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
 }
 
 fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Input<Ran> {
-    let entries = usize::from(manager.group.updatable);
+    let entries = usize::from(manager.group.writable);
     let others: Vec<_> = peers(manager).collect();
     let peer = *g.choose(&others).expect("a group has two members at least");
     let front_end = Sender::FrontEnd(FrontEndId(below(g, 3)));
@@ -201,11 +201,11 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
 
 /// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
 fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
-    let entries = usize::from(manager.group.updatable);
+    let entries = usize::from(manager.group.writable);
     let held = state.replica.replica_ts();
     let mut from = if bool::arbitrary(g) { held.clone() } else { vector(g, entries) };
     let mut ts = vector(g, entries);
-    if bool::arbitrary(g) && manager.group.is_updatable(manager.id) {
+    if bool::arbitrary(g) && manager.group.is_writable(manager.id) {
         // Otherwise, most gossip would tell this replica that it has lost its state.
         ts.set(manager.id, ts.get(manager.id).min(held.get(manager.id)));
     }

@@ -153,7 +153,7 @@ impl Cluster {
     fn replace(&mut self, old: usize, source: usize, replaces: Replaces) {
         let group = self.nodes[old].group.replacing(ReplicaId(old as u16)).unwrap();
         let rules = self.nodes[old].rules();
-        let wide = |disk: &Replica<Cinema>| disk.widened(group.updatable.into());
+        let wide = |disk: &Replica<Cinema>| disk.widened(group.writable.into());
         self.disks = self.disks.iter().map(wide).collect();
         let mut copy = self.disks[source].clone();
         if replaces == Replaces::WithVotesOfAll {

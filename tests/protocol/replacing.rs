@@ -30,13 +30,13 @@ fn members(group: Group) -> Vec<u16> {
 #[test]
 fn new_replica_gets_the_next_number() {
     let once = of_three();
-    assert_eq!(once, Group { updatable: 4, replicas: 4, absent: 0b10, epoch: 1 });
+    assert_eq!(once, Group { writable: 4, replicas: 4, absent: 0b10, epoch: 1 });
     assert_eq!(members(once), [0, 2, 3]);
     assert_eq!(once.places().count(), 4, "its row and its entry stay");
     assert_eq!(once.zero(), ts([0, 0, 0, 0]));
 
     let twice = once.replacing(rm(3)).unwrap();
-    assert_eq!(twice, Group { updatable: 5, replicas: 5, absent: 0b1010, epoch: 2 });
+    assert_eq!(twice, Group { writable: 5, replicas: 5, absent: 0b1010, epoch: 2 });
     assert_eq!(members(twice), [0, 2, 4]);
     let newcomers = |group: Group| group.places().map(|p| group.is_newcomer(p)).collect::<Vec<_>>();
     assert_eq!(newcomers(Group::of(3)), [false; 3]);
@@ -48,8 +48,8 @@ fn new_replica_gets_the_next_number() {
 #[test]
 fn configured_replacements_give_the_same_group() {
     let said = Group::replaced(&[1, 3]);
-    assert_eq!(said, Group { updatable: 0, replicas: 0, absent: 0b1010, epoch: 2 });
-    let group = Group { updatable: 5, replicas: 5, ..said };
+    assert_eq!(said, Group { writable: 0, replicas: 0, absent: 0b1010, epoch: 2 });
+    let group = Group { writable: 5, replicas: 5, ..said };
     assert_eq!(Some(group), of_three().replacing(rm(3)));
     let last = REPLACEABLE_MAX - 1;
     assert_eq!(Group::replaced(&[last, last + 1]).absent, 1 << last, "what has no bit is left out");
@@ -384,7 +384,7 @@ impl Played {
     /// Records the replacement, and restarts.
     fn records(self, group: Group) -> Self {
         let Self(node, state) = self;
-        let saved = state.replica.widened(group.updatable.into());
+        let saved = state.replica.widened(group.writable.into());
         Self::start(node.id.0, group, node.rules(), saved)
     }
 }

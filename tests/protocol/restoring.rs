@@ -15,11 +15,11 @@ fn node(id: u16, group: Group) -> ReplicaManager {
 }
 
 fn fresh<S: Service>(group: Group) -> ManagerState<S> {
-    node(0, group).start(Replica::empty(group.updatable.into()), &mut Default::default())
+    node(0, group).start(Replica::empty(group.writable.into()), &mut Default::default())
 }
 
 fn restored<S: Service>(saved: &Replica<S>, group: Group, same_cluster: bool) -> ManagerState<S> {
-    let entries = group.updatable.into();
+    let entries = group.writable.into();
     let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
     new.agree(START, true);
     assert!(new.is_sound(entries));

@@ -112,7 +112,7 @@ impl Model for Subscribing {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let start = |id| self.start(id, Replica::empty(self.0.updatable.into()));
+        let start = |id| self.start(id, Replica::empty(self.0.writable.into()));
         let (replicas, position) = (self.0.members().map(start).collect(), self.0.zero());
         let (sent, cause, had_fault, told, is_wrong) = Default::default();
         vec![State { replicas, sent, cause, had_fault, position, told, is_wrong }]

@@ -109,7 +109,7 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
         }
         wait_until("all clients have done something", || least(OPERATIONS));
         let begun = Instant::now();
-        let made = run(cluster, &["backup", "monday", "--config", "rm1.toml", "--at", "0"]);
+        let made = run(cluster, &["backup", "monday", "--config", "rm1.toml", "--replica", "0"]);
         when = Some((begun, Instant::now()));
         let so_far = all.iter().map(|steps| steps.lock().unwrap().len()).max().unwrap();
         wait_until("all clients have gone on", || least(so_far + OPERATIONS));
@@ -189,7 +189,7 @@ fn session_of_a_restored_cluster_is_refused_after_another_restore() {
     };
     add(&cluster, "ann", "first");
     cluster.wait_until_all_agree::<OrSet>();
-    text(&run(&cluster, &["backup", "monday", "--config", "rm2.toml", "--at", "2"]));
+    text(&run(&cluster, &["backup", "monday", "--config", "rm2.toml", "--replica", "2"]));
 
     for element in ["second", "third"] {
         lose_everything(&mut cluster);
@@ -215,7 +215,7 @@ fn session_of_a_restored_cluster_is_refused_after_another_restore() {
     cluster.kill(1);
     fs::remove_dir_all(data_dir(&cluster, 1)).unwrap();
     text(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
-    let (code, why) = said(&run(&cluster, &["replica", "--config", "rm1.toml"]));
+    let (code, why) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
     // The error depends on the first message that arrives: the peers have newer updates, or they know another
     // directory.
     assert!(matches!(code, Some(2 | 5)) && why.contains("chinwag replace"), "{code:?}: {why}");
@@ -224,19 +224,19 @@ fn session_of_a_restored_cluster_is_refused_after_another_restore() {
 #[test]
 fn copy_of_a_live_directory_starts_a_cluster_of_another_name_and_size() {
     let cluster = Cluster::start::<Counter>(3, 0);
-    text(&run(&cluster, &["update", "--config", "rm0.toml", "--at", "0", "add", "7"]));
+    text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));
     let copy = cluster.directory.path().join("copy");
     super::copy(&data_dir(&cluster, 0), &copy);
 
     let replicas = vec![chinwag::runtime::udp::free_addresses(1).unwrap()[0].to_string()];
     let mut own = Config::read(&cluster.path(0)).unwrap();
     own.replica.as_mut().unwrap().data_dir = "staging".into();
-    let config = Config { cluster: "staging".into(), replicas, updatable: None, ..own };
+    let config = Config { cluster: "staging".into(), replicas, writable_replicas: None, ..own };
     fs::write(cluster.directory.path().join("staging.toml"), toml_of(&config)).unwrap();
     text(&run(&cluster, &["restore", "copy", "--config", "staging.toml"]));
 
     let mut staging = chinwag();
-    staging.current_dir(cluster.directory.path()).args(["replica", "--config", "staging.toml"]);
+    staging.current_dir(cluster.directory.path()).args(["serve", "--config", "staging.toml"]);
     let mut staging = staging.stderr(std::process::Stdio::null()).spawn().unwrap();
     let value = run(&cluster, &["query", "--config", "staging.toml"]);
     staging.kill().unwrap();
@@ -267,7 +267,7 @@ fn unsuitable_backup_is_rejected() {
     fs::remove_dir_all(data_dir(&cluster, 0)).unwrap();
     let (code, why) = said(&run(
         &cluster,
-        &["backup", "none", "--config", "rm0.toml", "--at", "0", "--timeout-ms", "200"],
+        &["backup", "none", "--config", "rm0.toml", "--replica", "0", "--timeout-ms", "200"],
     ));
     assert!(code == Some(1) && why.contains("rm0 cannot provide a backup"), "{why}");
     let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

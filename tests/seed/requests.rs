@@ -144,7 +144,7 @@ fn consistency_holds_while_managers_cannot_communicate() {
 
 /// Row 9.
 #[test]
-fn a_timestamp_has_one_entry_for_each_updatable_manager() {
+fn a_timestamp_has_one_entry_for_each_writable_manager() {
     let mut cluster = Cluster::build(Group::of(3).and_read_only(2), |_| ());
     for manager in &cluster.managers {
         let node = Node::Manager(manager.party.clone());

@@ -152,7 +152,7 @@ fn named_key_carries_long_updates_and_notifications() {
     ring.write(&all).unwrap();
     cluster.kill(0);
     cluster.run(0, false);
-    let config = Config { keys: Some(own), ..cluster.config.clone() };
+    let config = Config { key_file: Some(own), ..cluster.config.clone() };
     let put = StoreOp::Put { key: "key".into(), value: "a".repeat(5_000) };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

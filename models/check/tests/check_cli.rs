@@ -54,7 +54,7 @@ fn counterexample(name: &str) -> (PathBuf, PathBuf) {
 
 #[test]
 fn a_model_that_holds_is_as_expected() {
-    let output = check(&["--only", "hearsay"]);
+    let output = check(&["--model", "hearsay"]);
 
     assert_exit(&output, 0);
     assert!(stdout(&output).contains("exhaustive"), "{}", stdout(&output));
@@ -63,7 +63,7 @@ fn a_model_that_holds_is_as_expected() {
 
 #[test]
 fn a_search_without_time_is_cut_off_and_not_called_exhaustive() {
-    let output = check(&["--only", "pair", "--timeout", "0"]);
+    let output = check(&["--model", "pair", "--timeout", "0"]);
 
     assert_exit(&output, 3);
     assert!(stdout(&output).contains("CUT OFF"), "{}", stdout(&output));
@@ -97,7 +97,7 @@ fn begun(args: &[&str], words: &str) -> (Child, BufReader<impl Read + use<>>) {
 #[cfg(unix)]
 #[test]
 fn an_interrupt_ends_with_a_summary_of_what_was_found() {
-    let (mut child, mut said) = begun(&["--only", "hearsay", "--only", "mesh"], "hearsay");
+    let (mut child, mut said) = begun(&["--model", "hearsay", "--model", "mesh"], "hearsay");
 
     let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
     assert!(kill.expect("there is a kill").success());
@@ -131,19 +131,19 @@ fn options_without_an_effect_are_rejected() {
         &["--seed", "7"][..],
         &["mutants", "--seed=7"],
         &["show", "bank-naive", "--seed", "7"],
-        &["--only", "pair", "mutants"],
+        &["--model", "pair", "mutants"],
         &["--deep", "show", "bank-naive"],
-        &["--list", "--only", "pair"],
+        &["--list", "--model", "pair"],
         &["--list", "--timeout", "1"],
-        &["trace", ".", "--timeout", "1"],
-        &["--timeout", "1", "trace", "."],
+        &["conformance", ".", "--timeout", "1"],
+        &["--timeout", "1", "conformance", "."],
         &["history", "fine.jsonl", "--memory-limit", "1GiB"],
         &["mutants", MUTANT, "--keep-going"],
         &["explore", "pair", "--json", "it.json"],
         &["explore", "pair", "--trace-dir", "out"],
-        &["--only", "pair", "--trace-dir", "-"],
-        &["walk", "pair", "--walks", "0"],
-        &["walk", "pair", "--steps", "0"],
+        &["--model", "pair", "--trace-dir", "-"],
+        &["random", "pair", "--walks", "0"],
+        &["random", "pair", "--steps", "0"],
     ] {
         assert_exit(&check(args), 2);
     }
@@ -165,10 +165,10 @@ fn help_lists_the_accepted_options_only() {
     ];
     for (command, file) in [
         ("history", "-"),
-        ("trace", "/no"),
+        ("conformance", "/no"),
         ("scenario", "-"),
         ("show", "no such model"),
-        ("walk", "no such model"),
+        ("random", "no such model"),
         ("explore", "/no/such.file"),
     ] {
         let help = stdout(&check(&[command, "--help"]));
@@ -200,10 +200,10 @@ fn mutants_write_their_counterexamples_when_asked() {
 #[test]
 fn json_on_standard_output_is_alone_there() {
     for (args, command) in [
-        (&["--only", "hearsay", "--json", "-"][..], "verify"),
+        (&["--model", "hearsay", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
         (&["show", "pair", "--json=-"], "show"),
-        (&["walk", "pair", "--walks", "1", "--json", "/dev/stdout"], "random"),
+        (&["random", "pair", "--walks", "1", "--json", "/dev/stdout"], "random"),
     ] {
         let output = check(args);
         let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
@@ -216,9 +216,9 @@ fn json_on_standard_output_is_alone_there() {
 #[test]
 fn the_exit_code_is_the_same_when_nobody_reads_what_is_said() {
     for (args, code) in [
-        (&["--only", "pair"][..], 0),
-        (&["--only", "pair", "--mutant", "answers too early"], 1),
-        (&["--only", "mesh", "--timeout", "0"], 3),
+        (&["--model", "pair"][..], 0),
+        (&["--model", "pair", "--mutant", "answers too early"], 1),
+        (&["--model", "mesh", "--timeout", "0"], 3),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
         command.args(args).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -232,7 +232,7 @@ fn the_exit_code_is_the_same_when_nobody_reads_what_is_said() {
 #[test]
 fn what_cannot_be_said_is_no_success() {
     for (args, code) in
-        [(&["--only", "pair"][..], 4), (&["--only", "pair", "--mutant", "answers too early"], 1)]
+        [(&["--model", "pair"][..], 4), (&["--model", "pair", "--mutant", "answers too early"], 1)]
     {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
@@ -248,8 +248,8 @@ fn a_place_that_cannot_be_written_to_is_named_before_the_search() {
     fs::write(&file, "").expect("the file can be written");
     let (file, inside) = (file.to_string_lossy(), file.join("report.json"));
 
-    let traces = check(&["--only", "mesh", "--trace-dir", &file]);
-    let report = check(&["--only", "mesh", "--json", &inside.to_string_lossy()]);
+    let traces = check(&["--model", "mesh", "--trace-dir", &file]);
+    let report = check(&["--model", "mesh", "--json", &inside.to_string_lossy()]);
 
     for output in [traces, report] {
         assert_exit(&output, 2);
@@ -260,7 +260,7 @@ fn a_place_that_cannot_be_written_to_is_named_before_the_search() {
 
 #[test]
 fn an_unknown_name_is_a_usage_error_with_a_suggestion() {
-    for args in [&["--only", "piar"][..], &["show", "piar"], &["walk", "piar"]] {
+    for args in [&["--model", "piar"][..], &["show", "piar"], &["random", "piar"]] {
         let output = check(args);
         assert_exit(&output, 2);
         assert!(stderr(&output).contains("\"pair\""), "{}", stderr(&output));
@@ -284,7 +284,7 @@ fn everything_is_listed() {
 fn the_report_for_machines_says_what_the_table_says() {
     let file = directory("json").join("report.json");
 
-    assert_exit(&check(&["--only", "hearsay", "--json", &file.to_string_lossy()]), 0);
+    assert_exit(&check(&["--model", "hearsay", "--json", &file.to_string_lossy()]), 0);
 
     let text = fs::read_to_string(&file).expect("the report was written");
     let report: Value = serde_json::from_str(&text).expect("the report is JSON");
@@ -338,7 +338,7 @@ fn without_the_bug_a_counterexample_prints_something_else() {
 
 #[test]
 fn a_walk_with_the_same_seed_is_the_same_walk() {
-    let walk = || check(&["walk", "pair", "--mutant", MUTANT, "--seed", "7"]);
+    let walk = || check(&["random", "pair", "--mutant", MUTANT, "--seed", "7"]);
 
     let (one, other) = (walk(), walk());
 
@@ -426,7 +426,7 @@ fn files_that_are_no_scenarios_are_refused_with_what_to_do() {
         (None, "there is no such file; `check mutants NAME --trace-dir DIR` writes one"),
         (Some(" \n"), "it is empty: there is no scenario in it"),
         (Some("# nothing\n"), "there is no command in it, only comments"),
-        (Some("seed 7\nservice counter\n"), "`simulate --scenario FILE --record DIR`"),
+        (Some("seed 7\nservice counter\n"), "`simulate --plan FILE --record DIR`"),
     ] {
         let said = refused(text);
         assert!(said.contains(words), "{said}");

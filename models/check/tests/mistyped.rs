@@ -9,7 +9,7 @@ use std::{
 fn check(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
     command.args(args);
-    if !["history", "trace"].contains(&args[0]) {
+    if !["history", "conformance"].contains(&args[0]) {
         command.args(["--width", "100"]); // Its text is as long as it is.
     }
     command.output().expect("the program was built for this test")
@@ -40,14 +40,14 @@ fn example(name: &str) -> String {
 fn a_number_that_cannot_be_is_told_from_a_strange_option() {
     for (args, words) in [
         (
-            &["walk", "pair", "--seed", "-1"][..],
+            &["random", "pair", "--seed", "-1"][..],
             "`-1` is not a number from 0 to 18446744073709551615",
         ),
-        (&["walk", "pair", "--steps", "-3"], "`-3` is not a number from 1 to"),
-        (&["--only", "reader", "--threads", "-1"], "`-1` is not a number from 0 to 256"),
-        (&["--only", "reader", "--timeout", "-1"], "`-1` is not a number of seconds"),
-        (&["--only", "reader", "--timeout", "nan"], "`nan` is not a number of seconds"),
-        (&["--only", "reader", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
+        (&["random", "pair", "--steps", "-3"], "`-3` is not a number from 1 to"),
+        (&["--model", "reader", "--threads", "-1"], "`-1` is not a number from 0 to 256"),
+        (&["--model", "reader", "--timeout", "-1"], "`-1` is not a number of seconds"),
+        (&["--model", "reader", "--timeout", "nan"], "`nan` is not a number of seconds"),
+        (&["--model", "reader", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
         (&["mutants", "--states-max", "-1"], "`-1` is not a number from 1 to"),
         (&["explore", "pair", "--port", "-1"], "`-1` is not a number from 0 to 65535"),
     ] {
@@ -98,7 +98,7 @@ fn an_empty_file_and_none_are_told_with_what_to_do() {
             ["scenario", "none.scenario.txt"],
             "there is no such file; `check mutants NAME --trace-dir DIR`",
         ),
-        (["trace", "none"], "there is none; `chinwag cluster --record DIR` makes one"),
+        (["conformance", "none"], "there is none; `chinwag cluster --record DIR` makes one"),
         (["history", "."], "it is a directory, and a history is a file"),
     ] {
         let (code, told) = said(&args);

@@ -36,7 +36,7 @@ fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
     let names = ["hearsay", "reader"];
 
     let (code, said, _) =
-        check(&["--only", names[0], "--only", names[1], "--width", "200", "--report", &dir_name]);
+        check(&["--model", names[0], "--model", names[1], "--width", "200", "--report", &dir_name]);
 
     assert_eq!(code, Some(0), "{said}");
     let page = fs::read_to_string(dir.join("report.html")).expect("the page was written");
@@ -71,7 +71,7 @@ fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
 fn the_page_of_a_verification_with_a_seeded_bug_shows_how_it_is_found_out() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-with-a-bug");
     let dir_name = dir.to_string_lossy();
-    let args = ["--only", "pair", "--mutant", "answers too early", "--quiet"];
+    let args = ["--model", "pair", "--mutant", "answers too early", "--quiet"];
 
     let (code, said, _) = check(&[&args[..], &["--report", &dir_name]].concat());
 
@@ -84,14 +84,14 @@ fn the_page_of_a_verification_with_a_seeded_bug_shows_how_it_is_found_out() {
     let (_, diagram) = page.split_once("<svg xmlns=").expect("the diagram is in it");
     let (diagram, _) = diagram.split_once("</svg>").expect("and whole");
     assert!(diagram.contains("VIOLATED: fe0 had written a"), "{diagram}");
-    let (code, said, _) = check(&["--only", "reader", "--mutant", "believes any past", "--quiet"]);
+    let (code, said, _) = check(&["--model", "reader", "--mutant", "believes any past", "--quiet"]);
     assert!(code == Some(0) && said.contains("NOT FOUND."), "{said}");
     assert_eq!(check(&["--mutant", "answers too early", "show", "bank-naive"]).0, Some(2));
 }
 
 #[test]
 fn a_bad_place_for_the_page_is_named_before_the_search() {
-    let (code, said, complaint) = check(&["--only", "mesh", "--report", "/dev/null/page"]);
+    let (code, said, complaint) = check(&["--model", "mesh", "--report", "/dev/null/page"]);
 
     assert_eq!((code, said.as_str()), (Some(2), ""));
     assert!(complaint.contains("--report /dev/null/page"), "{complaint}");

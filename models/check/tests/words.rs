@@ -56,7 +56,7 @@ fn the_promise_of_silence_is_listed_with_the_others() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_promise_of_silence_is_in_the_table_of_the_report() {
     let dir = directory("words-report");
-    check(&["--only", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
+    check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
     let page = fs::read_to_string(dir.join("report.html")).expect("it was written");
     let row = page.lines().find(|line| line.contains("<td>gossip terminates"));
     assert!(row.is_some_and(|row| row.contains("1 of 1<small>hearsay</small>")), "{row:?}");
@@ -67,7 +67,7 @@ fn the_promise_of_silence_is_in_the_table_of_the_report() {
 fn the_report_links_to_the_page_of_the_seeded_bugs_if_it_is_there() {
     let dir = directory("words-link");
     let page = || {
-        check(&["--only", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
+        check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
         fs::read_to_string(dir.join("report.html")).expect("it was written")
     };
     let link = "<a href=\"mutants.html\">mutants.html</a>";

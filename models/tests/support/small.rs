@@ -40,8 +40,8 @@ pub const SMALL: &[Model] = &[
     Model { name: "echoes late", scripts: &["uu"], net: Net::Echoes, crashes: &[1], late: true, ..PLAIN },
     Model { name: "pulls", scripts: &["uu"], pulls: true, ..PLAIN },
     Model { name: "batch", scripts: &["uu"], batch: 1, records_per_gossip_max: 1, ..PLAIN },
-    Model { name: "ring", updatable: 3, links: Links::Ring, scripts: &["u"], ..PLAIN },
-    Model { name: "three", updatable: 3, scripts: &["u"], ..PLAIN },
+    Model { name: "ring", writable: 3, links: Links::Ring, scripts: &["u"], ..PLAIN },
+    Model { name: "three", writable: 3, scripts: &["u"], ..PLAIN },
     Model { name: "read-only", read_only: 1, scripts: &["uq"], ..PLAIN },
     Model { name: "liar", scripts: &["u", "uq"], liar: true, ..PLAIN },
     Model { name: "set", scripts: &["u", "uq"], serves: Serves::Set, ..PLAIN },
@@ -75,7 +75,10 @@ pub fn tables(model: &Model, (_, rules, disk): Bug, reduce: bool) -> Arc<Tables<
     let system = Arc::new(System::new(model, rules, disk));
     let mut network = system.rules();
     if !reduce {
-        network = engine::Rules { lossy: network.lossy, ..engine::Rules::plain(network.network) };
+        network = engine::ModelOptions {
+            lossy: network.lossy,
+            ..engine::ModelOptions::plain(network.network)
+        };
     }
     Arc::new(Tables::new(system, network))
 }

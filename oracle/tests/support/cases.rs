@@ -20,7 +20,7 @@ impl Rm {
 
     pub fn of(group: Group, id: u16) -> Rm {
         let node = ReplicaManager::new(ReplicaId(id), group);
-        let replica = Replica::empty(group.updatable.into());
+        let replica = Replica::empty(group.writable.into());
         let state = node.start(replica, &mut Effects::default());
         Rm(node, state)
     }
@@ -299,8 +299,8 @@ pub fn reader() -> Rm {
 
 // ---- replacement: rm0 of three replicas is lost, and rm3 replaces it ----
 
-pub const BEFORE: Group = Group { updatable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
-pub const AFTER: Group = Group { updatable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
+pub const BEFORE: Group = Group { writable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
+pub const AFTER: Group = Group { writable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
 
 /// `rm_0`, `rm_1` and `rm_2`: rm0 and rm1 have recorded update 1. At rm1 the update is also acknowledged, and
 /// rm2 has the record of rm1.

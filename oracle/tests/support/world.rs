@@ -34,7 +34,7 @@ const NETWORK_MAX: usize = 60;
 /// The members of the cluster.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    pub updatable: u16,
+    pub writable: u16,
     pub read_only: u16,
     pub clients: usize,
     pub copies: u16,
@@ -116,7 +116,7 @@ impl<'a, S: Numbered> World<'a, S> {
         setting: &Setting,
         rules: &'static Rules,
     ) -> Result<Self, Mismatch> {
-        let group = Group::of(setting.updatable).and_read_only(setting.read_only);
+        let group = Group::of(setting.writable).and_read_only(setting.read_only);
         let manager = |id| {
             let node = node(id, group, setting).with_rules(rules);
             let checkpoint = replica_at(group, setting.first);
@@ -252,7 +252,7 @@ impl<'a, S: Numbered> World<'a, S> {
     fn lie(&mut self, at: ReplicaId, claim: u64) -> Result<(), Mismatch> {
         self.next += 1;
         let counts =
-            (0..self.group.updatable).map(|origin| self.first + (claim >> (2 * origin) & 3));
+            (0..self.group.writable).map(|origin| self.first + (claim >> (2 * origin) & 3));
         let prev: Timestamp = counts.collect();
         let serial = Serial { incarnation: 7, number: self.first + (claim >> 32 & 15) };
         let id = RequestId { front_end: FrontEndId(u64::MAX), serial };
@@ -364,7 +364,7 @@ impl<'a, S: Numbered> World<'a, S> {
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
-                Destination::AnyReplica | Destination::AnyUpdatable => Sender::Replica(contact),
+                Destination::AnyReplica | Destination::AnyWritable => Sender::Replica(contact),
                 Destination::FrontEnd(to) => Sender::FrontEnd(to),
             };
             self.network.push(Packet { from, to, message });
@@ -383,22 +383,22 @@ impl<S: chinwag::Hashable> Packet<S> {
 pub fn node(id: ReplicaId, group: Group, setting: &Setting) -> ReplicaManager {
     let mut node = ReplicaManager::new(id, group);
     (node.batch, node.pulls, node.relays) = (setting.batch, setting.pulls, setting.relays);
-    if setting.ring && group.is_updatable(id) {
-        let read_only = group.members().filter(|peer| !group.is_updatable(*peer));
-        let next = ReplicaId((id.0 + 1) % group.updatable);
+    if setting.ring && group.is_writable(id) {
+        let read_only = group.members().filter(|peer| !group.is_writable(*peer));
+        let next = ReplicaId((id.0 + 1) % group.writable);
         node.partners = [next].into_iter().filter(|peer| *peer != id).chain(read_only).collect();
     }
     node
 }
 
 fn timestamp_at(group: Group, count: u64) -> Timestamp {
-    group.members().filter(|id| group.is_updatable(*id)).map(|_| count).collect()
+    group.members().filter(|id| group.is_writable(*id)).map(|_| count).collect()
 }
 
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
 /// deduplication table.
 fn replica_at<S: chinwag::Hashable>(group: Group, count: u64) -> Replica<S> {
-    let empty = Replica::<S>::empty(group.updatable.into());
+    let empty = Replica::<S>::empty(group.writable.into());
     let mut fields = serde_json::to_value(empty).expect("an empty replica is JSON");
     for field in ["value_ts", "replica_ts", "discarded"] {
         let ts = serde_json::to_value(timestamp_at(group, count)).expect("a timestamp is JSON");

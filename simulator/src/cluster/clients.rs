@@ -44,7 +44,7 @@ impl Seat {
     }
 
     /// Returns the settings of its session.
-    pub fn setup(&self, scenario: &Scenario, common: &Common) -> ClientSetup {
+    pub fn setup(&self, plan: &Plan, common: &Common) -> ClientSetup {
         let group = common.group(self.knows);
         let address = |id| group.is_member(id).then(|| node_address(id));
         let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
@@ -57,7 +57,7 @@ impl Seat {
             retry_after: RETRY_AFTER,
             give_up_after: RETRY_AFTER * 50,
             sending: RequestPolicy {
-                update_copies: scenario.set.copies as u16,
+                update_copies: plan.set.copies as u16,
                 hedge,
                 ..RequestPolicy::default()
             },
@@ -85,7 +85,7 @@ impl<J: Judge> Cluster<J> {
     }
 
     pub(super) fn errand(&mut self, number: usize) {
-        let errand = self.scenario.errands[number];
+        let errand = self.plan.errands[number];
         let (client, now) = (usize::from(errand.client), self.time());
         if self.vanished[client] {
             return;
@@ -135,7 +135,7 @@ impl<J: Judge> Cluster<J> {
     /// Opens the session of a client with the incarnation of its present process.
     pub(super) fn open_session(&mut self, client: u16) {
         let (now, index) = (self.time(), usize::from(client));
-        let setup = self.clients[index].setup(&self.scenario, &self.common);
+        let setup = self.clients[index].setup(&self.plan, &self.common);
         self.callers[index].renew(now, setup, &self.common);
         if !self.vanished[index] {
             self.send_from_client(index);

@@ -140,7 +140,7 @@ impl<J: Judge> Cluster<J> {
         let knows = self.nodes[id.index()].knows;
         let (group, codec) = (self.common.group(knows), self.common.codec(knows));
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
-        if !group.is_updatable(id) {
+        if !group.is_writable(id) {
             return;
         }
         let front_end = FrontEndId(u64::MAX - self.counts.events);
@@ -271,7 +271,7 @@ impl<J: Judge> Cluster<J> {
 
     /// Returns 1 for a run of thousands of updates, else 0.
     pub fn is_large(&self) -> usize {
-        self.scenario.set.large as usize
+        self.plan.set.large as usize
     }
 
     /// Returns the number of checks of all properties.

@@ -170,6 +170,6 @@ impl<J: Judge> Cluster<J> {
         let knows = self.nodes[id.index()].knows;
         let peers = self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
         let peers = peers.filter(|node| node.knows == knows && !node.waits);
-        self.common.group.is_updatable(id) && peers.into_iter().any(|peer| count(peer) > own)
+        self.common.group.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
     }
 }

@@ -18,7 +18,7 @@ impl<J: Judge> Cluster<J> {
         if fault.much.is_multiple_of(2) {
             self.leave(ReplicaId(fault.who));
         }
-        let mut dice = Random::of(&[self.scenario.seed, fault.at_ms, 0x4e7]);
+        let mut dice = Random::of(&[self.plan.seed, fault.at_ms, 0x4e7]);
         let power_lost = Some(fault.much / 2).filter(|step| *step > 0);
         let members = self.common.group(true).members().map(|id| Starts::Replica(id, power_lost));
         let clients = (0..self.clients.len() as u16).map(Starts::Client);

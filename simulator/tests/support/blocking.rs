@@ -8,13 +8,13 @@ use chinwag::{
 };
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
-    Scenario,
+    Plan,
     cluster::{Cluster, clients::Seat},
     disk::SimDisk,
     driver::Driver,
     judge::{Caller, Judge},
     node::{Common, SimHost},
-    scenario::{Setting, Task},
+    plan::{Setting, Task},
 };
 use std::{
     cell::{RefCell, RefMut},
@@ -54,17 +54,17 @@ impl<S: Service> Shared<S> {
     }
 
     /// Replicas that have sent nothing yet. The first ones take updates.
-    pub fn starting(replicas: u16, updatable: u16) -> Self {
+    pub fn starting(replicas: u16, writable: u16) -> Self {
         let set = Setting {
             replicas: replicas.into(),
-            updatable: updatable.into(),
-            acknowledged_by: 1,
+            writable: writable.into(),
+            ack_replicas: 1,
             delay_ms: 1,
             ..Setting::default()
         };
         let (serves, level) = (Serves::Transcript, Level::Fsync);
-        let scenario = Scenario { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
-        let cluster = Cluster::new(&scenario, None, false, None);
+        let plan = Plan { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
+        let cluster = Cluster::new(&plan, None, false, None);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
         Self(Rc::new(RefCell::new(World { cluster, sent })))
     }
@@ -141,7 +141,7 @@ impl<S: Service> Shared<S> {
         let number = (cluster.guests.len() * cluster.nodes.len()) as u16 + first;
         let seat = Seat::new(number);
         cluster.guests.insert(seat.address, Default::default());
-        let setup = seat.setup(&cluster.scenario, &cluster.common);
+        let setup = seat.setup(&cluster.plan, &cluster.common);
         let setup = ClientSetup { give_up_after, sending, ..setup };
         Client::new(setup, Socket(self.clone(), seat.address), self.clone())
     }
@@ -226,7 +226,7 @@ impl<S: Service> Transport for Socket<S> {
     }
 }
 
-/// Leaves all judgement to the test, and has no clients of a scenario.
+/// Leaves all judgement to the test, and has no clients of a plan.
 struct Unjudged<S>(PhantomData<S>);
 
 enum Nobody {}
@@ -235,16 +235,16 @@ impl<S: Service> Judge for Unjudged<S> {
     type Service = S;
     type Caller = Nobody;
 
-    fn new(_: &Scenario, _: &Common) -> Self {
+    fn new(_: &Plan, _: &Common) -> Self {
         Self(PhantomData)
     }
 
     fn caller(&self, _: u16, _: Driver<S>) -> Nobody {
-        unreachable!("the scenario has no clients")
+        unreachable!("the plan has no clients")
     }
 
     fn boast(&self) -> S::Op {
-        unreachable!("the scenario has no faults")
+        unreachable!("the plan has no faults")
     }
 }
 

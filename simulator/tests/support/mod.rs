@@ -3,7 +3,7 @@
 pub mod blocking;
 
 use chinwag_simulator::{
-    End, Scenario, run,
+    End, Plan, run,
     slips::{self, Slip},
 };
 
@@ -13,9 +13,9 @@ pub fn slip(name: &str) -> Slip {
     found.expect("the table has it").1
 }
 
-/// Returns the property that the scenario violates with this bug, if any.
-pub fn broken(scenario: &Scenario, name: &str) -> Option<String> {
-    match run(scenario, Some(slip(name)), false).end {
+/// Returns the property that the plan violates with this bug, if any.
+pub fn broken(plan: &Plan, name: &str) -> Option<String> {
+    match run(plan, Some(slip(name)), false).end {
         End::Broken(what) => Some(what),
         End::Sound | End::Refused | End::Excused => None,
     }

@@ -15,7 +15,7 @@ pub enum Destination {
     /// Any replica. The model checker tries all of them, and a deployed client selects the fastest one.
     AnyReplica,
     /// Any replica that accepts updates.
-    AnyUpdatable,
+    AnyWritable,
     /// One front end.
     FrontEnd(FrontEndId),
 }

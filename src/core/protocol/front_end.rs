@@ -193,7 +193,7 @@ impl FrontEnd {
     ) -> Destination {
         match (self.routing, message) {
             (Routing::Home(_), _) => Destination::Replica(self.group.after(contact, copy)),
-            (Routing::Any, Message::Update(_)) => Destination::AnyUpdatable,
+            (Routing::Any, Message::Update(_)) => Destination::AnyWritable,
             (Routing::Any, _) => Destination::AnyReplica,
         }
     }

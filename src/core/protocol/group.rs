@@ -6,8 +6,8 @@ use super::{ReplicaId, Timestamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
     /// Number of replicas that accept updates, from `rm0` on. Timestamps have one entry for each.
-    pub updatable: u16,
-    /// Number of all replicas. Those from `updatable` on are read-only.
+    pub writable: u16,
+    /// Number of all replicas. Those from `writable` on are read-only.
     pub replicas: u16,
     /// Replicas that are not members any more, or not yet, one bit each. Their entries stay in timestamps, so
     /// that no number is used twice.
@@ -23,7 +23,7 @@ pub const REPLACEABLE_MAX: u16 = 16;
 impl Group {
     /// Returns a cluster in which every replica accepts updates.
     pub const fn of(replicas: u16) -> Self {
-        Self { updatable: replicas, replicas, absent: 0, epoch: 0 }
+        Self { writable: replicas, replicas, absent: 0, epoch: 0 }
     }
 
     /// Adds read-only replicas.
@@ -38,10 +38,10 @@ impl Group {
     /// change, or if the group would exceed [`REPLACEABLE_MAX`].
     pub fn replacing(self, old: ReplicaId) -> Option<Self> {
         let possible = self.is_member(old)
-            && self.updatable == self.replicas
+            && self.writable == self.replicas
             && self.replicas < REPLACEABLE_MAX;
         possible.then(|| Self {
-            updatable: self.updatable + 1,
+            writable: self.writable + 1,
             replicas: self.replicas + 1,
             absent: self.absent | 1 << old.0,
             epoch: self.epoch + 1,
@@ -50,12 +50,12 @@ impl Group {
 
     /// Returns the timestamp that counts no updates.
     pub fn zero(&self) -> Timestamp {
-        Timestamp::zero(self.updatable.into())
+        Timestamp::zero(self.writable.into())
     }
 
     /// Returns whether this replica accepts updates.
-    pub fn is_updatable(&self, replica: ReplicaId) -> bool {
-        replica.0 < self.updatable
+    pub fn is_writable(&self, replica: ReplicaId) -> bool {
+        replica.0 < self.writable
     }
 
     /// Returns the fields of a group that describe these replacements, for an otherwise empty group.

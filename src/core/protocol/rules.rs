@@ -110,7 +110,7 @@ rules! {
     }
 
     /// A replica records updates under its own entry. A read-only replica has none and records no updates.
-    fn own_entry(me: ReplicaId, updatable: u16) -> Option<ReplicaId> { (me.0 < updatable).then_some(me) }
+    fn own_entry(me: ReplicaId, writable: u16) -> Option<ReplicaId> { (me.0 < writable).then_some(me) }
 
     /// The timestamp of a record is its dependencies, with the replica's own count in the replica's entry.
     fn stamp(prev: &Timestamp, me: ReplicaId, seq: u64, replica_ts: &Timestamp) -> Timestamp {

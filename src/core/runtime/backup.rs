@@ -43,7 +43,7 @@ pub struct BackupHeader {
     /// The cluster's identity.
     pub cluster_id: String,
     /// How many replicas took updates: entries of a timestamp.
-    pub updatable: u16,
+    pub writable: u16,
     /// The replica that provided the backup.
     pub replica: u16,
     /// The updates that it has, by the replicas that took them.
@@ -120,7 +120,7 @@ impl Backup {
         from: ReplicaId,
         image: Vec<u8>,
     ) -> Result<Self, BackupError> {
-        let replica = sound::<S>(&image, config.group().updatable)?;
+        let replica = sound::<S>(&image, config.group().writable)?;
         Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
     }
 
@@ -137,7 +137,7 @@ impl Backup {
             service_version: S::VERSION,
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
-            updatable: identity.group.updatable,
+            writable: identity.group.writable,
             replica: identity.replica.0,
             holds: replica.replica_ts().clone(),
             bytes: image.len() as u64,
@@ -232,12 +232,12 @@ impl Backup {
 
     /// The replica in it, if it is this service's.
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
-        let BackupHeader { replica, updatable, service_version, .. } = self.header;
+        let BackupHeader { replica, writable, service_version, .. } = self.header;
         if service_version == S::VERSION {
-            return sound(&self.image, updatable);
+            return sound(&self.image, writable);
         }
         let types = ServiceTypes { version: service_version, fingerprint: 0 };
-        let node = ReplicaManager::new(ReplicaId(replica), Group::of(updatable));
+        let node = ReplicaManager::new(ReplicaId(replica), Group::of(writable));
         let found = recover_from::<S>(types, &node, Some(&self.image), &[]);
         found.map_err(BackupError::Host)
     }
@@ -253,7 +253,7 @@ impl Backup {
         let identity = config.identity::<S>(ReplicaId(replica.id));
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.group);
-        let entries = identity.group.updatable.into();
+        let entries = identity.group.writable.into();
         let new = saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
         let image =
             postcard::to_allocvec(&new).map_err(|_| BackupError::Host(HostError::Unwritable))?;
@@ -273,8 +273,8 @@ impl Backup {
     }
 }
 
-fn sound<S: Service>(image: &[u8], updatable: u16) -> Result<Replica<S>, BackupError> {
-    let replica = decode::<S>(image).filter(|replica| replica.is_sound(updatable.into()));
+fn sound<S: Service>(image: &[u8], writable: u16) -> Result<Replica<S>, BackupError> {
+    let replica = decode::<S>(image).filter(|replica| replica.is_sound(writable.into()));
     replica.ok_or(BackupError::Host(HostError::Unreadable { what: "backup" }))
 }
 

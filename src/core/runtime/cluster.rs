@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Replicas that may take updates: so that a timestamp leaves most of a datagram to the records.
-pub const UPDATABLE_MAX: usize = 16;
+pub const WRITABLE_MAX: usize = 16;
 
 /// Identifies a cluster on the wire and on disk.
 ///
@@ -22,8 +22,8 @@ impl ClusterId {
     ///
     /// Addresses are left out: they may change, and may look different from different hosts.
     pub fn of(name: &str, service: &str, group: Group) -> Self {
-        let Group { updatable, replicas, .. } = group;
-        let mut text = format!("{name}\0{service}\0{updatable}\0{replicas}");
+        let Group { writable, replicas, .. } = group;
+        let mut text = format!("{name}\0{service}\0{writable}\0{replicas}");
         if group.epoch > 0 {
             text += &format!("\0{}\0{}", group.absent, group.epoch);
         }

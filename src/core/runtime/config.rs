@@ -5,7 +5,7 @@
 
 use super::{
     ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes,
-    cluster::UPDATABLE_MAX, interval::interval_problem,
+    cluster::WRITABLE_MAX, interval::interval_problem,
 };
 use super::{VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 use crate::{Group, REPLACEABLE_MAX, ReplicaId, Service};
@@ -20,7 +20,7 @@ use std::{
 };
 
 // Any of them can be replaced.
-const _: () = assert!(UPDATABLE_MAX <= REPLACEABLE_MAX as usize);
+const _: () = assert!(WRITABLE_MAX <= REPLACEABLE_MAX as usize);
 
 /// Replicas of a cluster.
 pub const REPLICAS_MAX: usize = 256;
@@ -39,17 +39,16 @@ pub struct Config {
     /// The addresses of all replicas, in the order of their numbers: `host:port`.
     pub replicas: Vec<String>,
     /// How many replicas accept updates: the first ones. The default is all.
-    #[serde(rename = "writable_replicas", alias = "updatable")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub updatable: Option<u16>,
+    pub writable_replicas: Option<u16>,
     /// The numbers of replaced replicas, in the order of their replacement. Their successors are the last
     /// ones in `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<u16>,
     /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
     /// and only loopback addresses are allowed.
-    #[serde(rename = "key_file", alias = "keys", skip_serializing_if = "Option::is_none")]
-    pub keys: Option<PathBuf>,
+    #[serde(alias = "keys", skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
     /// The size of the largest value, in bytes: in [`VALUE_BYTES_RANGE`]. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
@@ -80,8 +79,8 @@ pub struct ReplicaConfig {
     pub gossip_batch: u32,
     /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
     /// default.
-    #[serde(rename = "http_listen", alias = "http", skip_serializing_if = "Option::is_none")]
-    pub http: Option<String>,
+    #[serde(alias = "http", skip_serializing_if = "Option::is_none")]
+    pub http_listen: Option<String>,
     /// The address for the HTTP API: a loopback port, or a literal address with a port. Off by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
@@ -102,8 +101,8 @@ pub struct ReplicaConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_records_max: Option<NonZeroU64>,
     /// How to handle updates with missing dependencies.
-    #[serde(rename = "missing_dependencies", alias = "unknown_past", default)]
-    pub unknown_past: UnknownPast,
+    #[serde(default)]
+    pub missing_dependencies: MissingDependencies,
     /// The meaning of an acknowledgement.
     #[serde(default)]
     pub durability: DurabilityConfig,
@@ -112,16 +111,14 @@ pub struct ReplicaConfig {
 /// How to handle an update whose dependencies have not arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum UnknownPast {
+pub enum MissingDependencies {
     /// Accept it, and apply it when the dependencies arrive. A client that claims false dependencies can
     /// block it forever, so [`WAITING_UPDATES_MAX`](super::WAITING_UPDATES_MAX) limits such updates.
     #[default]
-    #[serde(rename = "wait", alias = "accept")]
-    Accept,
+    Wait,
     /// Refuse it until the dependencies have arrived. A client can then change to another replica only
     /// after its own updates have arrived there.
-    #[serde(rename = "reject", alias = "refuse")]
-    Refuse,
+    Reject,
 }
 
 fn gossip_interval_ms() -> u64 {
@@ -166,7 +163,7 @@ impl Config {
                 *path = path.take().map(|path| base.join(path));
             }
         }
-        config.keys = config.keys.map(|keys| base.join(keys));
+        config.key_file = config.key_file.map(|keys| base.join(keys));
         Ok(config)
     }
 
@@ -212,10 +209,10 @@ impl Config {
                 );
             }
         }
-        let most = count.min(UPDATABLE_MAX);
-        let updatable = self.group().updatable;
-        if updatable == 0 || usize::from(updatable) > most {
-            return found("writable_replicas", format!("use 1 to {most}, not {updatable}"));
+        let most = count.min(WRITABLE_MAX);
+        let writable = self.group().writable;
+        if writable == 0 || usize::from(writable) > most {
+            return found("writable_replicas", format!("use 1 to {most}, not {writable}"));
         }
         if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
             let (least, most) = VALUE_BYTES_RANGE.into_inner();
@@ -230,8 +227,8 @@ impl Config {
     /// Returns the members of the cluster.
     pub fn group(&self) -> Group {
         let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
-        let updatable = self.updatable.unwrap_or(replicas);
-        Group { updatable, replicas, ..Group::replaced(&self.replaced) }
+        let writable = self.writable_replicas.unwrap_or(replicas);
+        Group { writable, replicas, ..Group::replaced(&self.replaced) }
     }
 
     /// Returns the encoding of the cluster's datagrams.
@@ -269,21 +266,21 @@ impl ReplicaConfig {
             listen: None,
             gossip_interval_ms: gossip_interval_ms(),
             gossip_batch: 0,
-            http: None,
+            http_listen: None,
             api: None,
             api_tokens: None,
             api_certificate: None,
             api_private_key: None,
             record: None,
             log_records_max: None,
-            unknown_past: UnknownPast::default(),
+            missing_dependencies: MissingDependencies::default(),
             durability: DurabilityConfig::default(),
         }
     }
 
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        page_address(self.http.as_deref()?)
+        page_address(self.http_listen.as_deref()?)
     }
 
     /// Returns the address of the HTTP API, if there is one.
@@ -300,7 +297,7 @@ impl ReplicaConfig {
         if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
             return found("listen", problem);
         }
-        for (key, text) in [("http_listen", &self.http), ("api", &self.api)] {
+        for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
             if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
                 let why = "use a port, or a literal `address:port`; not port 0";
                 return found(key, why.into());
@@ -309,12 +306,12 @@ impl ReplicaConfig {
         if let Some(problem) = interval_problem(self.gossip_interval_ms) {
             return found("gossip_interval_ms", problem);
         }
-        let DurabilityConfig { interval_ms, acknowledged_by, .. } = self.durability;
+        let DurabilityConfig { interval_ms, ack_replicas, .. } = self.durability;
         if let Some(problem) = interval_problem(interval_ms) {
             return found("durability.interval_ms", problem);
         }
-        let problem = || format!("use 1 to {replicas}, not {acknowledged_by}");
-        let sound = (1..=replicas).contains(&acknowledged_by.into());
+        let problem = || format!("use 1 to {replicas}, not {ack_replicas}");
+        let sound = (1..=replicas).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
     }
 }
@@ -356,23 +353,23 @@ mod tests {
             ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
             (
                 "[replica]",
-                "updatable = 3\n[replica]",
+                "writable_replicas = 3\n[replica]",
                 "f.toml: writable_replicas: use 1 to 2, not 3",
             ),
             (
                 "[replica]",
-                "updatable = 0\n[replica]",
+                "writable_replicas = 0\n[replica]",
                 "f.toml: writable_replicas: use 1 to 2, not 0",
             ),
             ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
             ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
             ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
             ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
-            ("id = 1", "id = 1\ndurability.acknowledged_by = 3", "ack_replicas: use 1 to 2"),
+            ("id = 1", "id = 1\ndurability.ack_replicas = 3", "ack_replicas: use 1 to 2"),
             ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
             ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
-            ("id = 1", "id = 1\nhttp = 'x'", "f.toml: replica.http_listen: use a port"),
-            ("id = 1", "id = 1\nhttp = '0'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\nhttp_listen = 'x'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\nhttp_listen = '0'", "f.toml: replica.http_listen: use a port"),
             ("id = 1", "id = 1\napi = 'x'", "f.toml: replica.api: use a port"),
             ("id = 1", "id = 1\nunknown = 1", "unknown"),
             ("id = 1", "id = ", "f.toml"),

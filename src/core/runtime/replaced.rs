@@ -16,7 +16,7 @@ impl Config {
                 "must be shorter than `replicas`; add each new replica to the end of `replicas`",
             );
         }
-        if group.updatable != group.replicas {
+        if group.writable != group.replicas {
             return found("not in a cluster with read-only replicas");
         }
         for (i, old) in self.replaced.iter().enumerate() {
@@ -44,7 +44,7 @@ impl Config {
             let mut config = self.clone();
             config.replicas.truncate(self.replicas.len() - since);
             config.replaced.truncate(epoch);
-            config.updatable = self.updatable.map(|n| n - since as u16);
+            config.writable_replicas = self.writable_replicas.map(|n| n - since as u16);
             config
         };
         (0..count).map(before).collect()

@@ -51,7 +51,7 @@ pub fn record_in<S: Service, D: Disk>(
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
     let held = recover_from::<S>(storage.types(), node, saved.image.as_deref(), &saved.batches)?;
-    let wide = held.widened(next.group.updatable.into());
+    let wide = held.widened(next.group.writable.into());
     let image = postcard::to_allocvec(&wide).map_err(|_| HostError::Unwritable)?;
     Ok(storage.become_of(next, &image)?)
 }

@@ -26,7 +26,7 @@ use std::cmp::Ordering;
 /// query of that front end would have shown it.
 ///
 /// Invariant: ascending by [`Timestamp::total_cmp`], no duplicates, at least one, at most one for each
-/// updatable manager. Managers that executed the same records have equal `Stamps`.
+/// writable manager. Managers that executed the same records have equal `Stamps`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamps(Vec<Timestamp>);
 

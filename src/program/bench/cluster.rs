@@ -95,7 +95,7 @@ impl Cluster {
             // The directory was made a moment ago: nothing can have been lost.
             grace: Duration::ZERO,
             durability: Durability::Fsync,
-            acknowledged_by: 1,
+            ack_replicas: 1,
         };
         let (name, service) = ("bench".into(), "kv".into());
         let identity = Identity {

@@ -43,12 +43,10 @@ pub enum Bench {
     /// Load a running cluster with queries.
     Query(ClusterLoad),
     /// Measure the limit of this machine: a server that returns each datagram.
-    #[command(name = "baseline-udp", alias = "limit-udp")]
-    LimitUdp(LoadArgs),
+    BaselineUdp(LoadArgs),
     /// Measure the limit of this machine: a server that writes each datagram to disk, syncs it, and returns
     /// it
-    #[command(name = "baseline-fsync", alias = "limit-durable")]
-    LimitDurable {
+    BaselineFsync {
         /// The directory for the temporary file.
         #[arg(long, default_value = ".")]
         dir: PathBuf,
@@ -133,8 +131,8 @@ pub fn run<P: Services>(bench: &Bench) -> Result<(), Failure> {
     match bench {
         Bench::Update(args) => cluster::<P>(args, true),
         Bench::Query(args) => cluster::<P>(args, false),
-        Bench::LimitUdp(args) => cases(args, "udp echo", |load| limits::udp(load).map_err(io)),
-        Bench::LimitDurable { dir, load } => cases(load, "durable echo", |load| {
+        Bench::BaselineUdp(args) => cases(args, "udp echo", |load| limits::udp(load).map_err(io)),
+        Bench::BaselineFsync { dir, load } => cases(load, "durable echo", |load| {
             limits::durable(load, dir)
                 .map_err(|error| Failure::new(1, format!("{}: {error}", dir.display())))
         }),
@@ -264,7 +262,7 @@ impl WithService for LoadCluster<'_> {
 /// The addresses of the replicas that the load is spread over.
 fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<SocketAddr>, Failure> {
     let group = config.group();
-    let count = if updates { group.updatable } else { group.replicas };
+    let count = if updates { group.writable } else { group.replicas };
     if let Some(at) = at.filter(|at| *at >= count) {
         return Err(Failure::operator(format!("--replica: use 0 to {}, not {at}", count - 1)));
     }

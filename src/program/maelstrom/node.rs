@@ -69,7 +69,7 @@ impl<S: Service> Node<S> {
             gossip_every,
             grace: Duration::ZERO,
             durability: Durability::default(),
-            acknowledged_by: 1,
+            ack_replicas: 1,
         };
         let clock = SystemClock::default();
         let host = Host::open(config, MemoryStorage::default(), (), clock.now());

@@ -19,7 +19,7 @@ impl ReplicaManager {
             return;
         }
         let own = state.replica.count_of(self.id);
-        if self.group.is_updatable(self.id) && gossip.ts.get(self.id) > own {
+        if self.group.is_writable(self.id) && gossip.ts.get(self.id) > own {
             return self.report_loss(state, gossip.ts.get(self.id), fx);
         }
         let known = &state.known_by_peer[from.index()];
@@ -139,7 +139,7 @@ impl ReplicaManager {
     /// its peers can confirm that they have the records, and they may assume that they have done so.
     fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
         let (known, replica) = (self.known_through(state, to), &state.replica);
-        let drains = !self.group.is_updatable(self.id)
+        let drains = !self.group.is_writable(self.id)
             && self.keeps_records_for(to)
             && replica.log().len() > 0;
         (drains || self.partners.contains(&to))

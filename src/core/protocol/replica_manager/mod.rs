@@ -77,7 +77,7 @@ impl ReplicaManager {
     ///
     /// A read-only replica sends gossip only when asked, because it has no updates of its own.
     pub fn new(id: ReplicaId, group: Group) -> Self {
-        let partners = match group.is_updatable(id) {
+        let partners = match group.is_writable(id) {
             true => group.members().filter(|peer| *peer != id).collect(),
             false => Vec::new(),
         };
@@ -150,7 +150,7 @@ impl ReplicaManager {
             }
             return self.reply(&state.replica, id, ts, fx);
         }
-        let Some(origin) = self.rules.own_entry(self.id, self.group.updatable) else {
+        let Some(origin) = self.rules.own_entry(self.id, self.group.writable) else {
             return fx.refuse(id, Refusal::ReadOnly);
         };
         if !self.rules.is_plausible(&update.prev, origin, state.replica.replica_ts()) {
@@ -274,7 +274,7 @@ impl ReplicaManager {
 
     /// A read-only replica forwards nothing, so no other read-only replica depends on its log.
     fn keeps_records_for(&self, peer: ReplicaId) -> bool {
-        self.group.is_updatable(self.id) || self.group.is_updatable(peer)
+        self.group.is_writable(self.id) || self.group.is_writable(peer)
     }
 
     pub(super) fn answer_waiting<S: Service>(

@@ -11,7 +11,7 @@ impl ReplicaManager {
     /// The other replicas that vote: all members that take updates.
     pub(super) fn voters(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         let group = self.group;
-        self.peers().filter(move |peer| group.is_updatable(*peer))
+        self.peers().filter(move |peer| group.is_writable(*peer))
     }
 
     /// Whether this many votes of other replicas, and that of this one, are a majority.
@@ -67,7 +67,7 @@ impl ReplicaManager {
         message: Sequencing<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.group.is_updatable(self.id) {
+        if !self.group.is_writable(self.id) {
             return;
         }
         match message {

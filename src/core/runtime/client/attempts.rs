@@ -82,7 +82,7 @@ impl Attempts {
     ///
     /// A refused copy is not recorded later: a sealed datagram counts once, and only loopback carries others.
     pub fn may_be_recorded(&self, group: Group) -> bool {
-        let mut asked = self.asked.iter().filter(|(replica, _)| group.is_updatable(**replica));
+        let mut asked = self.asked.iter().filter(|(replica, _)| group.is_writable(**replica));
         asked.any(|(_, asked)| asked.refused < asked.times)
     }
 

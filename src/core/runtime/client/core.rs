@@ -197,7 +197,7 @@ impl<S: Service> Session<S> {
     /// Checks the size with the largest possible numbers, so that the limit never changes.
     pub(super) fn check_size(&self, op: &S::Op) -> Result<(), ClientError> {
         let group = self.setup.codec.group;
-        let prev = std::iter::repeat_n(COUNT_MAX, group.updatable.into()).collect();
+        let prev = std::iter::repeat_n(COUNT_MAX, group.writable.into()).collect();
         let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
         let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
         self.setup.codec.admit(&update).map_err(ClientError::TooLarge)

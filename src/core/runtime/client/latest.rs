@@ -123,7 +123,7 @@ impl<S: Service> Session<S> {
         let (is_update, is_ordered) = (order.is_some(), order.is_some_and(|o| o != Order::Causal));
         let may_serve = |replica: &ReplicaId| match self.route {
             Route::Only(only) => *replica == only,
-            Route::Fastest => !is_update || group.is_updatable(*replica),
+            Route::Fastest => !is_update || group.is_writable(*replica),
         };
         let answer = |replica: ReplicaId| {
             let status = self.statuses[replica.index()].as_ref()?;

@@ -13,7 +13,7 @@ mod config;
 mod core;
 mod error;
 mod latest;
-mod missing;
+mod lost_dependencies;
 mod nearest;
 mod polling;
 mod probes;

@@ -47,7 +47,7 @@ impl<S: Service> Session<S> {
     fn choose(&self, to: Destination, but: &[ReplicaId]) -> Option<ReplicaId> {
         let group = self.setup.codec.group;
         let count = match to {
-            Destination::AnyUpdatable => group.updatable,
+            Destination::AnyWritable => group.writable,
             _ => group.replicas,
         };
         let allowed = |replica: &ReplicaId| !but.contains(replica);
@@ -83,7 +83,7 @@ impl<S: Service> Session<S> {
         let may_ask = self.route == Route::Fastest || self.route == Route::Only(replica);
         let numbers: Vec<_> = self.attempts.keys().copied().filter(|_| may_ask).collect();
         for number in numbers {
-            if self.is_query(number) || self.setup.codec.group.is_updatable(replica) {
+            if self.is_query(number) || self.setup.codec.group.is_writable(replica) {
                 self.send_to(now, number, replica);
             }
         }
@@ -111,7 +111,7 @@ impl<S: Service> Session<S> {
         let Some(attempts) = self.attempts.get_mut(&number) else { return };
         attempts.hedge_at = None;
         let asked: Vec<_> = attempts.asked.keys().copied().collect();
-        let to = if updates { Destination::AnyUpdatable } else { Destination::AnyReplica };
+        let to = if updates { Destination::AnyWritable } else { Destination::AnyReplica };
         let Some(left) = self.hedges.checked_sub(HEDGE_ONE_IN) else { return };
         if let (Route::Fastest, Some(replica)) = (self.route, self.choose(to, &asked)) {
             self.hedges = left;

@@ -53,7 +53,7 @@ impl SessionToken {
             opened => Err(opened),
         });
         let ts = opened.unwrap_or_else(|opened| opened)?;
-        Ok(ts.widened(codec.group.updatable.into()))
+        Ok(ts.widened(codec.group.writable.into()))
     }
 
     fn open_as(&self, codec: Codec) -> Result<Timestamp, SessionError> {

@@ -113,8 +113,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Looks how long the log is. Until the next look, updates are taken or refused accordingly.
     pub(super) fn look_at_log(&mut self, now: Duration) {
         let group = self.config.node.group;
-        let updatable = group.members().filter(|member| group.is_updatable(*member));
-        let (all, heard) = updatable.fold((0, 0), |(all, heard), member| {
+        let writable = group.members().filter(|member| group.is_writable(*member));
+        let (all, heard) = writable.fold((0, 0), |(all, heard), member| {
             (all + 1, heard + u128::from(!self.pacing.is_silent(member, now)))
         });
         let records_max = self.room.log_records_max.unwrap_or(self.room.log_records_fit);
@@ -237,7 +237,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.tell_of(StepInput::TurnedAway(from, message), &fx);
             self.queued.sends.append(&mut fx.sends);
         }
-        self.drop(DropReason::NoSpace)
+        self.drop(DropReason::DiskFull)
     }
 }
 

@@ -139,12 +139,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn is_acknowledged(&self, ts: &Timestamp) -> bool {
-        let count = self.config.acknowledged_by;
+        let count = self.config.ack_replicas;
         count <= 1 || is_held_by(count, &self.state, self.config.node.id, ts)
     }
 
     fn release_held(&mut self, now: Duration, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
-        let (count, me) = (self.config.acknowledged_by, self.config.node.id);
+        let (count, me) = (self.config.ack_replicas, self.config.node.id);
         let state = &self.state;
         let ready = self.held_replies.release(now, |ts| is_held_by(count, state, me, ts));
         for (id, ts) in ready {
@@ -198,7 +198,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 let place = self.front_ends.place(front_end);
                 place.map(|(to, version)| (Sender::FrontEnd(front_end), to, codec.towards(version)))
             }
-            Destination::AnyReplica | Destination::AnyUpdatable => None,
+            Destination::AnyReplica | Destination::AnyWritable => None,
         };
         let Some((receiver, address, codec)) = found else {
             return drop(self.drop(DropReason::NoAddress));
@@ -260,7 +260,7 @@ pub(super) fn recover_with_feed<S: Service>(
     batches: &[impl AsRef<[u8]>],
 ) -> Result<(Replica<S>, Feed<S>), HostError> {
     let replica = match image {
-        None => Replica::empty(node.group.updatable.into()),
+        None => Replica::empty(node.group.writable.into()),
         Some(image) => match postcard::take_from_bytes(image) {
             Ok((replica, [])) => replica,
             _ => return Err(HostError::Unreadable { what: "image" }),

@@ -30,7 +30,7 @@ pub struct HostConfig {
     /// The meaning of an acknowledgement.
     pub durability: Durability,
     /// How many replicas must hold an update before its client gets the reply, this one included.
-    pub acknowledged_by: u16,
+    pub ack_replicas: u16,
 }
 
 /// An event for a host to handle.

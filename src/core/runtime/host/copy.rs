@@ -79,7 +79,7 @@ mod tests {
     /// A replica with this number of updates, whose log needs many pieces.
     fn replica(updates: u64) -> Replica<Counter> {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
-        let mut state = node.start(Replica::empty(GROUP.updatable.into()), &mut Default::default());
+        let mut state = node.start(Replica::empty(GROUP.writable.into()), &mut Default::default());
         for number in 1..=updates {
             let front_end = FrontEndId(number);
             let serial = Serial { incarnation: 0, number };
@@ -123,7 +123,7 @@ mod tests {
             let mut altered = image.clone();
             altered[place] = byte;
             let Some(replica) = decode::<Counter>(&altered) else { continue };
-            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.updatable);
+            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
             assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
             (read, sound) = (read + 1, sound + usize::from(replica.is_sound(3)));
             strangers += usize::from(foreign);

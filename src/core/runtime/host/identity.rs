@@ -10,7 +10,7 @@ use crate::{
     runtime::{
         ASK_EVERY, Conflict, DropReason, Mark, Observer, Packet, Rejection, Storage, StorageError,
         host::joining::known_of,
-        host::peer_identity::{Heard, PeerIdentities, Verdict},
+        host::peer_identity::{Heard, PeerCheck, PeerIdentities},
         wire::payload,
     },
 };
@@ -80,23 +80,23 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // A rejection is never answered, or two replicas could reject each other without end.
         let tell = configured.is_some()
             && !matches!(packet, Packet::Rejected { .. })
-            && !matches!(verdict, Verdict::Accepted | Verdict::FirstContact)
+            && !matches!(verdict, PeerCheck::Accepted | PeerCheck::FirstContact)
             && peers.may_tell(now, peer, ASK_EVERY);
         match verdict {
-            Verdict::Accepted => Ok(None),
-            Verdict::FirstContact => match self.storage.pin(peer, mark.directory) {
+            PeerCheck::Accepted => Ok(None),
+            PeerCheck::FirstContact => match self.storage.pin(peer, mark.directory) {
                 // It is recorded at the first contact after the next start.
                 Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(None),
                 Err(error) => Err(error.into()),
             },
-            Verdict::Checking => {
+            PeerCheck::Checking => {
                 if tell {
                     self.reject(peer, from, Rejection::Checking);
                     self.challenge(peer, from);
                 }
                 Ok(Some(DropReason::Unconfirmed))
             }
-            Verdict::Refused(conflict) => {
+            PeerCheck::Refused(conflict) => {
                 let why = match conflict {
                     Conflict::SecondProcess => Rejection::SecondProcess,
                     _ => Rejection::OtherDirectory,

@@ -5,8 +5,8 @@
 //! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
 
 use super::{
-    Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, LostPeer, Observer, Obstacle,
-    Packet, Step, StepInput, Storage, UnknownPast, payload,
+    Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, LostPeer, MissingDependencies,
+    Observer, Obstacle, Packet, Step, StepInput, Storage, payload,
     wire::{VERSION_AT, pieces::Given, transfers::Transfers, versions::service_version},
 };
 use crate::{
@@ -40,17 +40,17 @@ mod identity;
 pub(in crate::runtime) mod joining;
 pub(in crate::runtime) mod lag;
 pub(in crate::runtime) mod memory;
-mod missing;
 mod pacing;
 mod peer_identity;
+mod plausibility;
 mod poison;
 mod polls;
+mod pulls;
 mod replacement;
 mod restoring;
 mod start;
 mod status;
 mod subscribers;
-mod suspicion;
 mod timers;
 mod transfers;
 pub use admission::SPACE_RETRY_EVERY;
@@ -66,13 +66,13 @@ pub use identity::CONFLICT_SHOWN_FOR;
 pub use joining::ASK_EVERY;
 pub use lag::kept_for;
 pub use memory::{LOG_RECORDS_MIN, MEMORY_LOOK_EVERY, MEMORY_PERCENT_MAX};
-use missing::News;
-pub use missing::{PULL_EVERY, PULLS_MAX};
 pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_EVERY};
 pub use peer_identity::{CHECK_FOR, MARK_BYTES, Mark};
+pub use plausibility::WAITING_UPDATES_MAX;
 pub use polls::POLLS_MAX;
+use pulls::News;
+pub use pulls::{PULL_EVERY, PULLS_MAX};
 pub use subscribers::FEED_BYTES_MAX;
-pub use suspicion::WAITING_UPDATES_MAX;
 
 /// A journal shorter than this never causes a checkpoint.
 pub const CHECKPOINT_BYTES_MIN: usize = 1 << 20;
@@ -97,7 +97,7 @@ pub struct Host<S: Service, D, O = ()> {
     peers: Vec<Option<SocketAddr>>,
     front_ends: FrontEnds,
     timers: BTreeMap<Timer, Duration>,
-    missing: missing::Missing,
+    missing: pulls::Missing,
     pacing: pacing::Pacing,
     /// The effects of all inputs since the last commit.
     queued: Effects<S>,
@@ -126,7 +126,7 @@ pub struct Host<S: Service, D, O = ()> {
     client_transfers: Transfers,
     held_replies: HeldReplies,
     subscribers: subscribers::Subscribers<S>,
-    unknown_past: UnknownPast,
+    missing_dependencies: MissingDependencies,
     /// When unsynced data must be synced. `None` if everything is synced.
     sync_at: Option<Option<Duration>>,
     room: admission::Room,
@@ -150,8 +150,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Sets how to handle updates with missing dependencies.
-    pub fn set_unknown_past(&mut self, unknown_past: UnknownPast) {
-        self.unknown_past = unknown_past;
+    pub fn set_missing_dependencies(&mut self, missing_dependencies: MissingDependencies) {
+        self.missing_dependencies = missing_dependencies;
     }
 
     /// Handles a single input, and makes its changes durable before it returns the output.
@@ -231,7 +231,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 if let Some(id) = self.builds_on_lost(&message) {
                     let refused = Message::Refused { id, reason: Refusal::Restored };
                     self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
-                    return self.drop(DropReason::UnknownPast);
+                    return self.drop(DropReason::MissingDependency);
                 }
                 if let Some(reason) = self.refusal(&message) {
                     return self.refuse(&message, reason);
@@ -378,9 +378,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn tell_of(&mut self, input: StepInput<'_, S>, fx: &Effects<S>) {
-        let Effects { journal, sends, start_timers: start, cancel_timers: cancel, .. } = fx;
+        let Effects { journal, sends, start_timers, cancel_timers, .. } = fx;
         let state = &self.state;
-        self.observer.stepped(&Step { input, journal, sends, start, cancel, state });
+        self.observer.stepped(&Step { input, journal, sends, start_timers, cancel_timers, state });
     }
 
     fn me(&self) -> Sender {

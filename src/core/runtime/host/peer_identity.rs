@@ -57,7 +57,7 @@ pub(in crate::runtime) struct Heard {
 
 /// Whether a datagram is from the peer that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Verdict {
+pub(in crate::runtime) enum PeerCheck {
     Accepted,
     /// The peer is accepted, and its data directory must be recorded before anything else is done.
     FirstContact,
@@ -122,14 +122,14 @@ impl PeerIdentities {
     }
 
     /// Judges a datagram of a process that is not the accepted one.
-    pub fn judge(&mut self, now: Duration, peer: ReplicaId, heard: Heard) -> Verdict {
+    pub fn judge(&mut self, now: Duration, peer: ReplicaId, heard: Heard) -> PeerCheck {
         let peer = &mut self.0[peer.index()];
         let Heard { mark, from, configured, holds_nothing, takes_part } = heard;
         if peer.refused.contains(&mark) {
-            return Verdict::Refused(Conflict::SecondProcess);
+            return PeerCheck::Refused(Conflict::SecondProcess);
         }
         if peer.directory != 0 && peer.directory != mark.directory && !holds_nothing {
-            return Verdict::Refused(Conflict::OtherDirectory);
+            return PeerCheck::Refused(Conflict::OtherDirectory);
         }
         let is_at = |address: SocketAddr| canonical(address) == canonical(from);
         let is_configured = configured.is_some_and(is_at);
@@ -144,14 +144,14 @@ impl PeerIdentities {
         let since = rival.map_or(now, |rival| rival.since);
         if !succeeds && now < since + CHECK_FOR {
             peer.rival = Some(Rival { mark, address: from, since, heard_at: now });
-            return Verdict::Checking;
+            return PeerCheck::Checking;
         }
         (peer.current, peer.rival) = (Some((mark, from)), None);
         if !takes_part || peer.directory == mark.directory {
-            return Verdict::Accepted;
+            return PeerCheck::Accepted;
         }
         peer.directory = mark.directory;
-        Verdict::FirstContact
+        PeerCheck::FirstContact
     }
 
     /// The accepted process has answered, so its rival is a copy. Returns the rival's address.
@@ -192,38 +192,41 @@ mod tests {
 
     fn met() -> PeerIdentities {
         let mut peers = PeerIdentities::new(&[], 2);
-        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), Verdict::FirstContact);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), PeerCheck::FirstContact);
         peers
     }
 
     #[test]
     fn restart_at_the_same_address_is_accepted_at_once() {
-        assert_eq!(met().judge(MS, PEER, heard(7, 2, 1)), Verdict::Accepted);
+        assert_eq!(met().judge(MS, PEER, heard(7, 2, 1)), PeerCheck::Accepted);
     }
 
     #[test]
     fn restart_at_another_address_is_accepted_after_a_silence() {
         let mut peers = met();
         let judged = [0, 500, 999, 1_000].map(|ms| peers.judge(ms * MS, PEER, heard(7, 2, 2)));
-        assert_eq!(judged, [[Verdict::Checking; 3].as_slice(), &[Verdict::Accepted]].concat()[..]);
+        assert_eq!(
+            judged,
+            [[PeerCheck::Checking; 3].as_slice(), &[PeerCheck::Accepted]].concat()[..]
+        );
     }
 
     #[test]
     fn copy_beside_a_live_process_is_refused_for_good() {
         let mut peers = met();
-        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
         assert_eq!(peers.answered(PEER), Some(heard(7, 2, 2).from));
-        let refused = Verdict::Refused(Conflict::SecondProcess);
+        let refused = PeerCheck::Refused(Conflict::SecondProcess);
         assert_eq!([1, 5_000].map(|ms| peers.judge(ms * MS, PEER, heard(7, 2, 2))), [refused; 2]);
     }
 
     #[test]
     fn other_directory_is_refused_unless_nothing_can_be_lost() {
         let mut peers = met();
-        let refused = Verdict::Refused(Conflict::OtherDirectory);
+        let refused = PeerCheck::Refused(Conflict::OtherDirectory);
         assert_eq!(peers.judge(MS, PEER, heard(8, 2, 1)), refused);
         let unused = Heard { holds_nothing: true, ..heard(8, 2, 1) };
-        assert_eq!(peers.judge(MS, PEER, unused), Verdict::FirstContact);
+        assert_eq!(peers.judge(MS, PEER, unused), PeerCheck::FirstContact);
     }
 
     /// An operator starts a replica with an empty directory, and then puts the true one back.
@@ -231,12 +234,12 @@ mod tests {
     fn directory_that_never_took_part_leaves_no_trace() {
         for mut peers in [PeerIdentities::new(&[], 2), met()] {
             let asks = Heard { holds_nothing: true, takes_part: false, ..heard(8, 2, 1) };
-            assert_eq!(peers.judge(MS, PEER, asks), Verdict::Accepted);
+            assert_eq!(peers.judge(MS, PEER, asks), PeerCheck::Accepted);
             assert!(peers.is_current(PEER, asks.mark, asks.from, false));
             assert!(!peers.is_current(PEER, asks.mark, asks.from, true), "it is judged again");
-            let accepted = [Verdict::Accepted, Verdict::FirstContact];
+            let accepted = [PeerCheck::Accepted, PeerCheck::FirstContact];
             assert!(accepted.contains(&peers.judge(2 * MS, PEER, heard(7, 3, 1))));
-            let refused = Verdict::Refused(Conflict::OtherDirectory);
+            let refused = PeerCheck::Refused(Conflict::OtherDirectory);
             assert_eq!(peers.judge(3 * MS, PEER, heard(8, 2, 1)), refused);
         }
     }
@@ -244,16 +247,16 @@ mod tests {
     #[test]
     fn after_a_restart_the_configured_address_is_believed_first() {
         let mut peers = PeerIdentities::new(&[0, 7], 2);
-        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
-        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), Verdict::Accepted);
-        assert_eq!(peers.judge(2 * MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 1, 1)), PeerCheck::Accepted);
+        assert_eq!(peers.judge(2 * MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
     }
 
     /// A process that was refused somewhere and speaks again much later must be checked again.
     #[test]
     fn silence_of_the_newcomer_does_not_count() {
         let mut peers = met();
-        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), Verdict::Checking);
-        assert_eq!(peers.judge(9_000 * MS, PEER, heard(7, 2, 2)), Verdict::Checking);
+        assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
+        assert_eq!(peers.judge(9_000 * MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
     }
 }

@@ -125,7 +125,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: ReplicaId,
         part: &CopyPart,
     ) -> Result<(), HostError> {
-        let (members, entries) = (self.members(), usize::from(self.config.node.group.updatable));
+        let (members, entries) = (self.members(), usize::from(self.config.node.group.writable));
         let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
         let Some(mut replica) = copying.take(now, from, &members, part, entries) else {
             return Ok(());

@@ -103,7 +103,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         match self.checkpoint() {
             Err(HostError::Storage(StorageError::NoSpace { .. })) => {
                 self.state.replica = before;
-                self.note(DropReason::NoSpace);
+                self.note(DropReason::DiskFull);
                 return Ok(false);
             }
             done => done?,

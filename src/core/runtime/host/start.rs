@@ -4,7 +4,7 @@ use super::{Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_w
 use crate::{
     Destination, Effects, Message, RecordKey, ReplicaId, RequestId, Service, Timestamp,
     runtime::{
-        HostError, Observer, Packet, Step, StepInput, Storage, UnknownPast,
+        HostError, MissingDependencies, Observer, Packet, Step, StepInput, Storage,
         host::contacts::Contacts, host::copy::Copying, host::front_ends::FrontEnds,
         host::held_replies::HeldReplies, host::joining::Joining,
     },
@@ -36,7 +36,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let (me, count, every) = (config.node.id, config.node.group.replicas, config.gossip_every);
         let pacing = pacing::Pacing::new(me, count, &zero, every);
         let joining = Joining::new(config.node.id, config.node.group, &state, config.grace, now);
-        let missing = super::missing::Missing::new(config.node.group);
+        let missing = super::pulls::Missing::new(config.node.group);
         let mut host = Self {
             config,
             state,
@@ -65,7 +65,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             client_transfers: Default::default(),
             held_replies: HeldReplies::default(),
             subscribers: super::subscribers::Subscribers::new(feed),
-            unknown_past: UnknownPast::default(),
+            missing_dependencies: MissingDependencies::default(),
             sync_at: None,
             room: Room::new(now),
             held_back: BTreeSet::new(),
@@ -87,8 +87,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             input: StepInput::Started,
             journal: &[],
             sends: &host.queued.sends,
-            start: &fx.start_timers,
-            cancel: &[],
+            start_timers: &fx.start_timers,
+            cancel_timers: &[],
             state: &host.state,
         });
         // A first word to each peer at once: they may wait for us.

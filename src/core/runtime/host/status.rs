@@ -64,7 +64,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             leads: matches!(self.state.sequencer.phase, Phase::Leader { .. }),
             other_versions: self.other_versions,
             durability: self.config.durability.level(),
-            acknowledged_by: self.config.acknowledged_by,
+            ack_replicas: self.config.ack_replicas,
             full: self.room.for_updates.is_full,
             log_full: self.room.is_log_full,
             was_full: self.room.for_updates.was_full,

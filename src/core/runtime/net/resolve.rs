@@ -101,7 +101,7 @@ impl Lookups {
             let address = name.parse().ok();
             Found { replica, name, address }
         });
-        let only_loopback = config.keys.is_none();
+        let only_loopback = config.key_file.is_none();
         let mut lookups = Self { names, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
         (lookups, found.collect())

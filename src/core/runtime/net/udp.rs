@@ -99,9 +99,9 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     let node = manager(config, replica);
     let gossip_every = Duration::from_millis(replica.gossip_interval_ms);
     let grace = if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE };
-    let (durability, acknowledged_by) = replica.durability.of();
+    let (durability, ack_replicas) = replica.durability.of();
     let codec = config.codec();
-    let host = HostConfig { node, codec, gossip_every, grace, durability, acknowledged_by };
+    let host = HostConfig { node, codec, gossip_every, grace, durability, ack_replicas };
     let mut host = Host::open(host, storage, observer, clock.now())?;
     let run = getrandom::u32().map_err(|error| StorageError::Io {
         doing: "generate a random number for this process",
@@ -109,7 +109,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
         error: io::Error::other(error),
     })?;
     host.identify(run as u16);
-    host.set_unknown_past(replica.unknown_past);
+    host.set_missing_dependencies(replica.missing_dependencies);
     if let Some(records) = replica.log_records_max {
         host.set_log_records_max(records.get());
     }
@@ -122,7 +122,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
 pub fn manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
     let mut node = ReplicaManager::new(ReplicaId(replica.id), config.group());
     node.batch = replica.gossip_batch;
-    if replica.durability.acknowledged_by > 1 {
+    if replica.durability.ack_replicas > 1 {
         // A reply waits for reports from peers, so they get the update at once.
         node.batch = 1;
     }
@@ -237,7 +237,7 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
     let address = lookup(name).ok_or_else(|| {
         problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))
     })?;
-    if !address.ip().is_loopback() && config.keys.is_none() {
+    if !address.ip().is_loopback() && config.key_file.is_none() {
         let why = format!(
             "{address}: without keys, the replica would trust every sender. Make a key ring with \
              `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
@@ -254,7 +254,7 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
 ///
 /// Errors: the key ring cannot be read, or lacks a key that this party needs.
 pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Result<Channel<T>> {
-    let Some(path) = &config.keys else { return Ok(Channel::new(inner, None)) };
+    let Some(path) = &config.key_file else { return Ok(Channel::new(inner, None)) };
     let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
     let needed: &[KeyUse] = match party {
         Party::Replica => &[KeyUse::Peer, KeyUse::Client],
@@ -318,7 +318,7 @@ pub(in crate::runtime) fn client_setup(
     let mut replicas = vec![None; config.replicas.len()];
     found.iter().for_each(|found| replicas[found.replica.index()] = found.address);
     let outside = replicas.iter().flatten().find(|address| !address.ip().is_loopback());
-    if let (Some(address), None) = (outside, &config.keys) {
+    if let (Some(address), None) = (outside, &config.key_file) {
         return Err(io::Error::other(format!(
             "{address} is not on loopback, and there is no key ring: anyone on the way could answer. Name \
              one by `key_file` in the configuration, or by --keys"

@@ -16,7 +16,7 @@ pub enum Durability {
     /// The update survives a process crash at once, and power loss after this interval.
     Interval(Duration),
     /// The update survives a process crash. The operating system chooses when to write it to disk.
-    Memory,
+    Os,
 }
 
 /// A level without its interval, as it is written.
@@ -28,9 +28,8 @@ pub enum Level {
     Fsync,
     /// See [`Durability::Interval`].
     Interval,
-    /// See [`Durability::Memory`].
-    #[serde(rename = "os", alias = "memory")]
-    Memory,
+    /// See [`Durability::Os`].
+    Os,
 }
 
 impl Durability {
@@ -39,7 +38,7 @@ impl Durability {
         match self {
             Self::Fsync => Level::Fsync,
             Self::Interval(_) => Level::Interval,
-            Self::Memory => Level::Memory,
+            Self::Os => Level::Os,
         }
     }
 
@@ -48,7 +47,7 @@ impl Durability {
         match self {
             Self::Fsync => Some(now),
             Self::Interval(interval) => Some(now + interval),
-            Self::Memory => None,
+            Self::Os => None,
         }
     }
 }
@@ -58,7 +57,7 @@ impl fmt::Display for Level {
         f.write_str(match self {
             Self::Fsync => "fsync",
             Self::Interval => "interval",
-            Self::Memory => "os",
+            Self::Os => "os",
         })
     }
 }
@@ -73,13 +72,12 @@ pub struct DurabilityConfig {
     /// [`INTERVAL_MS_MAX`](crate::runtime::INTERVAL_MS_MAX).
     pub interval_ms: u64,
     /// How many replicas must hold an update before it is acknowledged.
-    #[serde(rename = "ack_replicas", alias = "acknowledged_by")]
-    pub acknowledged_by: u16,
+    pub ack_replicas: u16,
 }
 
 impl Default for DurabilityConfig {
     fn default() -> Self {
-        Self { level: Level::Fsync, interval_ms: 1_000, acknowledged_by: 1 }
+        Self { level: Level::Fsync, interval_ms: 1_000, ack_replicas: 1 }
     }
 }
 
@@ -89,8 +87,8 @@ impl DurabilityConfig {
         let durability = match self.level {
             Level::Fsync => Durability::Fsync,
             Level::Interval => Durability::Interval(Duration::from_millis(self.interval_ms)),
-            Level::Memory => Durability::Memory,
+            Level::Os => Durability::Os,
         };
-        (durability, self.acknowledged_by)
+        (durability, self.ack_replicas)
     }
 }

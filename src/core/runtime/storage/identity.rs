@@ -37,7 +37,7 @@ struct Written {
     cluster: String,
     service: String,
     cluster_id: String,
-    updatable: u16,
+    writable: u16,
     replicas: u16,
     replica: u16,
     service_version: u32,
@@ -66,7 +66,7 @@ impl Identity {
             cluster,
             service,
             cluster_id: cluster_id.to_string(),
-            updatable: group.updatable,
+            writable: group.writable,
             replicas: group.replicas,
             replica: replica.0,
             service_version: types.version,
@@ -105,7 +105,7 @@ impl Identity {
             service: written.service,
             cluster_id: ClusterId(cluster_id),
             group: Group {
-                updatable: written.updatable,
+                writable: written.writable,
                 replicas: written.replicas,
                 ..Group::replaced(&written.replaced)
             },
@@ -118,10 +118,10 @@ impl Identity {
     /// Returns a short description for messages.
     pub fn describe(&self) -> String {
         let Self { cluster, service, cluster_id, group, replica, types } = self;
-        let Group { updatable, replicas, .. } = *group;
+        let Group { writable, replicas, .. } = *group;
         format!(
             "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
-             {updatable} updatable, service {service} {}",
+             {writable} writable, service {service} {}",
             types.version
         )
     }

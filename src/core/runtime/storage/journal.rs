@@ -7,7 +7,7 @@ use crate::runtime::wire::{
 use crate::{Change, Group, Service};
 
 /// Maximum number of bytes by which journal changes exceed the datagram that caused them: the numbers of a
-/// record, and two timestamps of [`UPDATABLE_MAX`](crate::runtime::UPDATABLE_MAX) entries.
+/// record, and two timestamps of [`WRITABLE_MAX`](crate::runtime::WRITABLE_MAX) entries.
 pub const CHANGE_BYTES_EXTRA: usize = 512;
 
 /// Puts changes, in order, into one batch.

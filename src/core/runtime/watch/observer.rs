@@ -104,9 +104,9 @@ pub struct Step<'a, S: Service> {
     /// The messages to send.
     pub sends: &'a [(Destination, Message<S>)],
     /// Timers that it starts.
-    pub start: &'a [Timer],
+    pub start_timers: &'a [Timer],
     /// Timers that it stops.
-    pub cancel: &'a [Timer],
+    pub cancel_timers: &'a [Timer],
     /// The state after the step.
     pub state: &'a ManagerState<S>,
 }
@@ -235,9 +235,9 @@ pub enum DropReason {
     /// A peer claims that this replica has made more updates than it has.
     Impossible,
     /// Dependencies of an update are missing, and such updates are refused or have reached their limit.
-    UnknownPast,
+    MissingDependency,
     /// An update or gossip came that would have to be journalled, and the disk is full.
-    NoSpace,
+    DiskFull,
     /// An update came, and the log is full of records that an absent peer lacks.
     LogFull,
     /// A client offered a request that is larger than `value_bytes_max` allows.
@@ -260,14 +260,14 @@ impl DropReason {
         match self {
             Self::Impossible => "implausible timestamp",
             Self::Busy => "another backup is being taken",
-            Self::UnknownPast => "missing dependencies",
+            Self::MissingDependency => "missing dependencies",
             Self::Undecodable(error) => error.reason(),
             Self::Mine => "from itself",
             Self::Useless => "of no use to a replica",
             Self::NoAddress => "the receiver's address is not known",
             Self::Unencodable => "cannot be encoded",
             Self::Starting => "recovering",
-            Self::NoSpace => "the disk is full",
+            Self::DiskFull => "the disk is full",
             Self::LogFull => "the log is full",
             Self::TooLarge => "request_too_large",
             Self::TransfersFull => "transfers_full",

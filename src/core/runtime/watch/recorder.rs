@@ -182,8 +182,8 @@ impl<S: Service> Observer<S> for Recorder {
             input,
             journal: step.journal.to_vec(),
             sends: step.sends.to_vec(),
-            start: step.start.to_vec(),
-            cancel: step.cancel.to_vec(),
+            start_timers: step.start_timers.to_vec(),
+            cancel_timers: step.cancel_timers.to_vec(),
             after: after.clone(),
         });
         self.last = Some(after);

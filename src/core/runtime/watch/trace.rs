@@ -49,7 +49,7 @@ pub struct TraceHeader {
     /// The version of the service's types.
     pub service_version: u32,
     /// How many replicas take updates.
-    pub updatable: u16,
+    pub writable: u16,
     /// How many replicas there are.
     pub replicas: u16,
     /// The number of this replica.
@@ -78,7 +78,7 @@ impl TraceHeader {
             cluster: cluster.0,
             service: service.0.into(),
             service_version: service.1,
-            updatable: node.group.updatable,
+            writable: node.group.writable,
             replicas: node.group.replicas,
             node: node.id.0,
             boot: 0,
@@ -91,7 +91,7 @@ impl TraceHeader {
 
     /// Returns the members of the cluster.
     pub fn group(&self) -> Group {
-        Group::of(self.updatable).and_read_only(self.replicas - self.updatable)
+        Group::of(self.writable).and_read_only(self.replicas - self.writable)
     }
 
     /// The replica that it speaks of.
@@ -119,9 +119,9 @@ pub struct TraceStep<S: Service> {
     /// The messages of the step, before they are split into datagrams. Each of them can be lost.
     pub sends: Vec<(Destination, Message<S>)>,
     /// Timers that the step starts.
-    pub start: Vec<Timer>,
+    pub start_timers: Vec<Timer>,
     /// Timers that it stops.
-    pub cancel: Vec<Timer>,
+    pub cancel_timers: Vec<Timer>,
     /// The state after the step.
     pub after: TraceState,
 }
@@ -178,9 +178,9 @@ pub struct TraceState {
     /// Identifiers in the deduplication table.
     pub executed: u64,
     /// The timestamp table.
-    pub table: Vec<Timestamp>,
-    /// Peers that asked for a receipt.
-    pub owed: Vec<bool>,
+    pub known_by_peer: Vec<Timestamp>,
+    /// Peers that asked for an acknowledgement.
+    pub pending_acks: Vec<bool>,
     /// Updates since the last full batch.
     pub unsent: u32,
     /// Queries that are held back.
@@ -197,9 +197,9 @@ impl TraceState {
     pub fn of<S: Service>(state: &ManagerState<S>, unchanged: Option<&TraceState>) -> Self {
         let ManagerState {
             replica,
-            known_by_peer: table,
+            known_by_peer,
             waiting,
-            pending_acks: owed,
+            pending_acks,
             unsent,
             claimed: _,
             sequencer: _,
@@ -213,8 +213,8 @@ impl TraceState {
             log: replica.log().len() as u64,
             pending: replica.pending_count() as u64,
             executed: replica.executed().len() as u64,
-            table: table.clone(),
-            owed: owed.clone(),
+            known_by_peer: known_by_peer.clone(),
+            pending_acks: pending_acks.clone(),
             unsent: *unsent,
             waiting: waiting.len() as u64,
             queries: Digest::of(&queries),

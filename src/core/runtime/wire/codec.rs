@@ -291,7 +291,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
-        let counts = (0..self.group.updatable).map(|_| self.count());
+        let counts = (0..self.group.writable).map(|_| self.count());
         let ts: Timestamp = counts.collect::<Result<_, _>>()?;
         Ok(if self.ordered { ts.with(ReplicaId::SEQUENCER, self.count()?) } else { ts })
     }
@@ -328,7 +328,7 @@ impl<'a> Reader<'a> {
         update: Update<S>,
     ) -> Result<LogRecord<S>, DecodeError> {
         // A record that depends on itself would be blocked forever.
-        let is_known = self.group.is_updatable(origin) || origin == ReplicaId::SEQUENCER;
+        let is_known = self.group.is_writable(origin) || origin == ReplicaId::SEQUENCER;
         if !is_known || seq <= update.prev.get(origin) {
             return Err(DecodeError::Record);
         }

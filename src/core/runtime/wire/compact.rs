@@ -3,7 +3,7 @@
 //! A record begins with one byte. Its low half is the origin, and its high half lists the omitted fields.
 
 use crate::runtime::{
-    UPDATABLE_MAX,
+    WRITABLE_MAX,
     wire::codec::{COUNT_MAX, DecodeError, Reader, Writer},
 };
 use crate::{FrontEndId, LogRecord, RecordKey, ReplicaId, RequestId, Service, Update};
@@ -19,7 +19,7 @@ const WAITED: u8 = 0x40;
 const SAME_PAST: u8 = 0x80;
 
 const ORIGIN: u8 = 0x0f;
-const _: () = assert!(UPDATABLE_MAX <= ORIGIN as usize + 1);
+const _: () = assert!(WRITABLE_MAX <= ORIGIN as usize + 1);
 
 /// Writes their count, and each as it follows the one before.
 pub(in crate::runtime) fn write_records<'a, S: Service>(

@@ -174,7 +174,7 @@ impl Codec {
     }
 
     fn timestamp_bytes_max(&self) -> usize {
-        10 * (usize::from(self.group.updatable) + 1)
+        10 * (usize::from(self.group.writable) + 1)
     }
 
     /// Header, flags, lengths, timestamp and table of a gossip message at their longest.

@@ -79,7 +79,7 @@ pub(in crate::runtime) fn read<S: Service>(
 /// Reads a view.
 pub(in crate::runtime) fn read_view(reader: &mut Reader<'_>) -> Result<View, DecodeError> {
     let view = View { round: reader.count()?, leader: ReplicaId(reader.take()?) };
-    let is_known = reader.group().is_updatable(view.leader);
+    let is_known = reader.group().is_writable(view.leader);
     if is_known { Ok(view) } else { Err(DecodeError::Record) }
 }
 

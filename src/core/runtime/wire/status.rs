@@ -30,7 +30,7 @@ pub struct Status {
     /// The meaning of its acknowledgements.
     pub durability: Level,
     /// How many replicas hold an update when it is acknowledged.
-    pub acknowledged_by: u16,
+    pub ack_replicas: u16,
     /// Whether the replica refuses updates because its disk is full.
     pub full: bool,
     /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.

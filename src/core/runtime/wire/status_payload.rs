@@ -11,8 +11,8 @@ pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status)
     out.timestamp(replica_ts).timestamp(value_ts).timestamp(discarded);
     let Status { log, pending, waiting, executed, dropped, other_versions, .. } = status;
     out.put(&[*log, *pending, *waiting, *executed, *dropped, *other_versions]);
-    let Status { durability, acknowledged_by, full, joining, .. } = status;
-    out.put(durability).put(acknowledged_by).put(full).put(joining);
+    let Status { durability, ack_replicas, full, joining, .. } = status;
+    out.put(durability).put(ack_replicas).put(full).put(joining);
     let Status { updates, queries, lag, .. } = status;
     out.put(&[*updates, *queries]).put(&(lag.len() as u16));
     for updates in lag {
@@ -35,7 +35,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
     let (replica_ts, value_ts) = (reader.timestamp()?, reader.timestamp()?);
     let discarded = reader.timestamp()?;
     let [log, pending, waiting, executed, dropped, other_versions] = reader.take()?;
-    let (durability, acknowledged_by, full) = (reader.take()?, reader.take()?, reader.take()?);
+    let (durability, ack_replicas, full) = (reader.take()?, reader.take()?, reader.take()?);
     let (joining, [updates, queries], lags) = (reader.take()?, reader.take()?, reader.take()?);
     if lags > LAGS_MAX {
         return Err(DecodeError::Count);
@@ -55,7 +55,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         dropped,
         other_versions,
         durability,
-        acknowledged_by,
+        ack_replicas,
         full,
         log_full,
         was_full: flags & 1 != 0,

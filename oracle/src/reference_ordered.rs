@@ -1,8 +1,8 @@
-//! The types of `Ordering.v` as Rust types, beside those of `plain.rs`.
+//! The types of `Ordering.v` as Rust types, beside those of `reference.rs`.
 
 use crate::{
     error::Error,
-    plain::{Gossip, Id, Manager, Record, Request, Ts, Work, mirror},
+    reference::{Gossip, Id, Manager, Record, Request, Ts, Work, mirror},
     value::{Mirror, Tag, Value},
 };
 

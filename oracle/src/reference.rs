@@ -186,7 +186,7 @@ pub(crate) enum Out {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     ReadOnly,
-    UnknownPast,
+    MissingDependency,
     Overloaded,
 }
 
@@ -194,7 +194,7 @@ impl Mirror for Reason {
     fn encode(&self) -> Value {
         let tag = match self {
             Reason::ReadOnly => Tag::READ_ONLY,
-            Reason::UnknownPast => Tag::UNKNOWN_PAST,
+            Reason::MissingDependency => Tag::UNKNOWN_PAST,
             Reason::Overloaded => Tag::OVERLOADED,
         };
         Value::made(tag, [])
@@ -203,7 +203,7 @@ impl Mirror for Reason {
     fn decode(value: &Value) -> Result<Self, Error> {
         match value {
             Value::Made(Tag::READ_ONLY, _) => Ok(Reason::ReadOnly),
-            Value::Made(Tag::UNKNOWN_PAST, _) => Ok(Reason::UnknownPast),
+            Value::Made(Tag::UNKNOWN_PAST, _) => Ok(Reason::MissingDependency),
             Value::Made(Tag::OVERLOADED, _) => Ok(Reason::Overloaded),
             _ => Err(value.unlike("a refusal")),
         }

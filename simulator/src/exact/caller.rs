@@ -4,7 +4,7 @@ use crate::{
     driver::Driver,
     judge::Caller,
     node::Common,
-    scenario::{Scenario, Task},
+    plan::{Plan, Task},
 };
 use chinwag::{
     FrontEnd, FrontEndId, Request, Routing,
@@ -19,7 +19,7 @@ use chinwag_models::{
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 /// A client with few requests. It contains the client of the models.
-pub struct FewCaller {
+pub struct ExactCaller {
     client: Client,
     driver: Driver<Application>,
     pub(super) local: ClientLocal,
@@ -37,7 +37,7 @@ pub struct FewCaller {
     wide: Option<(usize, ClientLocal)>,
 }
 
-impl Caller<Application> for FewCaller {
+impl Caller<Application> for ExactCaller {
     fn driver(&mut self) -> &mut Driver<Application> {
         &mut self.driver
     }
@@ -69,7 +69,7 @@ impl Caller<Application> for FewCaller {
     }
 
     fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common) {
-        let entries = setup.codec.group.updatable.into();
+        let entries = setup.codec.group.writable.into();
         let left = self.driver.renew(setup, common);
         left.iter().rev().for_each(|request| self.abandon(request));
         self.local.state = self.driver.state().clone();
@@ -87,15 +87,10 @@ impl Caller<Application> for FewCaller {
     }
 }
 
-impl FewCaller {
+impl ExactCaller {
     /// Creates a client that has done nothing.
-    pub fn new(
-        scenario: &Scenario,
-        common: &Common,
-        client: u16,
-        driver: Driver<Application>,
-    ) -> Self {
-        let Scenario { errands, serves, .. } = scenario;
+    pub fn new(plan: &Plan, common: &Common, client: u16, driver: Driver<Application>) -> Self {
+        let Plan { errands, serves, .. } = plan;
         let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
         let client = Client {
@@ -116,7 +111,7 @@ impl FewCaller {
         };
         let (local, _) = client.start();
         let (tags, held) = (tags.collect(), VecDeque::new());
-        let entries = common.replaced.map(|_| usize::from(common.group(true).updatable));
+        let entries = common.replaced.map(|_| usize::from(common.group(true).writable));
         let wide = entries.map(|entries| (entries, local.clone()));
         let (is_new, abandoned) = (Cell::new(true), Tags::default());
         let mut caller = Self { client, driver, local, tags, is_new, held, abandoned, wide };

@@ -3,7 +3,7 @@
 
 use crate::{
     error::Error,
-    plain::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
+    reference::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
 };
 use chinwag::{
     AppliedUpdate, Destination, Event, FrontEndId, Group, Hashable, Input, LogRecord, ManagerState,
@@ -261,7 +261,9 @@ impl<S: Hashable> Names<S> {
                 let id = self.id(*id);
                 match reason {
                     Refusal::ReadOnly => Out::Refusal { id, reason: Reason::ReadOnly },
-                    Refusal::MissingDependency => Out::Refusal { id, reason: Reason::UnknownPast },
+                    Refusal::MissingDependency => {
+                        Out::Refusal { id, reason: Reason::MissingDependency }
+                    }
                     Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
                     Refusal::DiskFull
                     | Refusal::LogFull
@@ -349,7 +351,7 @@ pub(crate) fn replay<S: Hashable>(
 }
 
 fn timestamp(group: Group, ts: &Ts) -> Result<Timestamp, Error> {
-    let (entries, length) = (ts.entries(), usize::from(group.updatable));
+    let (entries, length) = (ts.entries(), usize::from(group.writable));
     if entries.len() > length + 1 {
         let found = format!("{} entries", entries.len());
         return Err(Error::Shape { expected: "an entry for each manager", found });

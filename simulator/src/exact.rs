@@ -5,7 +5,7 @@ use crate::{
     driver::Driver,
     judge::{Judge, Moment, ReadBack, Step},
     node::Common,
-    scenario::Scenario,
+    plan::Plan,
     slips::Slip,
     widen::{self, Wide},
 };
@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 
 mod caller;
 mod standing;
-pub use caller::FewCaller;
+pub use caller::ExactCaller;
 use caller::operation;
 
 /// A state of a replica that may remain after power loss, with the judge's notes about it.
@@ -34,7 +34,7 @@ use caller::operation;
 struct Snapshot(ManagerLocal);
 
 /// Judges a run by every property.
-pub struct Few {
+pub struct Exact {
     setting: Setting,
     /// Whether a replica is replaced. Then all timestamps are widened to the group after the replacement.
     is_wide: bool,
@@ -45,23 +45,23 @@ pub struct Few {
     snapshots: Vec<Vec<Snapshot>>,
     /// For each replica, the updates that it may mention to others, because they were reported as synced.
     told: Vec<Timestamp>,
-    scenario: Scenario,
+    plan: Plan,
     /// The replicas that have changed since the last check.
     new: BTreeSet<ReplicaId>,
     looks: u64,
 }
 
-impl Judge for Few {
+impl Judge for Exact {
     type Service = Application;
-    type Caller = FewCaller;
+    type Caller = ExactCaller;
 
-    fn new(scenario: &Scenario, common: &Common) -> Self {
+    fn new(plan: &Plan, common: &Common) -> Self {
         let group = common.group(true);
-        let lawful = !matches!(scenario.serves, Serves::Transcript | Serves::User(_));
+        let lawful = !matches!(plan.serves, Serves::Transcript | Serves::User(_));
         let (asked, replaced) = (Tags::default(), common.replaced);
         let setting = Setting { group, honest: true, whole: true, lawful, asked, replaced };
         let local = |id| {
-            let empty = Replica::empty(group.updatable.into());
+            let empty = Replica::empty(group.writable.into());
             let node = ReplicaManager::new(id, group);
             ManagerLocal {
                 state: node.start(empty.clone(), &mut Effects::default()),
@@ -85,18 +85,18 @@ impl Judge for Few {
             snapshots: locals.iter().map(|local| vec![Snapshot(local.clone())]).collect(),
             told: locals.iter().map(|_| group.zero()).collect(),
             locals,
-            scenario: scenario.clone(),
+            plan: plan.clone(),
             new: BTreeSet::new(),
             looks: 0,
         }
     }
 
-    fn caller(&self, client: u16, driver: Driver<Application>) -> FewCaller {
-        FewCaller::new(&self.scenario, &self.common, client, driver)
+    fn caller(&self, client: u16, driver: Driver<Application>) -> ExactCaller {
+        ExactCaller::new(&self.plan, &self.common, client, driver)
     }
 
     fn boast(&self) -> Op {
-        operation(self.scenario.serves).get(0)
+        operation(self.plan.serves).get(0)
     }
 
     fn note(&mut self, step: Step<'_, Application>) {
@@ -174,7 +174,7 @@ impl Judge for Few {
         self.take_copy(me, state);
     }
 
-    fn waits_in_vain(&self, caller: &FewCaller) -> bool {
+    fn waits_in_vain(&self, caller: &ExactCaller) -> bool {
         self.view(&[], |_| true).waits_for_lost(&caller.shown().state.ts)
     }
 
@@ -199,7 +199,7 @@ impl Judge for Few {
 
     fn broken(
         &mut self,
-        callers: &[FewCaller],
+        callers: &[ExactCaller],
         vanished: &[bool],
         judged: &[bool],
         moment: Moment,
@@ -214,7 +214,7 @@ impl Judge for Few {
         });
         self.setting.asked = Tags(asked.fold(0, |all, one| all | one));
         self.looks += 1;
-        let all = callers.iter().map(FewCaller::shown);
+        let all = callers.iter().map(ExactCaller::shown);
         let here = all.clone().zip(vanished).filter(|(_, gone)| !**gone).map(|(local, _)| local);
         let here: Vec<_> = here.collect();
         let view = self.view(&here, |_| true);
@@ -227,7 +227,8 @@ impl Judge for Few {
         if unfinished.is_some() {
             return unfinished;
         }
-        let abandoned: Vec<_> = callers.iter().flat_map(FewCaller::sessions_of_abandoned).collect();
+        let abandoned: Vec<_> =
+            callers.iter().flat_map(ExactCaller::sessions_of_abandoned).collect();
         let clients: Vec<_> = all.collect();
         let view = View { clients: clients.iter().copied().chain(&abandoned).collect(), ..view };
         let seen = sessions::all(&histories::history(&view));
@@ -262,10 +263,10 @@ fn broken_but(view: &View<'_>, scopes: &[Scope], but: &[&str]) -> Option<String>
     promises.find(|p| !(p.holds)(view)).map(|p| p.sentence.to_owned())
 }
 
-impl Few {
+impl Exact {
     /// Checks the changed replicas and clients, each alone and in pairs. Larger sets need no check (see
     /// `View`).
-    fn changed(&mut self, callers: &[FewCaller], judged: &[bool]) -> Option<String> {
+    fn changed(&mut self, callers: &[ExactCaller], judged: &[bool]) -> Option<String> {
         let is_judged = |id: &ReplicaId| judged[id.index()];
         let mut broken = None;
         let mut look = |managers: &[ReplicaId], clients: &[&ClientLocal]| {
@@ -307,7 +308,7 @@ impl Few {
         durable: &Timestamp,
     ) -> u32 {
         let mut found = 0;
-        let alone = self.common.acknowledged_by == 1;
+        let alone = self.common.ack_replicas == 1;
         for (_, message) in &step.notes.sent {
             match message {
                 Message::UpdateReply { id, ts, .. } => {
@@ -337,7 +338,7 @@ impl Few {
             Change::Log { records, .. } => records.iter().any(|r| !came(r.key())),
             _ => false,
         });
-        if made && !self.setting.group.is_updatable(step.me) {
+        if made && !self.setting.group.is_writable(step.me) {
             found |= broken::READ_ONLY;
         }
         let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);

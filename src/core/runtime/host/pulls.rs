@@ -194,7 +194,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns how many of the peer's own updates this replica has: zero for a read-only peer.
     fn held_of(&self, peer: ReplicaId) -> u64 {
-        let takes_updates = self.config.node.group.is_updatable(peer);
+        let takes_updates = self.config.node.group.is_writable(peer);
         if takes_updates { self.state.replica.replica_ts().get(peer) } else { 0 }
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     judge::Caller,
     ledger::{Entry, Ledger, Tags, entry},
     node::Common,
-    scenario::Task,
+    plan::Task,
 };
 use chinwag::{Event, FrontEndId, FrontEndState, Request, runtime::ClientSetup};
 use chinwag_models::model::Serves;
@@ -20,7 +20,7 @@ use std::{
 pub(super) type Causes = Rc<RefCell<BTreeMap<u32, Tags>>>;
 
 /// A client with many requests.
-pub struct ManyCaller {
+pub struct BySumsCaller {
     pub(super) driver: Driver<Ledger>,
     /// The state of the protocol's client at the last check.
     pub(super) state: FrontEndState<Ledger>,
@@ -46,7 +46,7 @@ pub(super) enum Happening {
     Read(Option<Tags>),
 }
 
-impl ManyCaller {
+impl BySumsCaller {
     fn observe(&mut self, event: Event<Ledger>, before: &FrontEndState<Ledger>) {
         match event {
             Event::Stamped { id, .. } => {
@@ -83,7 +83,7 @@ impl ManyCaller {
     }
 }
 
-impl Caller<Ledger> for ManyCaller {
+impl Caller<Ledger> for BySumsCaller {
     fn driver(&mut self) -> &mut Driver<Ledger> {
         &mut self.driver
     }

@@ -1,11 +1,11 @@
 //! The complete description of a run. It is drawn from a seed, and has a text form that can be read again. A
-//! reduced failing run is also a scenario.
+//! reduced failing run is also a plan.
 
 use crate::fault::{Fault, Kind};
 use chinwag::{ReplicaId, runtime::Level};
 use chinwag_models::model::Serves;
 
-/// The largest number of lines in the text of a scenario.
+/// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
 
 /// A bank account with deposits and withdrawals.
@@ -20,16 +20,16 @@ pub const REPLICAS_MAX: u16 = 9;
 /// The largest number of clients.
 pub const CLIENTS_MAX: u16 = 12;
 
-/// The scenario begins after a line that begins with these words. The lines before it describe the original
+/// The plan begins after a line that begins with these words. The lines before it describe the original
 /// run.
-pub const SCENARIO_BEGINS: &str = "# the scenario";
+pub const PLAN_BEGINS: &str = "# the plan";
 
 /// The largest time and duration, in milliseconds: one day.
 pub const MILLISECONDS_MAX: u64 = 86_400_000;
 
 /// The complete input of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scenario {
+pub struct Plan {
     /// The seed of the network and of power losses.
     pub seed: u64,
     /// The numeric settings: see [`Setting::NAMES`].
@@ -46,7 +46,7 @@ pub struct Scenario {
 
 macro_rules! settings {
     ($($(#[$doc:meta])* $name:ident: $least:literal..=$most:literal;)*) => {
-        /// The numbers of a scenario.
+        /// The numbers of a plan.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Setting { $($(#[$doc])* pub $name: u64,)* }
 
@@ -64,7 +64,7 @@ settings! {
     /// The number of replicas.
     replicas: 1..=9;
     /// The number of replicas that accept updates.
-    updatable: 1..=9;
+    writable: 1..=9;
     /// The number of clients.
     clients: 1..=12;
     /// The number of replicas to which a client sends each update at once.
@@ -72,7 +72,7 @@ settings! {
     /// Gossip is also sent after this many updates. If zero, only the timer sends it.
     batch: 0..=64;
     /// The number of replicas that must hold an update before its client gets the reply.
-    acknowledged_by: 1..=9;
+    ack_replicas: 1..=9;
     /// The end of all faults, in milliseconds.
     calm_ms: 0..=86_400_000;
     /// Lost datagrams in a thousand.
@@ -117,7 +117,7 @@ pub enum Task {
     Tell(u16),
 }
 
-impl Scenario {
+impl Plan {
     /// Returns the number of updates that the clients send.
     pub fn updates(&self) -> usize {
         let is_update = |e: &&Errand| matches!(e.what, Task::Update | Task::Independent);
@@ -132,10 +132,10 @@ impl Scenario {
 
     /// Checks the constraints between several lines.
     pub(crate) fn sound(&self) -> Result<(), String> {
-        let Setting { replicas, updatable, clients, acknowledged_by, large, .. } = self.set;
-        if updatable > replicas || acknowledged_by > updatable {
-            return Err("updatable must not exceed replicas, and acknowledged_by must not exceed \
-                 updatable"
+        let Setting { replicas, writable, clients, ack_replicas, large, .. } = self.set;
+        if writable > replicas || ack_replicas > writable {
+            return Err("writable must not exceed replicas, and ack_replicas must not exceed \
+                 writable"
                 .into());
         }
         let stranger = |e: &Errand| {
@@ -172,12 +172,12 @@ impl Scenario {
     /// and judged.
     fn can_be_replaced(&self) -> Result<(), String> {
         let count = |kind| self.faults.iter().filter(|fault| fault.kind == kind).count();
-        let Setting { replicas, updatable, large, .. } = self.set;
+        let Setting { replicas, writable, large, .. } = self.set;
         let wrong = match count(Kind::Replace) {
             0 => return Ok(()),
             2.. => "only one replica is replaced in a run: leave out a `fault .. replace`",
-            1 if replicas != updatable => {
-                "read-only replicas rule out a replacement: set updatable to replicas"
+            1 if replicas != writable => {
+                "read-only replicas rule out a replacement: set writable to replicas"
             }
             1 if replicas < 2 => "a new replica copies the data of a peer: set replicas to 2",
             1 if large == 1 => "a large run supports no replacement: set large to 0",
@@ -197,10 +197,10 @@ impl Scenario {
         if severed.is_empty() {
             return Ok(());
         }
-        if self.set.acknowledged_by > 1 {
+        if self.set.ack_replicas > 1 {
             return Err(
                 "severed links can block acknowledgements: leave out `fault .. sever`, or set \
-                 acknowledged_by to 1"
+                 ack_replicas to 1"
                     .into(),
             );
         }
@@ -213,7 +213,7 @@ impl Scenario {
         let mut next = 0;
         while let Some(&from) = reached.get(next) {
             next += 1;
-            if u64::from(from) < self.set.updatable {
+            if u64::from(from) < self.set.writable {
                 let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
                 let new: Vec<_> = new.collect();
                 reached.extend(new);

@@ -1,6 +1,6 @@
 //! Present, future and former members of the cluster, and the data that a new replica copies.
 
-use super::{Few, FewCaller, Snapshot};
+use super::{Exact, ExactCaller, Snapshot};
 use crate::{node::Common, widen};
 use chinwag::{Group, ManagerState, RecordKey, ReplicaId, Timestamp};
 use chinwag_models::{
@@ -17,7 +17,7 @@ pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
     }
 }
 
-impl Few {
+impl Exact {
     /// Returns a view of the replicas that serve or are lost. Nothing is judged about the others.
     pub(super) fn view<'a>(
         &'a self,
@@ -55,11 +55,11 @@ impl Few {
     }
 
     /// An update that several replicas hold when it is acknowledged is not lost with one of them.
-    pub(super) fn lost_though_held(&self, callers: &[FewCaller]) -> Option<String> {
+    pub(super) fn lost_though_held(&self, callers: &[ExactCaller]) -> Option<String> {
         let held = self.view(&[], |_| true).managers.into_iter().flat_map(|(_, m)| m.records());
         let held: Tags = held.map(|r| r.update.op.tag).collect();
-        let stamped = |caller: &FewCaller| caller.local.stamped.within(held);
-        let holds = self.common.acknowledged_by == 1 || callers.iter().all(stamped);
+        let stamped = |caller: &ExactCaller| caller.local.stamped.within(held);
+        let holds = self.common.ack_replicas == 1 || callers.iter().all(stamped);
         (!holds).then(|| "what several hold when it is acknowledged is not lost with one".into())
     }
 }

@@ -4,7 +4,7 @@
 use super::{Host, HostError, QUERY_PATIENCE};
 use crate::{
     Destination, Effects, Message, Refusal, RequestId, Sender, Service,
-    runtime::{DropReason, Observer, StepInput, Storage, UnknownPast},
+    runtime::{DropReason, MissingDependencies, Observer, StepInput, Storage},
 };
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             _ => return None,
         };
         let issued = self.state.replica.count_of(me);
-        let too_much = self.config.node.group.is_updatable(me) && claimed.get(me) > issued;
+        let too_much = self.config.node.group.is_writable(me) && claimed.get(me) > issued;
         too_much.then_some(DropReason::Impossible)
     }
 
@@ -47,7 +47,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Message::Update(update) = message else { return None };
         let (replica, me) = (&self.state.replica, self.config.node.id);
         // The protocol refuses these by itself, and says why.
-        let read_only = !self.config.node.group.is_updatable(me);
+        let read_only = !self.config.node.group.is_writable(me);
         if read_only || update.prev.get(me) > replica.count_of(me) {
             return None;
         }
@@ -67,8 +67,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let unknown = !replica.replica_ts().covers(&update.prev);
         let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
-        let refused =
-            self.unknown_past == UnknownPast::Refuse && unknown || waiting == WAITING_UPDATES_MAX;
+        let refused = self.missing_dependencies == MissingDependencies::Reject && unknown
+            || waiting == WAITING_UPDATES_MAX;
         refused.then_some(Refusal::Overloaded)
     }
 
@@ -85,7 +85,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.config.node.pull_for(&self.state, &update.prev, &mut self.queued);
         self.drop(match reason {
             Refusal::LogFull => DropReason::LogFull,
-            _ => DropReason::UnknownPast,
+            _ => DropReason::MissingDependency,
         })
     }
 

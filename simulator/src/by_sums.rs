@@ -5,8 +5,8 @@ use crate::{
     judge::{Judge, Moment, ReadBack, Step},
     ledger::{Entry, Ledger, SHOWN, Tags, entry, fingerprint},
     node::Common,
+    plan::{Plan, Task},
     random::Random,
-    scenario::{Scenario, Task},
 };
 use chinwag::{
     ManagerState, Message, Order, ReplicaId, Sender, Service, Timestamp, runtime::Durability,
@@ -16,7 +16,7 @@ use chinwag_models::properties::needless_identifiers;
 use std::{collections::VecDeque, rc::Rc};
 
 mod caller;
-pub use caller::ManyCaller;
+pub use caller::BySumsCaller;
 use caller::{Causes, Happening};
 
 #[derive(Clone)]
@@ -36,8 +36,8 @@ struct Known {
 }
 
 /// Judges a run by sums.
-pub struct Many {
-    scenario: Scenario,
+pub struct BySums {
+    plan: Plan,
     common: Common,
     causes: Causes,
     known: Vec<Known>,
@@ -45,11 +45,11 @@ pub struct Many {
     looks: u64,
 }
 
-impl Judge for Many {
+impl Judge for BySums {
     type Service = Ledger;
-    type Caller = ManyCaller;
+    type Caller = BySumsCaller;
 
-    fn new(scenario: &Scenario, common: &Common) -> Self {
+    fn new(plan: &Plan, common: &Common) -> Self {
         let zero = common.group.zero();
         let known = |_| Known {
             ran: Tags::default(),
@@ -63,7 +63,7 @@ impl Judge for Many {
             left: 0,
         };
         Self {
-            scenario: scenario.clone(),
+            plan: plan.clone(),
             common: *common,
             causes: Causes::default(),
             known: common.group.members().map(known).collect(),
@@ -73,14 +73,14 @@ impl Judge for Many {
     }
 
     fn boast(&self) -> Entry {
-        entry(self.scenario.serves, 0)
+        entry(self.plan.serves, 0)
     }
 
-    fn caller(&self, client: u16, driver: Driver<Ledger>) -> ManyCaller {
-        let Scenario { errands, serves, .. } = &self.scenario;
+    fn caller(&self, client: u16, driver: Driver<Ledger>) -> BySumsCaller {
+        let Plan { errands, serves, .. } = &self.plan;
         let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        ManyCaller {
+        BySumsCaller {
             state: driver.state().clone(),
             driver,
             serves: *serves,
@@ -130,7 +130,7 @@ impl Judge for Many {
 
     fn broken(
         &mut self,
-        callers: &[ManyCaller],
+        callers: &[BySumsCaller],
         vanished: &[bool],
         _judged: &[bool],
         moment: Moment,
@@ -170,7 +170,7 @@ impl Judge for Many {
     }
 }
 
-impl Many {
+impl BySums {
     fn must(&mut self, holds: bool, what: &'static str) {
         if !holds {
             self.broken.get_or_insert(what);
@@ -218,7 +218,7 @@ impl Many {
         });
         self.must(holds, "nothing is sent before it is durable");
         let answers = step.notes.received.iter().all(|(sender, message)| match (sender, message) {
-            (Sender::FrontEnd(_), Message::Update(update)) if self.common.acknowledged_by == 1 => {
+            (Sender::FrontEnd(_), Message::Update(update)) if self.common.ack_replicas == 1 => {
                 let finished = step.state.replica.known(update.id).finished;
                 // An ordered update needs the votes of a majority.
                 finished
@@ -241,7 +241,7 @@ impl Many {
         let (mut true_of, mut everywhere) = (true, true);
         for (j, theirs) in self.known.iter().enumerate().filter(|(j, _)| *j != me) {
             true_of &= theirs.replica_ts.covers(&mine.table[j]);
-            let matters = [me, j].iter().any(|i| group.is_updatable(ReplicaId(*i as u16)));
+            let matters = [me, j].iter().any(|i| group.is_writable(ReplicaId(*i as u16)));
             everywhere &= !matters || theirs.replica_ts.covers(&mine.discarded);
         }
         self.must(true_of, "a replica never overestimates the data of a peer");
@@ -250,12 +250,12 @@ impl Many {
 
     /// Judges the observations of clients without timestamps. Where updates are independent, their session
     /// promises no order.
-    fn history(&self, callers: &[ManyCaller]) -> Option<String> {
-        if self.scenario.errands.iter().any(|e| e.what == Task::Independent) {
+    fn history(&self, callers: &[BySumsCaller]) -> Option<String> {
+        if self.plan.errands.iter().any(|e| e.what == Task::Independent) {
             return None;
         }
-        let updates = self.scenario.updates() as u64;
-        let mut dice = Random::of(&[self.scenario.seed, 0x415]);
+        let updates = self.plan.updates() as u64;
+        let mut dice = Random::of(&[self.plan.seed, 0x415]);
         let mut recorder = Recorder::new();
         for (client, caller) in callers.iter().enumerate() {
             let session = client.to_string();
