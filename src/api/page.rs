@@ -5,11 +5,10 @@ use axum::{
     http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE},
     routing::get,
 };
-use chinwag::runtime::live::{CARDS, STYLE};
-
-/// The page can load only files of the same server, nothing inline, and nothing in a frame.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+use chinwag::runtime::{
+    http::POLICY,
+    live::{CARDS, STYLE},
+};
 
 /// The files of the page. They contain no data, so everybody may have them.
 pub fn files() -> Router {

@@ -14,8 +14,8 @@ use chinwag::{
 };
 use serde_json::{Value, json};
 use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    io::{self, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     thread,
@@ -40,14 +40,14 @@ struct Looks {
 pub fn serve(main: &Path) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
     let looks = Looks { main: main.into(), clock, last: Mutex::default() };
-    let respond = move |request: &Request<'_>| respond(request, &looks);
+    let respond = move |request: &Request| respond(request, &looks);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let at = listener.local_addr()?;
-    http::serve(listener, clock, respond)?;
+    http::serve(listener, respond)?;
     Ok(at)
 }
 
-fn respond(request: &Request<'_>, looks: &Looks) -> Response {
+fn respond(request: &Request, looks: &Looks) -> Response {
     if let Some(refusal) = request.stranger() {
         return refusal;
     }
@@ -120,10 +120,31 @@ fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
     if at.ip().is_unspecified() {
         at.set_ip(Ipv4Addr::LOCALHOST.into()); // It listens at all addresses, that of this machine too.
     }
-    let answer = http::get(at, "/state", ANSWER_WITHIN, ANSWER_BYTES_MAX, clock);
+    let answer = request_state(at, clock);
     let (code, body) = answer.map_err(|_| "does not answer".to_string())?;
     match code {
         200 => serde_json::from_str(&body).map_err(|_| format!("{at}: no answer of this program")),
         _ => Err(format!("{at}: {code}: {}", body.trim())),
     }
+}
+
+/// Returns the status code and the body of a replica's page `/state`.
+fn request_state(at: SocketAddr, clock: &SystemClock) -> io::Result<(u16, String)> {
+    let mut stream = TcpStream::connect_timeout(&at, ANSWER_WITHIN)?;
+    let end = clock.now() + ANSWER_WITHIN;
+    write!(stream, "GET /state HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
+    let (mut answer, mut buffer) = (Vec::new(), [0; 4_096]);
+    while answer.len() < ANSWER_BYTES_MAX {
+        // This fails if no time is left.
+        stream.set_read_timeout(Some(end.saturating_sub(clock.now())))?;
+        match stream.read(&mut buffer)? {
+            0 => break,
+            length => answer.extend_from_slice(&buffer[..length]),
+        }
+    }
+    let answer = String::from_utf8_lossy(&answer);
+    let code = answer.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
+    let parts = code.zip(answer.split_once("\r\n\r\n"));
+    let (code, (_, body)) = parts.ok_or(io::ErrorKind::InvalidData)?;
+    Ok((code, body.to_string()))
 }

@@ -15,14 +15,13 @@ use crate::{
 use chinwag::runtime::{
     http::{self, JSON, Request, Response},
     live,
-    udp::SystemClock,
 };
 use chinwag_models::model::Model;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{io, net::TcpListener};
 
-const BAD_REQUEST: &str = "400 Bad Request";
+const BAD_REQUEST: u16 = 400;
 
 /// Where the page is.
 pub struct Setting {
@@ -38,16 +37,14 @@ pub struct Setting {
 
 /// Serves on this socket, on threads that end with the process.
 pub fn serve(listener: TcpListener, setting: Setting, explorer: Explorer) -> io::Result<()> {
-    http::serve(listener, SystemClock::default(), move |request| {
-        reply(request, &setting, &explorer)
-    })
+    http::serve(listener, move |request| reply(request, &setting, &explorer))
 }
 
-fn reply(request: &Request<'_>, setting: &Setting, explorer: &Explorer) -> Response {
+fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response {
     if let Some(refusal) = request.stranger() {
         return refusal;
     }
-    match (request.method, request.path) {
+    match (request.method(), request.path()) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
         ("GET", "/page.css") => Response::ok("text/css", live::STYLE),
         ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
@@ -61,9 +58,9 @@ fn reply(request: &Request<'_>, setting: &Setting, explorer: &Explorer) -> Respo
         }
         // A form of another site cannot send this type.
         ("POST", _) if request.header("content-type") != Some(JSON) => {
-            Response::text("415 Unsupported Media Type", "the body must be application/json")
+            Response::text(415, "the body must be application/json")
         }
-        ("POST", path) => match str::from_utf8(request.body) {
+        ("POST", path) => match str::from_utf8(request.body()) {
             Ok(body) => asked(path, body, setting, explorer),
             Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
@@ -98,7 +95,7 @@ fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Resp
         Err(Panicked(text)) => {
             explorer.forget();
             let text = format!("an assertion failed: {text}");
-            Response::text("500 Internal Server Error", &text)
+            Response::text(500, &text)
         }
     }
 }

@@ -6,7 +6,7 @@ use super::{
     net::udp::{self, ServeError, SystemClock, UdpTransport},
     replacement,
     subscription::Desk,
-    watch::http::Pages,
+    watch::pages::Pages,
 };
 use crate::{ReplicaId, Service};
 use std::{
@@ -36,6 +36,7 @@ pub struct Server<S: Service> {
     host: Host<S>,
     transport: Channel<UdpTransport>,
     clock: SystemClock,
+    pages: Pages,
     subscriptions: Subscriptions<S>,
     stop: Arc<AtomicBool>,
 }
@@ -88,6 +89,10 @@ impl<S: Service> Server<S> {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
             return Err(invalid(why.into()));
         };
+        if replica.http_address().is_some() && !cfg!(feature = "http") {
+            let why = "replica.http_listen: needs the feature `http` of the crate `chinwag`";
+            return Err(invalid(why.into()));
+        }
         let (id, clock) = (ReplicaId(replica.id), SystemClock::default());
         let mut transport = udp::listen(&config, replica)?;
         if let Some(keys) = &config.key_file {
@@ -108,8 +113,10 @@ impl<S: Service> Server<S> {
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut watch = Watch::new(id, clock, metrics.clone(), Arc::clone(&health));
         watch.tell(start.tell);
+        let pages = Pages { metrics, health, clock };
+        #[cfg(feature = "http")]
         if let Some(page) = replica.http_address() {
-            let page = Pages { metrics, health, clock }.serve(page).map_err(|error| {
+            let page = pages.clone().serve(page).map_err(|error| {
                 io::Error::new(error.kind(), format!("replica.http_listen: {page}: {error}"))
             })?;
             info!("{id:?}: http://{page}/metrics, /healthz and /readyz");
@@ -120,7 +127,12 @@ impl<S: Service> Server<S> {
         let desk = Desk::new(config.codec(), config.earlier_codecs(), waker);
         let subscriptions = Subscriptions(Arc::new(desk));
         host.serve_subscribers(Arc::clone(&subscriptions.0));
-        Ok(Self { config, host, transport, clock, subscriptions, stop: start.stop })
+        Ok(Self { config, host, transport, clock, pages, subscriptions, stop: start.stop })
+    }
+
+    /// Returns the metrics and health pages, for a program with its own HTTP server.
+    pub fn pages(&self) -> Pages {
+        self.pages.clone()
     }
 
     /// Returns a handle to subscribe to changes inside this process.
@@ -135,7 +147,8 @@ impl<S: Service> Server<S> {
 
     /// Serves until the replica is asked to stop.
     pub fn run(self) -> Result<(), ServeError> {
-        let Self { config, mut host, mut transport, clock, subscriptions: _, stop } = self;
+        let Self { config, mut host, mut transport, clock, pages: _, subscriptions: _, stop } =
+            self;
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let at = transport.inner().local_addr()?;
         let peers = udp::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));

@@ -8,7 +8,7 @@ use rustix::{
 use socket2::{Domain, Socket, Type};
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -26,6 +26,7 @@ pub const SOCKET_BUFFER_BYTES: usize = 208 << 10;
 pub const SEND_WAIT: Duration = Duration::from_millis(5);
 
 /// TCP connections that wait until they are accepted.
+#[cfg(feature = "http")]
 const TCP_BACKLOG: i32 = 128;
 
 /// A UDP socket. It never blocks: a wait is a wait for it to have something.
@@ -146,7 +147,8 @@ impl Transport for UdpTransport {
 }
 
 /// Listens for TCP connections at this address. `[::]` means all addresses, also those of IPv4.
-pub(in crate::runtime) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+#[cfg(feature = "http")]
+pub(in crate::runtime) fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = bind(address, Type::STREAM)?;
     socket.listen(TCP_BACKLOG)?;
     Ok(socket.into())

@@ -1,24 +1,37 @@
-//! A small HTTP server: the pages of a replica, of `chinwag cluster --watch`, and of the explorer.
+//! Serves pages with hyper: those of a replica, of `chinwag cluster --watch`, and of the explorer.
 //!
-//! Each connection has its own thread and carries one request. When [`CONNECTIONS_MAX`] connections are open,
-//! the next one closes the oldest. So a probe never waits for idle or slow clients.
+//! Each server has its own thread, and each connection carries one request. When [`CONNECTIONS_MAX`]
+//! connections are open, the next one closes the oldest. So a probe never waits for the HTTP API, or for idle
+//! or slow clients.
 
-use crate::runtime::{
-    Clock, Condition, Health, Metrics, OPENMETRICS,
-    net::socket::{self, canonical},
-    net::udp::SystemClock,
+pub use super::pages::{JSON, Pages, Response};
+use crate::runtime::net::socket::{self, canonical};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::{
+    body::{Bytes, Incoming},
+    http::request::Parts,
+    server::conn::http1,
+    service::service_fn,
 };
-use httparse::{EMPTY_HEADER, Error, Status};
+use hyper_util::rt::TokioIo;
 use std::{
+    cell::Cell,
     collections::VecDeque,
-    io::{self, Read, Write},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Weak},
+    future, io,
+    net::{SocketAddr, TcpListener},
+    pin::pin,
+    sync::Arc,
     thread,
     time::Duration,
 };
+use tokio::{
+    net::TcpStream,
+    runtime,
+    task::{self, JoinHandle, LocalSet},
+    time::{Instant, sleep, timeout, timeout_at},
+};
 
-/// Connections that are open at the same time. Each costs a thread and a file descriptor.
+/// Connections that are open at the same time. Each costs a file descriptor.
 pub const CONNECTIONS_MAX: usize = 32;
 
 /// Bytes of a request line and its headers.
@@ -36,231 +49,74 @@ pub const TRANSFER_WITHIN: Duration = Duration::from_secs(5);
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
-/// Headers of each response. A page can load only files of the same server, nothing inline, and nothing in a
-/// frame.
-const HEADERS: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; \
-                       connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; \
-                       frame-ancestors 'none'\r\nX-Content-Type-Options: nosniff\r\n\
-                       Referrer-Policy: no-referrer\r\nCache-Control: no-store\r\nConnection: close";
+/// A page can load only files of the same server, nothing inline, and nothing in a frame.
+pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                          img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The media type of JSON.
-pub const JSON: &str = "application/json";
-
-const PLAIN: &str = "text/plain; charset=utf-8";
-
-const NOT_ALLOWED: &str = "405 Method Not Allowed";
-
-/// The sources of a replica's pages.
-#[derive(Clone, Debug)]
-pub struct Pages {
-    /// The metrics of the replica.
-    pub metrics: Metrics,
-    /// The condition of the replica, and its snapshot for the live view.
-    pub health: Arc<Health>,
-    /// The clock of the replica.
-    pub clock: SystemClock,
-}
-
-/// A request. HEAD arrives as GET, and the server then leaves out the body of the response.
-#[derive(Clone, Copy, Debug)]
-pub struct Request<'a> {
-    /// The method.
-    pub method: &'a str,
-    /// The path, without the query.
-    pub path: &'a str,
-    /// The body.
-    pub body: &'a [u8],
-    headers: &'a [httparse::Header<'a>],
+/// A request with its complete body.
+#[derive(Debug)]
+pub struct Request {
+    head: Parts,
+    body: Bytes,
     /// The addresses of the client and of this server.
     between: (SocketAddr, SocketAddr),
 }
 
-/// A response.
-#[derive(Clone, Debug)]
-pub struct Response {
-    /// The status code and its reason phrase.
-    pub status: &'static str,
-    /// The media type of the body.
-    pub kind: &'static str,
-    /// The body.
-    pub body: String,
-}
-
 impl Pages {
-    /// Serves the pages at this address, on threads that end with the process. Returns the address.
+    /// Serves the pages at this address, on a thread that ends with the process. Returns the address.
     pub fn serve(self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = socket::listen(address)?;
         let at = listener.local_addr()?;
-        serve(listener, self.clock, move |request| self.respond(request))?;
+        // These pages never block, so they are served even if the system allows no further thread.
+        start(listener, move |request| {
+            future::ready(match (request.page(), request.stranger()) {
+                (Err(refusal), _) | (Ok("/state"), Some(refusal)) => refusal,
+                (Ok(path), _) => self.get(path),
+            })
+        })?;
         Ok(at)
     }
-
-    fn respond(&self, request: &Request<'_>) -> Response {
-        match request.page() {
-            Err(refusal) => refusal,
-            Ok("/metrics") => Response::ok(OPENMETRICS, self.metrics.text()),
-            Ok("/healthz") if self.health.is_alive(self.clock.now()) => {
-                Response::text("200 OK", "alive")
-            }
-            Ok("/healthz") => {
-                Response::text("503 Service Unavailable", "the replica hangs, or has not started")
-            }
-            Ok("/readyz") => match self.health.condition() {
-                // A replica without contact to a peer, or with a full log, stays ready: all others are in
-                // this condition at the same time, and without any ready replica nobody could read either.
-                condition @ (Condition::Ready | Condition::LogFull) => {
-                    let lost = self.health.lost_peers();
-                    let lost = lost.iter().map(|lost| format!("\n{lost}"));
-                    Response::text("200 OK", &format!("{condition}{}", lost.collect::<String>()))
-                }
-                other => Response::text("503 Service Unavailable", &other.to_string()),
-            },
-            Ok("/state") => match request.stranger() {
-                Some(refusal) => refusal,
-                None => Response::ok(JSON, self.health.live.ask(self.clock.now()).to_string()),
-            },
-            Ok(_) => {
-                Response::text("404 Not Found", "there are /metrics, /healthz, /readyz and /state")
-            }
-        }
-    }
 }
 
-/// Serves on this socket, on threads that end with the process.
+/// Serves on this socket, on threads that end with the process. `respond` may block.
 pub fn serve(
     listener: TcpListener,
-    clock: SystemClock,
-    respond: impl Fn(&Request<'_>) -> Response + Send + Sync + 'static,
+    respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
 ) -> io::Result<()> {
     let respond = Arc::new(respond);
-    let accept = move || {
-        let mut open = VecDeque::<Weak<TcpStream>>::new();
-        for accepted in listener.incoming() {
-            open.retain(|stream| stream.strong_count() > 0);
-            if accepted.is_err() || open.len() >= CONNECTIONS_MAX {
-                let oldest = open.pop_front().and_then(|stream| stream.upgrade());
-                // Its thread then finds the end of the connection.
-                oldest.map(|stream| stream.shutdown(Shutdown::Both));
-            }
-            let Ok(stream) = accepted.map(Arc::new) else {
-                thread::sleep(ACCEPT_PAUSE);
-                continue;
-            };
-            open.push_back(Arc::downgrade(&stream));
-            let respond = Arc::clone(&respond);
-            // A client that caused an error, or is gone, asks again.
-            let converse = move || drop(converse(&stream, &clock, &*respond));
-            if thread::Builder::new().name("http".into()).spawn(converse.clone()).is_err() {
-                converse(); // The system allows no further thread.
-            }
-        }
-    };
-    thread::Builder::new().name("http".into()).spawn(accept).map(drop)
+    start(listener, move |request| {
+        let respond = Arc::clone(&respond);
+        let work = task::spawn_blocking(move || respond(&request));
+        async { work.await.unwrap_or_else(|error| Response::text(500, &error.to_string())) }
+    })
 }
 
-fn converse(
-    stream: &TcpStream,
-    clock: &SystemClock,
-    respond: impl Fn(&Request<'_>) -> Response,
-) -> io::Result<()> {
-    let timed = || Timed { stream, clock, end: clock.now() + TRANSFER_WITHIN };
-    let (response, is_head) = answer(&mut timed(), respond)?;
-    let Response { status, kind, body } = response;
-    let (length, allow) =
-        (body.len(), if status == NOT_ALLOWED { "Allow: GET, HEAD\r\n" } else { "" });
-    let head = format!(
-        "HTTP/1.1 {status}\r\n{allow}Content-Type: {kind}\r\nContent-Length: {length}\r\n{HEADERS}\r\n\r\n"
-    );
-    let mut timed = timed();
-    timed.write_all(head.as_bytes())?;
-    if !is_head {
-        timed.write_all(body.as_bytes())?;
+impl Request {
+    /// Returns the method. HEAD arrives as GET, and the server then leaves out the body of the response.
+    pub fn method(&self) -> &str {
+        if self.head.method == "HEAD" { "GET" } else { self.head.method.as_str() }
     }
-    stream.shutdown(Shutdown::Write)?;
-    // To close a socket with unread data resets the connection, and the client can then lose the response.
-    io::copy(&mut timed, &mut io::sink()).map(drop)
-}
 
-/// Reads a request. Returns the response, and whether the client wants only its head.
-fn answer(
-    stream: &mut Timed<'_>,
-    respond: impl Fn(&Request<'_>) -> Response,
-) -> io::Result<(Response, bool)> {
-    let (from, to) = (stream.stream.peer_addr()?, stream.stream.local_addr()?);
-    let between = (canonical(from), canonical(to));
-    let (mut bytes, mut buffer) = (Vec::new(), [0; 4_096]);
-    loop {
-        match stream.read(&mut buffer)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            length => bytes.extend_from_slice(&buffer[..length]),
-        }
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-        let mut parsed = httparse::Request::new(&mut headers);
-        let refusal = match parsed.parse(&bytes) {
-            Ok(Status::Partial) if bytes.len() < HEAD_BYTES_MAX => continue,
-            Ok(Status::Partial) | Err(Error::TooManyHeaders) => {
-                "431 Request Header Fields Too Large"
-            }
-            Err(Error::Version) => "505 HTTP Version Not Supported",
-            Err(_) => "400 Bad Request",
-            Ok(Status::Complete(head)) => {
-                let (method, path) = (parsed.method.unwrap_or(""), path(parsed.path.unwrap_or("")));
-                let is_head = method == "HEAD";
-                let method = if is_head { "GET" } else { method };
-                let mut request =
-                    Request { method, path, body: &[], headers: parsed.headers, between };
-                match request.body_length() {
-                    Ok(length) if bytes.len() < head + length => continue,
-                    Ok(length) => {
-                        request.body = &bytes[head..head + length];
-                        return Ok((respond(&request), is_head));
-                    }
-                    Err(refusal) => refusal,
-                }
-            }
-        };
-        return Ok((Response::text(refusal, "this request is not supported"), false));
+    /// Returns the path, without the query.
+    pub fn path(&self) -> &str {
+        self.head.uri.path()
     }
-}
 
-/// The path of a request target, which can also be a complete URL.
-fn path(target: &str) -> &str {
-    let path = match target.split_once("://") {
-        Some((scheme, rest)) if !scheme.contains('/') => {
-            rest.find('/').map_or("/", |start| &rest[start..])
-        }
-        _ => target,
-    };
-    path.split('?').next().unwrap_or_default()
-}
+    /// Returns the body.
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
 
-impl<'a> Request<'a> {
     /// Returns the path of a GET request, or refuses another method.
-    pub fn page(&self) -> Result<&'a str, Response> {
-        let refusal = || Response::text(NOT_ALLOWED, "GET and HEAD only");
-        if self.method == "GET" { Ok(self.path) } else { Err(refusal()) }
+    pub fn page(&self) -> Result<&str, Response> {
+        let refusal = || Response::text(405, "GET and HEAD only");
+        if self.method() == "GET" { Ok(self.path()) } else { Err(refusal()) }
     }
 
     /// The value of a header that the request has exactly once.
-    pub fn header(&self, name: &str) -> Option<&'a str> {
-        let mut found = self.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
-        let (first, second) = (found.next()?, found.next());
-        std::str::from_utf8(first.value).ok().filter(|_| second.is_none()).map(str::trim)
-    }
-
-    /// The announced length of the body, or the status of the refusal.
-    fn body_length(&self) -> Result<usize, &'static str> {
-        let has = |name| self.headers.iter().any(|header| header.name.eq_ignore_ascii_case(name));
-        if has("transfer-encoding") {
-            return Err("411 Length Required");
-        }
-        match self.header("content-length").map(str::parse) {
-            None if has("content-length") => Err("400 Bad Request"),
-            None => Ok(0),
-            Some(Ok(length)) if length <= BODY_BYTES_MAX => Ok(length),
-            Some(Ok(_)) => Err("413 Content Too Large"),
-            Some(Err(_)) => Err("400 Bad Request"),
-        }
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let mut found = self.head.headers.get_all(name).iter();
+        found.next()?.to_str().ok().filter(|_| found.next().is_none())
     }
 
     /// Refuses a request that does not come from this machine, or that is not addressed to it. A page of
@@ -271,76 +127,102 @@ impl<'a> Request<'a> {
         let is_ours = self.header("host").is_some_and(|host| ours.iter().any(|ours| ours == host));
         let is_near = from.ip().is_loopback() && to.ip().is_loopback();
         let why = "only for this machine, as its loopback address or localhost, with the port";
-        (!is_ours || !is_near).then(|| Response::text("403 Forbidden", why))
+        (!is_ours || !is_near).then(|| Response::text(403, why))
     }
 }
 
-impl Response {
-    /// A page of this media type.
-    pub fn ok(kind: &'static str, body: impl Into<String>) -> Self {
-        Self { status: "200 OK", kind, body: body.into() }
-    }
-
-    /// A line of text with this status.
-    pub fn text(status: &'static str, line: &str) -> Self {
-        Self { status, kind: PLAIN, body: format!("{line}\n") }
-    }
-
-    /// The response for an unknown path.
-    pub fn not_found() -> Self {
-        Self::text("404 Not Found", "there is no such page")
-    }
+fn start<F: Future<Output = Response> + 'static>(
+    listener: TcpListener,
+    respond: impl Fn(Request) -> F + Clone + Send + 'static,
+) -> io::Result<()> {
+    let runtime =
+        runtime::Builder::new_current_thread().thread_name("http").enable_all().build()?;
+    listener.set_nonblocking(true)?;
+    let listener = {
+        let _inside = runtime.enter();
+        tokio::net::TcpListener::from_std(listener)?
+    };
+    let accept = async move {
+        let mut open = VecDeque::<JoinHandle<_>>::new();
+        loop {
+            let accepted = listener.accept().await;
+            open.retain(|connection| !connection.is_finished());
+            if (accepted.is_err() || open.len() >= CONNECTIONS_MAX)
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
+            match accepted {
+                Ok((stream, _)) => {
+                    open.push_back(task::spawn_local(converse(stream, respond.clone())))
+                }
+                Err(_) => sleep(ACCEPT_PAUSE).await,
+            }
+            // Otherwise a burst of connections could close one whose request has arrived but was not read.
+            task::yield_now().await;
+        }
+    };
+    let run = move || LocalSet::new().block_on(&runtime, accept);
+    thread::Builder::new().name("http".into()).spawn::<_, ()>(run).map(drop)
 }
 
-/// A connection whose transfers must end at this time of the clock, however slowly the client reads or
-/// writes.
-struct Timed<'a> {
-    stream: &'a TcpStream,
-    clock: &'a SystemClock,
-    end: Duration,
+async fn converse<F: Future<Output = Response>>(
+    mut stream: TcpStream,
+    respond: impl Fn(Request) -> F,
+) -> io::Result<()> {
+    let between = (canonical(stream.peer_addr()?), canonical(stream.local_addr()?));
+    let soon = || Instant::now() + TRANSFER_WITHIN;
+    // `None` while the client waits for the server.
+    let deadline = Cell::new(Some(soon()));
+    let service = service_fn(|request: hyper::Request<Incoming>| async {
+        let (head, body) = request.into_parts();
+        let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+        deadline.set(None);
+        let response = match body {
+            Ok(body) => respond(Request { head, body: body.to_bytes(), between }).await,
+            Err(error) if error.is::<LengthLimitError>() => {
+                Response::text(413, &format!("the body has more than {BODY_BYTES_MAX} bytes"))
+            }
+            Err(error) => Response::text(400, &error.to_string()),
+        };
+        deadline.set(Some(soon()));
+        with_headers(response)
+    });
+    let mut server = http1::Builder::new();
+    server.keep_alive(false).half_close(true).title_case_headers(true).auto_date_header(false);
+    server.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+    {
+        let mut connection = pin!(server.serve_connection(TokioIo::new(&mut stream), service));
+        while timeout_at(deadline.get().unwrap_or_else(soon), &mut connection).await.is_err() {
+            if deadline.get().is_some_and(|deadline| deadline <= Instant::now()) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+    timeout(TRANSFER_WITHIN, drain(&stream)).await?
 }
 
-impl Timed<'_> {
-    fn left(&self) -> io::Result<Option<Duration>> {
-        let left = self.end.saturating_sub(self.clock.now());
-        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
-    }
+fn with_headers(response: Response) -> hyper::http::Result<hyper::Response<String>> {
+    let Response { status, kind, body } = response;
+    let head = hyper::Response::builder()
+        .status(status)
+        .header("content-type", kind)
+        .header("content-security-policy", POLICY)
+        .header("x-content-type-options", "nosniff")
+        .header("referrer-policy", "no-referrer")
+        .header("cache-control", "no-store");
+    if status == 405 { head.header("allow", "GET, HEAD").body(body) } else { head.body(body) }
 }
 
-impl Read for Timed<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.left()?)?;
-        self.stream.read(buffer)
+/// Reads until the client closes. To close a socket with unread data resets the connection, and the client
+/// can then lose the response.
+async fn drain(stream: &TcpStream) -> io::Result<()> {
+    loop {
+        stream.readable().await?;
+        match stream.try_read(&mut [0; 4_096]) {
+            Ok(0) => return Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+            _ => task::yield_now().await,
+        }
     }
-}
-
-impl Write for Timed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.left()?)?;
-        self.stream.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Requests a page from a server of this module. Returns the status code and the body. A longer time or a
-/// larger response is an error.
-pub fn get(
-    at: SocketAddr,
-    path: &str,
-    within: Duration,
-    bytes_max: usize,
-    clock: &SystemClock,
-) -> io::Result<(u16, String)> {
-    let stream = &TcpStream::connect_timeout(&at, within)?;
-    let mut timed = Timed { stream, clock, end: clock.now() + within };
-    write!(timed, "GET {path} HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
-    let mut answer = String::new();
-    timed.take(bytes_max as u64).read_to_string(&mut answer)?;
-    let code = answer.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
-    let parts = code.zip(answer.split_once("\r\n\r\n"));
-    let (code, (_, body)) = parts.ok_or(io::ErrorKind::InvalidData)?;
-    Ok((code, body.to_string()))
 }
