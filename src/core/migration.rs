@@ -1,7 +1,6 @@
 //! Data of earlier versions of a service.
 
 use crate::Service;
-use std::marker::PhantomData;
 
 /// Turns data of an earlier version of a service into data of this version.
 ///
@@ -28,42 +27,13 @@ pub trait MigrateFrom<Old: Service>: Service {
     }
 }
 
-/// How a service reads data of earlier versions.
-pub struct Migrations<S: Service> {
-    #[cfg(feature = "runtime")]
-    pub(crate) earlier: Vec<crate::runtime::Earlier<S>>,
-    service: PhantomData<S>,
-}
-
-impl<S: Service> Migrations<S> {
-    /// This version reads no data of earlier versions.
-    pub fn none() -> Self {
-        Self {
-            #[cfg(feature = "runtime")]
-            earlier: Vec::new(),
-            service: PhantomData,
-        }
-    }
-
-    /// Adapts the migration to a service that wraps this one.
-    #[cfg(feature = "runtime")]
-    pub(crate) fn wrapped<W>(self, wrap: fn(S) -> W) -> Migrations<W>
-    where
-        W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
-    {
-        let earlier = self.earlier.into_iter().map(|earlier| earlier.wrapped(wrap)).collect();
-        Migrations { earlier, service: PhantomData }
-    }
-
-    /// This version reads data of `Old`, and all data that `Old` can read.
+#[cfg(not(feature = "runtime"))]
+impl<S: Service> crate::Migrations<S> {
+    /// This version reads data of `Old`. Without the runtime, there are no stored data to read.
     pub fn from<Old: Service>() -> Self
     where
         S: MigrateFrom<Old>,
     {
-        Self {
-            #[cfg(feature = "runtime")]
-            earlier: crate::runtime::Earlier::all_before::<Old>(),
-            service: PhantomData,
-        }
+        Self::none()
     }
 }

@@ -1,40 +1,7 @@
-//! Small clusters for the model checker, described in terms of a service.
+//! Builds a [`Model`]: a small cluster for the model checker, described in terms of a service.
 
-use crate::{FrontEndId, Request, RequestId, Serial, Service};
+use crate::{FrontEndId, Model, Property, Request, RequestId, Serial, Service};
 use std::{fmt, sync::Arc};
-
-/// A property of the value of a service.
-type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
-
-/// A small cluster and the requests of its clients, for the model checker.
-///
-/// The checker delivers messages in every order and with any delay, so few requests are enough: each further
-/// one multiplies the number of states. A client waits for the answer to each of its requests before the next
-/// one, and can use any replica for each.
-///
-/// ```
-/// use chinwag::{Model, Request, services::{OrSet, OrSetOp}};
-///
-/// let add = || Request::Update(OrSetOp::Add("milk".into()));
-/// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
-/// let model: Model<OrSet> = chinwag::model("two editors")
-///     .client([add(), Request::Query(())])
-///     .client([remove(), Request::Query(())]);
-/// ```
-pub struct Model<S: Service> {
-    /// The name on the command line and in reports.
-    pub name: String,
-    /// Replicas, which all take updates. The default is 2.
-    pub replicas: u16,
-    /// The requests of each client, in order.
-    pub clients: Vec<Vec<Request<S>>>,
-    /// Invariants of the value of every replica.
-    pub properties: Vec<(String, Property<S>)>,
-    /// Whether any replica can crash at any point, any number of times.
-    pub crashes: bool,
-    /// Whether any message can be lost. Clients then repeat their requests.
-    pub losses: bool,
-}
 
 /// Begins the description of a small cluster for the model checker.
 pub fn model<S: Service>(name: impl Into<String>) -> Model<S> {

@@ -3,8 +3,8 @@
 //! The paper calls this part the front end.
 
 use super::{
-    Destination, Effects, Event, FrontEndId, Group, Limits, Message, Refusal, ReplicaId, RequestId,
-    Rules, Serial, Service, Timer, Timestamp, Update, rules,
+    Destination, Effects, Event, FrontEndId, Group, Limits, Message, Refusal, ReplicaId, Request,
+    RequestId, Rules, Serial, Service, Timer, Timestamp, Update, rules,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -38,26 +38,6 @@ pub struct FrontEnd {
     /// Limits for requests in progress.
     pub limits: Limits,
     rules: &'static Rules,
-}
-
-/// A request of the program that uses the client.
-#[derive(Clone, Debug, PartialEq)]
-#[derive_where(Eq, Hash; S: Hashable)]
-pub enum Request<S: Service> {
-    /// Changes the data. The update depends on all earlier requests of this session.
-    Update(S::Op),
-    /// Changes the data without waiting for the timestamps of earlier updates. There is no order between this
-    /// update and those.
-    Independent(S::Op),
-    /// Reads the data.
-    Query(S::Query),
-    /// Sends a message to another client, together with everything that this client has seen.
-    Tell {
-        /// The receiver.
-        to: FrontEndId,
-        /// The content.
-        body: Vec<u8>,
-    },
 }
 
 /// The variables of a client.

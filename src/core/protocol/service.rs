@@ -1,11 +1,14 @@
-//! The application: the trait that a program implements to replicate its data.
+//! The application: the trait that a program implements to replicate its data, and the types in its methods.
 
-use super::{RequestId, Timestamp};
-use crate::{Migrations, Model};
+use super::{FrontEndId, RequestId, Timestamp};
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
+    any::Any,
     fmt::{self, Debug},
     hash::Hash,
+    marker::PhantomData,
+    sync::Arc,
 };
 
 /// Requirements for every value that the protocol stores or sends.
@@ -238,6 +241,74 @@ pub trait Service: Datum + Default {
     /// runs.
     fn models() -> Vec<Model<Self>> {
         Vec::new()
+    }
+}
+
+/// A request of the program that uses the client.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub enum Request<S: Service> {
+    /// Changes the data. The update depends on all earlier requests of this session.
+    Update(S::Op),
+    /// Changes the data without waiting for the timestamps of earlier updates. There is no order between this
+    /// update and those.
+    Independent(S::Op),
+    /// Reads the data.
+    Query(S::Query),
+    /// Sends a message to another client, together with everything that this client has seen.
+    Tell {
+        /// The receiver.
+        to: FrontEndId,
+        /// The content.
+        body: Vec<u8>,
+    },
+}
+
+/// A property of the value of a service.
+pub(crate) type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
+
+/// A small cluster and the requests of its clients, for the model checker.
+///
+/// The checker delivers messages in every order and with any delay, so few requests are enough: each further
+/// one multiplies the number of states. A client waits for the answer to each of its requests before the next
+/// one, and can use any replica for each.
+///
+/// ```
+/// use chinwag::{Model, Request, services::{OrSet, OrSetOp}};
+///
+/// let add = || Request::Update(OrSetOp::Add("milk".into()));
+/// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
+/// let model: Model<OrSet> = chinwag::model("two editors")
+///     .client([add(), Request::Query(())])
+///     .client([remove(), Request::Query(())]);
+/// ```
+pub struct Model<S: Service> {
+    /// The name on the command line and in reports.
+    pub name: String,
+    /// Replicas, which all take updates. The default is 2.
+    pub replicas: u16,
+    /// The requests of each client, in order.
+    pub clients: Vec<Vec<Request<S>>>,
+    /// Invariants of the value of every replica.
+    pub properties: Vec<(String, Property<S>)>,
+    /// Whether any replica can crash at any point, any number of times.
+    pub crashes: bool,
+    /// Whether any message can be lost. Clients then repeat their requests.
+    pub losses: bool,
+}
+
+/// How a service reads data of earlier versions.
+pub struct Migrations<S: Service> {
+    /// The conversions, each an `Earlier<S>` of the runtime. The protocol does not depend on that type.
+    #[cfg_attr(not(feature = "runtime"), expect(dead_code))]
+    pub(crate) earlier: Vec<Box<dyn Any + Send + Sync>>,
+    service: PhantomData<S>,
+}
+
+impl<S: Service> Migrations<S> {
+    /// This version reads no data of earlier versions.
+    pub fn none() -> Self {
+        Self { earlier: Vec::new(), service: PhantomData }
     }
 }
 

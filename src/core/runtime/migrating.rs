@@ -2,7 +2,7 @@
 //! `wire/earlier.rs` finds the conversions for one version.
 
 use crate::{
-    MigrateFrom, Replica, ReplicaManager, Service,
+    MigrateFrom, Migrations, Replica, ReplicaManager, Service,
     runtime::{
         HostError, ServiceTypes,
         host::recover,
@@ -19,9 +19,27 @@ fn write<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     postcard::to_allocvec(value).ok()
 }
 
+impl<S: Service> Migrations<S> {
+    /// This version reads data of `Old`, and all data that `Old` can read.
+    pub fn from<Old: Service>() -> Self
+    where
+        S: MigrateFrom<Old>,
+    {
+        Self::of(Earlier::all_before::<Old>())
+    }
+
+    /// Adapts the migration to a service that wraps this one.
+    pub(crate) fn wrapped<W>(self, wrap: fn(S) -> W) -> Migrations<W>
+    where
+        W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
+    {
+        Migrations::of(self.conversions().map(|earlier| earlier.wrapped(wrap)))
+    }
+}
+
 impl<S: Service> Earlier<S> {
     /// The version `Old`, and all that it can read.
-    pub fn all_before<Old: Service>() -> Vec<Self>
+    fn all_before<Old: Service>() -> Vec<Self>
     where
         S: MigrateFrom<Old>,
     {
@@ -33,12 +51,12 @@ impl<S: Service> Earlier<S> {
             answer: Arc::new(write),
             replica: Arc::new(|node, image, batches| recover(node, image, batches)),
         };
-        let all = [own].into_iter().chain(Old::migrations().earlier);
+        let all = [own].into_iter().chain(Old::migrations().conversions());
         all.map(Self::after).collect()
     }
 
     /// Adapts the earlier version to a service that wraps this one.
-    pub fn wrapped<W>(self, wrap: fn(S) -> W) -> Earlier<W>
+    fn wrapped<W>(self, wrap: fn(S) -> W) -> Earlier<W>
     where
         W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
     {

@@ -1,7 +1,7 @@
 //! The conversions for the data of an earlier version of a service. `runtime/migrating.rs` builds them.
 
 use crate::runtime::HostError;
-use crate::{Replica, ReplicaManager, Service};
+use crate::{Migrations, Replica, ReplicaManager, Service};
 use std::sync::Arc;
 
 /// Reads the beginning of some bytes, with at most the given bytes of stack. Returns the value and the rest.
@@ -32,5 +32,19 @@ pub(crate) struct Earlier<S: Service> {
 
 /// The earlier version with this number, if the service can read its data.
 pub(crate) fn earlier<S: Service>(version: u32) -> Option<Earlier<S>> {
-    S::migrations().earlier.into_iter().find(|earlier| earlier.version == version)
+    S::migrations().conversions().find(|earlier| earlier.version == version)
+}
+
+impl<S: Service> Migrations<S> {
+    /// Collects the conversions for all earlier versions.
+    pub(crate) fn of(conversions: impl IntoIterator<Item = Earlier<S>>) -> Self {
+        let mut all = Self::none();
+        conversions.into_iter().for_each(|earlier| all.earlier.push(Box::new(earlier)));
+        all
+    }
+
+    /// Returns the conversions for all earlier versions.
+    pub(crate) fn conversions(self) -> impl Iterator<Item = Earlier<S>> {
+        self.earlier.into_iter().map(|earlier| *earlier.downcast().expect("only `of` adds entries"))
+    }
 }

@@ -21,7 +21,6 @@ pub(in crate::runtime) mod transfers;
 pub(in crate::runtime) mod versions;
 
 pub use codec::COUNT_MAX;
-pub(crate) use earlier::Earlier;
 pub use error::{DecodeError, EncodeError};
 pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use packet::*;
