@@ -4,7 +4,7 @@
 //! `tests/seed/vectors.rs`, and C3c is in `tests/timestamps.rs`. C4, C25 and C27 cannot occur, because a
 //! handler is one step, and an update returns nothing and cannot fail. C26 is about acknowledgements in the
 //! form of log records. Chinwag has none, so the two timestamps are equal when all gossip has been processed
-//! (`Cluster::assert_converged`).
+//! (`Cluster::assert_converged`). C22 is in `simulator/tests/votes.rs`.
 
 #[path = "protocol/collection.rs"]
 mod collection; // C11, C13, C14, C23
@@ -18,8 +18,6 @@ mod leading;
 mod limits; // C14, and messages that must not be sent
 #[path = "protocol/messages.rs"]
 mod messages; // fragments, sorting, nodes
-#[path = "protocol/ordering.rs"]
-mod ordering; // C22
 #[path = "protocol/replacing.rs"]
 mod replacing; // C17, C18
 #[path = "protocol/restoring.rs"]

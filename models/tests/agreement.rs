@@ -1,6 +1,6 @@
 //! The history checkers against each other, against stateright's and against a correct cluster.
 
-use crate::support;
+use super::support;
 use chinwag::law::history::{Move, World};
 use chinwag::services::Transcript;
 use chinwag_models::consistency::{

@@ -1,6 +1,6 @@
 //! The history checkers on histories whose verdict is known.
 
-use crate::support;
+use super::support;
 use chinwag::{Service, services::*};
 use chinwag_models::consistency::{
     CausalConsistencyTester, Level, OPERATIONS_MAX, ServiceOp, ServiceRet, ServiceSpec, Verdict,

@@ -2,7 +2,7 @@
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
 //! they agree on every count, every verdict and every shortest way.
 
-use crate::small;
+use super::small;
 use chinwag_models::{engine::Interned, model::Model, plain::Plain};
 use small::{Bug, Opinion, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};

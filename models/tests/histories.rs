@@ -1,7 +1,7 @@
 //! The history checkers see only the observations of clients: they accept every history of the protocol, and
 //! each of them rejects a violated session guarantee.
 
-use crate::small;
+use super::small;
 use chinwag_models::{
     application::Tag,
     consistency::sessions::{self, History},

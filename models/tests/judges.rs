@@ -1,6 +1,6 @@
 //! Judges of the same thing: nodes and pairs one by one, or all at once.
 
-use crate::small;
+use super::small;
 use chinwag_models::{
     engine::{System as _, Verdict},
     plain::Plain,

@@ -1,7 +1,7 @@
 //! A reduction changes no verdict: with and without reductions, the search finds the same violations and
 //! witnesses, for the protocol and for every seeded bug.
 
-use crate::small;
+use super::small;
 use chinwag_models::{
     engine::check_dead,
     model::{Model, Net},

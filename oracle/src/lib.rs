@@ -31,3 +31,10 @@ pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use recorded::events;
 pub use registers::{Registers, Sibling};
 pub use trace::{Event, Happened, Refused};
+
+// All tests of this package are one program, because each program compiles the generic code again.
+#[cfg(test)]
+extern crate self as chinwag_oracle;
+#[cfg(test)]
+#[path = "../tests/mod.rs"]
+mod tests;

@@ -1,7 +1,7 @@
 //! For each negative control of the proofs, a state and an input for which the broken rule differs from the
 //! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
 
-use crate::changes;
+use super::changes;
 
 #[path = "support/cases.rs"]
 mod cases;

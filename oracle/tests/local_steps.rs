@@ -1,7 +1,7 @@
 //! Compares every step of every replica in the small models with the proved one. With a seeded bug, some step
 //! must differ.
 
-use crate::support;
+use super::support;
 use chinwag::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
@@ -73,7 +73,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
     assert_eq!((small.len(), compare_all(&small)), (52, (81_966, 20_188_024)));
 }
 
-/// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
+/// Run it with `cargo test --release -p chinwag-oracle --lib -- --ignored larger`.
 #[test]
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {

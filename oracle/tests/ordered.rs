@@ -1,6 +1,6 @@
 //! Compares random steps of clusters that order updates with the proved functions.
 
-use crate::changes::{self, changed};
+use super::changes::{self, changed};
 use chinwag::{
     AppliedUpdate, Change, Destination, FrontEndId, Group, Input, ManagerState, Message, Order,
     Phase, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial,

@@ -1,8 +1,8 @@
 //! Compares random steps of larger clusters with the proved ones. There are three strategies to choose the
 //! steps.
 
-use crate::changes;
-use crate::world;
+use super::changes;
+use super::world;
 use changes::{Change, changed};
 
 use chinwag::{
@@ -191,7 +191,7 @@ fn play<S: Numbered>(
 }
 
 /// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
-/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test all random`.
+/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --lib random`.
 fn agrees<S: Numbered>(
     times: u32,
     settings: BoxedStrategy<Setting>,

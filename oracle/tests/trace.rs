@@ -1,8 +1,8 @@
 //! The proved checker accepts a recorded run. It rejects the run if one event is missing, altered, or
 //! exchanged with the next one.
 
-use crate::alterations;
-use crate::world;
+use super::alterations;
+use super::world;
 use alterations::ALTERATIONS;
 use chinwag::{Group, ReplicaManager, rules::STANDARD, services::Store};
 use chinwag_oracle::{Event, Oracle, Refused};

@@ -1,7 +1,7 @@
 //! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
 //! are not.
 
-use crate::alterations;
+use super::alterations;
 use alterations::ALTERATIONS;
 use chinwag::{
     Change, Input, Message, ReplicaId, ReplicaManager, Sender,
@@ -156,7 +156,7 @@ impl Process {
     fn start(directory: &Path, id: u16, is_first: bool) -> Self {
         let mut command = Command::new(env::current_exe().expect("this test has a file"));
         command
-            .args(["--exact", "udp_trace::serves_until_it_is_killed", "--ignored"])
+            .args(["--exact", "tests::udp_trace::serves_until_it_is_killed", "--ignored"])
             .stdout(Stdio::null());
         command.env(PROCESS, format!("{id} {is_first}")).env(DIRECTORY, directory);
         Self(command.spawn().expect("it starts"))

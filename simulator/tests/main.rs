@@ -10,3 +10,4 @@ mod recovery;
 mod replacing;
 mod scenarios;
 mod simulation;
+mod votes;

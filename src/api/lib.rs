@@ -16,3 +16,9 @@ mod watch;
 
 pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, Settings, serve};
 pub use sessions::{ANSWER_WITHIN, SESSIONS_MAX};
+
+// All tests of this package are one program, because each program compiles the generic code again.
+#[cfg(test)]
+extern crate self as chinwag_api;
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,6 @@
 //! Tokens and encryption.
 
-use crate::common::{Cluster, open_to_all};
+use super::common::{Cluster, open_to_all};
 use chinwag::services::Store;
 use chinwag_api::Settings;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Updates and queries of a service that is not one of ours.
 
-use crate::common::{Cluster, open_to_all};
+use super::common::{Cluster, open_to_all};
 use chinwag::{AppliedUpdate, RequestId, Service, runtime::command::AsJson};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

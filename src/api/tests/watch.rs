@@ -1,6 +1,6 @@
 //! Changes as server-sent events.
 
-use crate::common::{Cluster, open_to_all};
+use super::common::{Cluster, open_to_all};
 use chinwag::services::Store;
 use serde_json::{Value, json};
 use std::{
