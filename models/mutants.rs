@@ -2,45 +2,21 @@
 //!
 //! Each is one or two entries of the table of rules, or a disk that breaks the driver's law; none is in the
 //! protocol's code. A property that kills no mutant is not known to be able to fail.
+//!
+//! Every seeded bug is defined in this module. The models find those of [`MUTANTS`], tests find those of
+//! `mutants/tested.rs`, and the simulator finds those of [`deployed`].
 
-use crate::{
-    model::Model,
-    party::{Asked, Disk},
-    properties,
-};
+pub mod deployed;
+mod mutant;
+mod tested;
+
+pub use mutant::{Fate, Mutant};
+
+use crate::party::{Asked, Disk};
 use chinwag::{
     ReplicaId, Rules, Serial, Timestamp,
     rules::{Repeat, STANDARD, first_beyond},
 };
-
-/// A seeded bug.
-#[derive(Clone, Copy, Debug)]
-pub struct Mutant {
-    /// The name of the bug, which describes the wrong behaviour.
-    pub name: &'static str,
-    /// The wrong assumption behind the bug.
-    pub slip: &'static str,
-    /// The rules it goes by.
-    pub rules: &'static Rules,
-    /// The disk it writes to.
-    pub disk: Disk,
-    /// The expected result.
-    pub fate: Fate,
-}
-
-/// The expected result of a search for the bug.
-#[derive(Clone, Copy, Debug)]
-pub enum Fate {
-    /// This property finds it out, in this model.
-    Dies {
-        /// The model's name.
-        model: &'static str,
-        /// The property's sentence.
-        by: &'static str,
-    },
-    /// The change has no observable effect, for this reason.
-    Equivalent(&'static str),
-}
 
 macro_rules! mutants {
     ($($name:literal, $slip:literal, { $($rule:ident: $is:expr),* $(,)? }
@@ -295,19 +271,17 @@ pub const MUTANTS: &[Mutant] = mutants! {
         {} on Forgetful => dies("pair", "the journal reproduces the replica");
 };
 
-impl Mutant {
-    /// The model as this bug is studied in it. Steps are judged by themselves only for the bugs that nothing
-    /// else finds out: any other one breaks such a promise at once, which would hide its consequences.
-    pub fn studied_in(&self, model: &Model) -> Model {
-        let duties = matches!(self.fate, Fate::Dies { by, .. } if properties::is_of_a_step(by));
-        Model { duties, ..model.clone() }
-    }
-}
-
 /// The mutant of this name, or whose name contains this text, if there is only one.
 pub fn find(name: &str) -> Option<&'static Mutant> {
     let mut found = MUTANTS.iter().filter(|mutant| mutant.name.contains(name));
     let first = found.next()?;
     let exact = MUTANTS.iter().find(|mutant| mutant.name == name);
     exact.or(if found.next().is_none() { Some(first) } else { None })
+}
+
+/// Returns the rules of the protocol with the seeded bug of this name. Panics if there is no such bug.
+pub fn rules_of(name: &str) -> &'static Rules {
+    let tested = tested::TESTED.iter().find(|(known, _)| *known == name).map(|(_, rules)| rules);
+    let rules = tested.or_else(|| Some(find(name)?.rules));
+    rules.unwrap_or_else(|| panic!("there is no seeded bug {name:?}"))
 }

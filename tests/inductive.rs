@@ -89,7 +89,7 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
 #[test]
 fn every_invariant_is_broken_by_its_seeded_bug() {
     for invariant in INVARIANTS {
-        let found = run(invariant, invariant.broken_rules());
+        let found = run(invariant, chinwag_models::mutants::rules_of(invariant.slip));
         assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.slip);
     }
 }

@@ -6,7 +6,7 @@ use chinwag_models::{
     mutants::{Fate, MUTANTS},
     properties::is_of_a_step,
     recording::Judged,
-    scenario::{By, Follower, Live, NO_GRACE, PROTOCOL, Script, Stop},
+    scenario::{By, Follower, Live, PROTOCOL, Script, Stop},
 };
 use std::{env, fs, path::PathBuf};
 
@@ -93,7 +93,7 @@ fn every_scenario_finds_its_seeded_bugs() {
         }
         for (mutant, by) in &script.mutants {
             let known = MUTANTS.iter().find(|m| m.name == mutant).map(By::from);
-            let known = known.or_else(|| (NO_GRACE.0 == mutant).then_some(NO_GRACE.1));
+            let known = known.or_else(|| By::of_host(mutant).map(|(_, by)| by));
             let Some(by_bug) = known else {
                 complaints.push(format!("{name}: there is no mutant {mutant:?}"));
                 continue;

@@ -29,7 +29,15 @@ pub use run::Run;
 pub use script::{Block, Mismatch, Script};
 pub use verdict::Played;
 
-use crate::{application::Application, mutants::Mutant, party::Disk, party::Sent};
+use crate::{
+    application::Application,
+    mutants::{
+        Mutant,
+        deployed::{DEPLOYED, HostSlip, Slip},
+    },
+    party::Disk,
+    party::Sent,
+};
 use chinwag::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::STANDARD};
 
 /// Another implementation that takes the same steps as the replicas of a scenario.
@@ -118,10 +126,14 @@ pub struct By {
 /// The protocol.
 pub const PROTOCOL: By = By { rules: &STANDARD, disk: Disk::Honest, waits_for_peers: true };
 
-/// A seeded bug that is of the host and not of the protocol: [`PROTOCOL`] without the wait for peers. By its
-/// name in the simulator.
-pub const NO_GRACE: (&str, By) =
-    ("host: starts without a grace", By { waits_for_peers: false, ..PROTOCOL });
+impl By {
+    /// Returns the seeded bug of a host with this name, if scenarios can show it.
+    pub fn of_host(name: &str) -> Option<(&'static str, Self)> {
+        let (name, slip) = DEPLOYED.iter().find(|(known, _)| *known == name)?;
+        let by = Self { waits_for_peers: false, ..PROTOCOL };
+        matches!(slip, Slip::Host(HostSlip::NoGrace)).then_some((name, by))
+    }
+}
 
 impl From<&'static Mutant> for By {
     fn from(mutant: &'static Mutant) -> Self {

@@ -12,7 +12,7 @@ use chinwag::{
     Gossip, Group, Input, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
     services::Transcript,
 };
-use chinwag_models::mutants::{self, Fate, MUTANTS};
+use chinwag_models::mutants::{Fate, MUTANTS, rules_of};
 use chinwag_oracle::{Event, Happened, Mismatch, Oracle, Refused};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -21,12 +21,10 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 enum Shows {
     /// In this case, this seeded bug of `models/mutants.rs` changes this part of the result.
     Seeded(&'static str, fn() -> Case, &'static str),
-    /// In this case, this rule of a replica changes this part of the result.
-    Rule(&'static str, &'static Rules, fn() -> Case, &'static str),
     /// With these changes of the extracted functions, the correct Rust code differs in this part.
     Function(&'static str, &'static [Change], At, &'static str),
-    /// A replica that restarts with this rule differs.
-    Starts(&'static str, &'static Rules, fn() -> Rm, &'static str),
+    /// A replica that restarts with this seeded bug differs.
+    Starts(&'static str, fn() -> Rm, &'static str),
     /// A replica that records a replacement with this seeded bug differs.
     Records(&'static str, &'static str),
     /// A new replica asks for a copy before all others have confirmed. Any rule that allows this differs.
@@ -53,34 +51,16 @@ impl Shows {
     /// Returns the last cell of the control's row in `proofs/controls.md`.
     fn words(&self) -> String {
         match self {
-            Shows::Seeded(name, ..) | Shows::Records(name, _) => format!("bug: {name}"),
-            Shows::Rule(words, ..) | Shows::Starts(words, ..) | Shows::Asks(words) => {
-                format!("rule: {words}")
-            }
+            Shows::Seeded(name, ..)
+            | Shows::Starts(name, ..)
+            | Shows::Asks(name)
+            | Shows::Records(name, _) => format!("bug: {name}"),
             Shows::Function(words, ..) => format!("function: {words}"),
             Shows::Trace(words) => format!("trace: {words}"),
             Shows::Not(why) => format!("none: {why}"),
         }
     }
 }
-
-static COUNTS_NOTHING: Rules = Rules { count: |held, _, _| held.clone(), ..STANDARD };
-static HEARS_ALL: Rules = Rules { accepts_epoch: |_, _| true, ..STANDARD };
-static COPIES_EARLY: Rules = Rules { may_copy: |_, _| true, ..STANDARD };
-static STARTS_KNOWING_TOO_MUCH: Rules =
-    Rules { knows_at_start: |_, held, _| held.clone(), ..STANDARD };
-static FORGETS_WHAT_WAITS: Rules =
-    Rules { forgets: |f| f.everywhere && f.candidate < f.acknowledged, ..STANDARD };
-static LEARNS_FROM_FRAGMENTS: Rules = Rules {
-    learn: |known, ts, _, covered| {
-        let mut known = known.clone();
-        if covered {
-            known.merge(ts);
-        }
-        known
-    },
-    ..STANDARD
-};
 
 /// The controls of `proofs/coq`.
 #[rustfmt::skip]
@@ -92,7 +72,7 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("gap_stays", Shows::Seeded("believes claims without records", second_half, "replica timestamp")),
     ("lost_to_2", Shows::Seeded("discards records that a majority has", one_has_it, "executed records in the log")),
     ("unrun_discarded", Shows::Seeded("discards records before it applies them", all_have_what_waits, "waiting records")),
-    ("restarted_knowing_too_much", Shows::Starts("knows_at_start: all its records", &STARTS_KNOWING_TOO_MUCH, holds_one,
+    ("restarted_knowing_too_much", Shows::Starts("credits peers with its own records", holds_one,
         "timestamp table")),
     ("forgotten_too_early", Shows::Seeded("forgets with the record", unacknowledged, "executed table")),
     ("forgotten_when_acknowledged", Shows::Seeded("forgets acknowledged identifiers too early", says_finished, "executed table")),
@@ -100,7 +80,7 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("unclaimed", Shows::Function("fragments claim nothing", &[Change::Call("fragments", "reached", "Nil")],
         At::Cut, "fragments")),
     ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
-    ("uncounted_lost", Shows::Rule("count: no new entry", &COUNTS_NOTHING, first_update, "replica timestamp")),
+    ("uncounted_lost", Shows::Seeded("counts no new update", first_update, "replica timestamp")),
     ("taken_by_reader", Shows::Seeded("a read-only replica takes updates", at_a_reader, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "what is sent")),
@@ -111,14 +91,14 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("learns_early", Shows::Seeded("learns across a gap", late_half, "timestamp table")),
     ("before_its_past", Shows::Seeded("believes any past", lie, "replica timestamp")),
     ("past_left_out", Shows::Seeded("stamps without the past", builds_on_another, "waiting records")),
-    ("early_teaches", Shows::Rule("accepts_epoch: all", &HEARS_ALL, said_early, "executed records in the log")),
+    ("early_teaches", Shows::Seeded("accepts every epoch", said_early, "executed records in the log")),
     ("table_kept", Shows::Function("a start changes nothing", &[Change::Body("begins", "s")], At::Records,
         "timestamp table")),
-    ("lost_one_heard", Shows::Rule("accepts_epoch: all", &HEARS_ALL, lost_one_speaks, "replica timestamp")),
+    ("lost_one_heard", Shows::Seeded("accepts every epoch", lost_one_speaks, "replica timestamp")),
     ("newcomer_not_asked", Shows::Seeded("does not count the new one", newcomer_lacks_it,
         "executed records in the log")),
     ("newcomer_believed", Shows::Records("credits the new replica with the old one's data", "timestamp table")),
-    ("copied_too_early", Shows::Asks("may_copy: always")),
+    ("copied_too_early", Shows::Asks("copies without confirmations")),
     ("entry_reused", Shows::Seeded("goes on under the old name", newcomer_takes, "replica timestamp")),
     ("copied_when_behind", Shows::Not("no handler decides it: who takes a copy holds nothing yet")),
     ("forged_is_no_run", Shows::Trace("gossip that nobody sent")),
@@ -174,9 +154,9 @@ const SOLVERS: &[(&str, Shows)] = &[
     ("control-does-not-note-what-is-finished", Shows::Function("nothing is noted",
         &[Change::Skip("add_all", "fold_left")], At::Step(acknowledging), "watermarks")),
     ("control-forgets-update-replies", Shows::Not("front ends are not compared")),
-    ("control-forgets-what-still-waits", Shows::Rule("forgets: also what waits", &FORGETS_WHAT_WAITS,
+    ("control-forgets-what-still-waits", Shows::Seeded("forgets identifiers of blocked updates",
         acknowledged_and_waiting, "executed table")),
-    ("control-learns-from-a-fragment", Shows::Rule("learn: from fragments too", &LEARNS_FROM_FRAGMENTS, first_half,
+    ("control-learns-from-a-fragment", Shows::Seeded("learns from incomplete gossip", first_half,
         "timestamp table")),
     ("control-lies", Shows::Not("about what is assumed of front ends")),
     ("control-naive-order", Shows::Seeded("executes in key order", late_cause, "value")),
@@ -205,10 +185,6 @@ const REPLACEMENT: [(&str, &str); 9] = [
 
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
-}
-
-fn rules_of(name: &str) -> &'static Rules {
-    mutants::find(name).unwrap_or_else(|| panic!("there is no {name}")).rules
 }
 
 /// The difference that a comparison found, if any.
@@ -247,15 +223,14 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
     };
     match shows {
         Shows::Seeded(name, case, _) => by_rules(rules_of(name), case),
-        Shows::Rule(_, rules, case, _) => by_rules(rules, case),
-        Shows::Starts(_, rules, rm, _) => Some([&STANDARD, rules].map(|rules| {
+        Shows::Starts(name, rm, _) => Some([&STANDARD, rules_of(name)].map(|rules| {
             let Rm(node, state) = rm();
             part(right.start_again(&node.with_rules(rules), &state))
         })),
         Shows::Records(name, _) => {
             Some([records(&right, &STANDARD), records(&right, rules_of(name))])
         }
-        Shows::Asks(_) => Some([&STANDARD, &COPIES_EARLY].map(|rules| {
+        Shows::Asks(name) => Some([&STANDARD, rules_of(name)].map(|rules| {
             let places = 0..usize::from(chinwag::REPLACEABLE_MAX);
             places
                 .clone()
@@ -281,7 +256,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
     let (mut shown, mut not) = (0, 0);
     for (name, shows) in CONTROLS.iter().chain(SOLVERS) {
         let expected = match shows {
-            Shows::Seeded(.., part) | Shows::Rule(.., part) => part,
+            Shows::Seeded(.., part) => part,
             Shows::Function(.., part) | Shows::Starts(.., part) | Shows::Records(_, part) => part,
             Shows::Asks(_) => "may ask for a copy",
             Shows::Trace(_) | Shows::Not(_) => "",

@@ -332,19 +332,17 @@ fn steps_with_forced_updates_equal_the_proved_ones() {
     assert!(crashes > 300 && repeats > 200, "{counts:?}");
 }
 
-static ACCEPTS_OLD: Rules = Rules { may_accept: |_, _, _| true, ..STANDARD };
-
 #[test]
 fn broken_votes_differ_from_the_proved_steps() {
     let oracle = oracle();
-    let seeded = |name| (name, mutants::find(name).unwrap().rules);
-    for (bug, rules) in [
-        seeded("completes the oldest proposal"),
-        seeded("counts one vote as a majority"),
-        seeded("ignores accepted proposals"),
-        ("accepts old proposals", &ACCEPTS_OLD),
-        seeded("votes without the dependencies"),
+    for bug in [
+        "completes the oldest proposal",
+        "counts one vote as a majority",
+        "ignores accepted proposals",
+        "accepts proposals of old views",
+        "votes without the dependencies",
     ] {
+        let rules = mutants::rules_of(bug);
         assert!(play(&oracle, rules, 2_000).1.is_some(), "{bug}");
     }
 }

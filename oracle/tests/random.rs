@@ -8,7 +8,7 @@ use changes::{Change, changed};
 use chinwag::{
     AppliedUpdate, RequestId, Rules, Service, Timestamp, rules::STANDARD, services::Store,
 };
-use chinwag_models::mutants;
+use chinwag_models::mutants::rules_of;
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,
@@ -247,10 +247,6 @@ fn hunt(
     play::<Calls>(oracle, settings, steps, rules, config).1.map(|(part, _)| part)
 }
 
-fn rules_of(name: &str) -> &'static Rules {
-    mutants::find(name).expect("it is in the table of mutants").rules
-}
-
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_seeded_bugs() {
@@ -282,21 +278,12 @@ fn each_strategy_finds_execution_in_key_order() {
     assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
 }
 
-/// A seeded bug: compares only the lowest bits of each count.
-fn covers<const BITS: u32>(a: &Timestamp, b: &Timestamp) -> bool {
-    let low = |count: u64| count & ((1 << BITS) - 1);
-    a.entries().zip(b.entries()).all(|((_, a), (_, b))| low(a) >= low(b))
-}
-
-static LOW_8_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<8>(ts, prev), ..STANDARD };
-static LOW_16_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<16>(ts, prev), ..STANDARD };
-static LOW_32_BITS: Rules = Rules { may_answer: |prev, ts, _| covers::<32>(ts, prev), ..STANDARD };
-
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_narrow_comparisons() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    for (bits, rules) in [(8, &LOW_8_BITS), (16, &LOW_16_BITS), (32, &LOW_32_BITS)] {
+    for bits in [8, 16, 32] {
+        let rules = rules_of(&format!("compares {bits} bits"));
         for steps in [uniform(), by_kind(), runs()] {
             assert!(hunt(&oracle, clusters(), steps, rules).is_some(), "{bits} bits");
         }

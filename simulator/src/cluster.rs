@@ -11,7 +11,7 @@ use crate::{
     outcome::{Counts, End},
     plan::{Plan, Setting},
     random::Random,
-    slips::{DiskSlip, HostSlip, Slip},
+    slips::{self, DiskSlip, HostSlip, Slip},
 };
 use chinwag::{
     FrontEndId, Group, Message, ReplicaId, Sender,
@@ -231,7 +231,7 @@ impl<J: Judge> Cluster<J> {
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
         if let Some(Slip::Wire(slip)) = self.common.slip {
-            let Some(changed) = slip.change::<J::Service>(&codec, bytes) else { return };
+            let Some(changed) = slips::change::<J::Service>(slip, &codec, bytes) else { return };
             bytes = changed;
         }
         self.mix(&bytes);

@@ -338,21 +338,19 @@ fn ordered_updates_have_one_order_and_one_outcome() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn without_any_of_its_rules_the_vote_fails() {
-    static ACCEPTS_OLD: Rules = Rules { may_accept: |_, _, _| true, ..STANDARD };
-    static REPLIES_EARLY: Rules = Rules { is_everywhere: |_, _| true, ..STANDARD };
-    let seeded = |name| (name, mutants::find(name).unwrap().rules);
-    for (bug, rules) in [
-        seeded("orders a request twice"),
-        seeded("omits the leader's dependencies"),
-        seeded("counts one vote as a majority"),
-        seeded("completes the oldest proposal"),
-        seeded("ignores accepted proposals"),
-        ("accepts proposals of old views", &ACCEPTS_OLD),
-        seeded("ignores its barrier"),
-        seeded("waits for a majority of barriers"),
-        seeded("proposes before it has caught up"),
-        ("replies too early", &REPLIES_EARLY),
+    for bug in [
+        "orders a request twice",
+        "omits the leader's dependencies",
+        "counts one vote as a majority",
+        "completes the oldest proposal",
+        "ignores accepted proposals",
+        "accepts proposals of old views",
+        "ignores its barrier",
+        "waits for a majority of barriers",
+        "proposes before it has caught up",
+        "replies before all have applied",
     ] {
+        let rules = mutants::rules_of(bug);
         let found =
             (0..20_000).find_map(|seed| run(seed, 3, rules).err().map(|broken| (seed, broken)));
         let (seed, broken) = found.unwrap_or_else(|| panic!("{bug}: not found"));

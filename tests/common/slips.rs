@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 /// The rules of every cluster in this process.
 pub fn rules() -> &'static Rules {
     static RULES: LazyLock<&'static Rules> = LazyLock::new(|| match std::env::var("CHINWAG_BUG") {
-        Ok(name) => mutants::find(&name).expect("CHINWAG_BUG names a seeded bug").rules,
+        Ok(name) => mutants::rules_of(&name),
         Err(_) => &STANDARD,
     });
     *RULES

@@ -1,11 +1,7 @@
 //! The inductive invariants, and for each of them a seeded bug that violates it.
 
 use super::sample::{Act, Ran};
-use chinwag::{
-    Input, ManagerState, Message, RecordKey, ReplicaId, ReplicaManager, RequestId, Rules,
-    rules::STANDARD,
-};
-use chinwag_models::mutants;
+use chinwag::{Input, ManagerState, Message, RecordKey, ReplicaId, ReplicaManager, RequestId};
 use std::collections::BTreeSet;
 
 /// A step of one replica. To judge a single state, `before` and `after` are equal and nothing happens.
@@ -22,15 +18,6 @@ pub struct Invariant {
     pub holds: fn(Step<'_>) -> bool,
     /// The name of a seeded bug that violates the invariant.
     pub slip: &'static str,
-    /// The rules of the bug, if it is not one of `models/mutants.rs`.
-    pub bug: Option<Rules>,
-}
-
-impl Invariant {
-    pub fn broken_rules(&'static self) -> &'static Rules {
-        let known = || mutants::find(self.slip).expect("the seeded bug exists").rules;
-        self.bug.as_ref().unwrap_or_else(known)
-    }
 }
 
 pub static INVARIANTS: &[Invariant] = &[
@@ -38,31 +25,26 @@ pub static INVARIANTS: &[Invariant] = &[
         name: "the value reflects no more than was received",
         holds: |s| s.after.replica.replica_ts().covers(s.after.replica.value_ts()),
         slip: "executes before the past",
-        bug: None,
     },
     Invariant {
         name: "the log has what was received and not discarded, without holes",
         holds: has_no_holes,
         slip: "believes claims without records",
-        bug: None,
     },
     Invariant {
         name: "a stamp is the past with one new count in it",
         holds: stamps_are_the_past_plus_one,
         slip: "stamps with all it holds",
-        bug: None,
     },
     Invariant {
         name: "exactly those records wait whose past is not reflected",
         holds: exactly_the_unstable_wait,
         slip: "makes a single pass",
-        bug: None,
     },
     Invariant {
         name: "the value reflects the stamp of every record that does not wait",
         holds: what_does_not_wait_is_reflected,
         slip: "skips a duplicate's timestamp",
-        bug: None,
     },
     Invariant {
         name: "the value reflects what the executed table answers",
@@ -70,44 +52,37 @@ pub static INVARIANTS: &[Invariant] = &[
             let replica = &s.after.replica;
             replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         },
-        slip: "reflects only the past",
-        bug: Some(Rules { reflect: |_, _, _, _| (), ..STANDARD }),
+        slip: "reflects no update",
     },
     Invariant {
         name: "what ran is in the executed table or acknowledged",
         holds: what_ran_is_known,
         slip: "forgets with the record",
-        bug: None,
     },
     Invariant {
         name: "nothing in the executed table runs again",
         holds: nothing_known_runs_again,
         slip: "executes duplicates",
-        bug: None,
     },
     Invariant {
         name: "the value reflects what was discarded",
         holds: |s| s.after.replica.value_ts().covers(s.after.replica.discarded()),
         slip: "discards records before it applies them",
-        bug: None,
     },
     Invariant {
         name: "what was discarded is known to be held by all who need it",
         holds: discarded_is_known_everywhere,
         slip: "discards records that peers lack",
-        bug: None,
     },
     Invariant {
         name: "no row of the table is ahead of the replica's timestamp",
         holds: |s| s.after.known_by_peer.iter().all(|row| s.after.replica.replica_ts().covers(row)),
         slip: "learns across a gap",
-        bug: None,
     },
     Invariant {
         name: "timestamps never decrease",
         holds: timestamps_grow,
         slip: "overwrites its knowledge of a peer",
-        bug: None,
     },
     Invariant {
         name: "a receipt is owed only where there is no news",
@@ -120,25 +95,21 @@ pub static INVARIANTS: &[Invariant] = &[
             peers(s.manager).all(|peer| !(s.after.pending_acks[peer.index()] && newsworthy(peer)))
         },
         slip: "finds nothing new",
-        bug: Some(Rules { has_news: |_, _, _| false, ..STANDARD }),
     },
     Invariant {
         name: "no query waits that the value is not behind",
         holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
         slip: "holds every query back",
-        bug: Some(Rules { may_answer: |_, _, _| false, ..STANDARD }),
     },
     Invariant {
         name: "a query that the value is behind waits, unless all of them are lost in a crash",
         holds: what_is_behind_waits,
         slip: "drops queries that must wait",
-        bug: None,
     },
     Invariant {
         name: "nothing is taken of those who have recorded other replacements",
         holds: others_are_not_heard,
-        slip: "hears everyone",
-        bug: Some(Rules { accepts_epoch: |_, _| true, ..STANDARD }),
+        slip: "accepts every epoch",
     },
 ];
 

@@ -267,10 +267,7 @@ fn impossible_replica_is_rejected() {
     let own = || logged(ts([1, 0]), [first()]);
     let collected = || Change::Discard { upto: ts([1, 0]) };
     let early = mutants::find("executes before the past").unwrap().rules;
-    let elsewhere = |_: &Timestamp, _: &Timestamp, _: &Timestamp| {
-        Some(chinwag::RecordKey { origin: ReplicaId(1), seq: 7 })
-    };
-    let astray = Rules { awaits: elsewhere, ..STANDARD };
+    let astray = mutants::rules_of("awaits the wrong record");
     let unsound: [(&str, Replica<Transcript>); 9] = [
         ("a record is missing", after([logged(ts([2, 0]), [first()])])),
         ("a record is in its own past", after([logged(ts([1, 0]), [made(0, 1, ts([1, 0]), 1)])])),
@@ -291,10 +288,10 @@ fn impossible_replica_is_rejected() {
         ),
         ("more was discarded than received", after([collected()])),
         ("the value is ahead", by(early, [logged(ts([1, 0]), [made(0, 1, ts([0, 1]), 1)])])),
-        ("what waits for nothing waits", by(&astray, [own()])),
+        ("what waits for nothing waits", by(astray, [own()])),
         (
             "it waits for something else",
-            by(&astray, [logged(ts([0, 1]), [made(1, 1, ts([2, 0]), 1)])]),
+            by(astray, [logged(ts([0, 1]), [made(1, 1, ts([2, 0]), 1)])]),
         ),
     ];
     for (why, replica) in unsound {
@@ -443,9 +440,8 @@ fn lost_runs_on(lost: &mut Played, two: &mut Played) -> [(u16, Gossip<Transcript
 
 #[test]
 fn gossip_of_an_earlier_epoch_would_repeat_an_update() {
-    static HEARS_ALL: Rules = Rules { accepts_epoch: |_, _| true, ..STANDARD };
     for foreign in [said_early as Foreign, lost_runs_on] {
         assert_eq!(runs_at_rm1(&STANDARD, foreign), ["1", "2"]);
-        assert_eq!(runs_at_rm1(&HEARS_ALL, foreign), ["1", "2", "1"]);
+        assert_eq!(runs_at_rm1(mutants::rules_of("accepts every epoch"), foreign), ["1", "2", "1"]);
     }
 }

@@ -10,6 +10,7 @@ use chinwag::{
     rules::{Rules, STANDARD},
     services::Counter,
 };
+use chinwag_models::mutants::rules_of;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 /// Each update adds another bit, so that a number stands for a set of updates.
@@ -176,22 +177,17 @@ fn subscriber_never_loses_or_repeats_an_update() {
 #[test]
 fn model_finds_each_seeded_bug_of_subscriptions() {
     let bugs = [
-        Rules { may_continue: |_, _| true, ..STANDARD },
-        Rules { may_resume: |_, _| true, ..STANDARD },
-        Rules { has_seen: |position, _, ts, _| position.covers(ts), ..STANDARD },
-        Rules {
-            has_seen: |position, key, _, others| {
-                position.get(key.origin) >= key.seq || others.iter().any(|ts| position.covers(ts))
-            },
-            ..STANDARD
-        },
-        Rules { feed_floor: |floor, _, _| floor.clone(), ..STANDARD },
-        Rules { feed_floor_at_start: |ts| Timestamp::zero(ts.len()), ..STANDARD },
+        "continues at any replica",
+        "resumes from any position",
+        "ignores other records of an update",
+        "compares only the origin's entry",
+        "never raises the feed's floor",
+        "starts the feed at zero",
     ];
 
-    for (number, rules) in bugs.into_iter().enumerate() {
-        let checker = Subscribing(Group::of(2), rules).checker();
+    for bug in bugs {
+        let checker = Subscribing(Group::of(2), *rules_of(bug)).checker();
         let search = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
-        assert!(search.discovery(PROMISE).is_some(), "bug {number} was not found");
+        assert!(search.discovery(PROMISE).is_some(), "{bug}: not found");
     }
 }

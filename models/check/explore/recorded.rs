@@ -9,7 +9,7 @@ use crate::{
 use chinwag_models::{
     recording::{Beside, DRAWN_MAX, Flying, Judged, Recording},
     render::{self, LaneKind},
-    scenario::{By, NO_GRACE, PROTOCOL, Script},
+    scenario::{By, PROTOCOL, Script},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -52,8 +52,7 @@ struct Bug {
 
 impl Bug {
     fn named(name: &str) -> Result<Self, Complaint> {
-        let (of_host, by) = NO_GRACE;
-        if name == of_host {
+        if let Some((of_host, by)) = By::of_host(name) {
             let slip = "whoever starts may take updates at once";
             return Ok(Bug { name: of_host, slip, by });
         }

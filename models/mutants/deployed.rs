@@ -1,0 +1,134 @@
+//! Seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
+
+use super::mutant::Mutant;
+
+/// A seeded bug of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskSlip {
+    /// Every second sync does nothing.
+    SyncsEverySecondTime,
+    /// A sync of the directory does nothing.
+    NamesAreNotSynced,
+}
+
+/// A seeded bug between a host and its storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageSlip {
+    /// A sync of the storage does nothing.
+    NeverSyncs,
+    /// A batch is written only when the next one arrives.
+    WritesLater,
+    /// Records from gossip are not written to the journal.
+    ForgetsGossip,
+    /// Recovery treats the last batch as incomplete.
+    DropsTheLastBatch,
+    /// Recovery ignores the image.
+    ForgetsTheImage,
+    /// Recovery ignores the journal if there is an image.
+    ForgetsTheJournal,
+    /// The storage does not check for free space before it writes a batch.
+    ReservesNothing,
+    /// A checkpoint does nothing, but the host treats the data that it should contain as synced.
+    SkipsCheckpoints,
+    /// Recovery empties the journal before it writes the same data again.
+    RecoversByWritingAnew,
+}
+
+/// A seeded bug of a client's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientSlip {
+    /// A client that returns numbers its requests from the beginning again.
+    ForgetsItsNumbers,
+    /// A process that continues a session keeps the incarnation of the previous process.
+    KeepsItsIncarnation,
+}
+
+/// A seeded bug of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostSlip {
+    /// The host does not ask its peers whether it has lost state.
+    NoGrace,
+    /// The host ignores the reports of its peers about its own updates.
+    IgnoresKnown,
+    /// The host never checks its timers.
+    NoTimers,
+    /// The host sends only the first of several datagrams.
+    FirstDatagramOnly,
+    /// The host stops at an unreadable datagram.
+    StopsAtGarbage,
+}
+
+/// A seeded bug of the wire format, which changes each packet that a node sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WireSlip {
+    /// Every fragment of gossip is marked as the last one.
+    AllComplete,
+    /// No fragment of gossip is marked as the last one.
+    NoneComplete,
+    /// Gossip never asks for a receipt.
+    NobodyAsks,
+    /// The first record of each gossip message is missing.
+    SkipsARecord,
+    /// The dependencies of updates and queries are missing.
+    NoPast,
+    /// An update acknowledges itself.
+    AcknowledgesItself,
+    /// The timestamp of a reply is missing.
+    NoReplyTimestamp,
+    /// The timestamp of an answer is missing.
+    NoAnswerTimestamp,
+    /// The number of each request is reduced to two bits.
+    ShortNumbers,
+    /// The first two entries of a reply's timestamp are exchanged.
+    SwapsEntries,
+}
+
+/// A seeded bug.
+#[derive(Clone, Copy, Debug)]
+pub enum Slip {
+    /// A bug of the catalogue, in the protocol or in a client's session.
+    Rules(&'static Mutant),
+    /// A bug of a host.
+    Host(HostSlip),
+    /// A bug of the wire format.
+    Wire(WireSlip),
+    /// A bug of the storage.
+    Storage(StorageSlip),
+    /// A bug of a disk.
+    Disk(DiskSlip),
+    /// A bug of a client.
+    Client(ClientSlip),
+}
+
+/// The seeded bugs outside the protocol, by name. The simulator finds them.
+#[rustfmt::skip]
+pub const DEPLOYED: &[(&str, Slip)] = &[
+    ("host: starts without a grace", Slip::Host(HostSlip::NoGrace)),
+    ("host: ignores its peers' reports", Slip::Host(HostSlip::IgnoresKnown)),
+    ("host: never looks at its timers", Slip::Host(HostSlip::NoTimers)),
+    ("host: sends one datagram of many", Slip::Host(HostSlip::FirstDatagramOnly)),
+    ("host: stops at garbage", Slip::Host(HostSlip::StopsAtGarbage)),
+    ("wire: every fragment is complete", Slip::Wire(WireSlip::AllComplete)),
+    ("wire: no fragment is complete", Slip::Wire(WireSlip::NoneComplete)),
+    ("wire: nobody asks for receipts", Slip::Wire(WireSlip::NobodyAsks)),
+    ("wire: leaves out a record", Slip::Wire(WireSlip::SkipsARecord)),
+    ("wire: leaves out the past", Slip::Wire(WireSlip::NoPast)),
+    ("wire: an update acknowledges itself", Slip::Wire(WireSlip::AcknowledgesItself)),
+    ("wire: leaves out replies' timestamps", Slip::Wire(WireSlip::NoReplyTimestamp)),
+    ("wire: leaves out answers' timestamps", Slip::Wire(WireSlip::NoAnswerTimestamp)),
+    ("wire: cuts numbers", Slip::Wire(WireSlip::ShortNumbers)),
+    ("wire: swaps entries", Slip::Wire(WireSlip::SwapsEntries)),
+    ("storage: never syncs", Slip::Storage(StorageSlip::NeverSyncs)),
+    ("storage: writes later", Slip::Storage(StorageSlip::WritesLater)),
+    ("storage: forgets updates from gossip", Slip::Storage(StorageSlip::ForgetsGossip)),
+    ("storage: drops the last batch", Slip::Storage(StorageSlip::DropsTheLastBatch)),
+    ("storage: forgets the image", Slip::Storage(StorageSlip::ForgetsTheImage)),
+    ("storage: forgets the journal", Slip::Storage(StorageSlip::ForgetsTheJournal)),
+    ("storage: reserves nothing", Slip::Storage(StorageSlip::ReservesNothing)),
+    ("storage: skips checkpoints", Slip::Storage(StorageSlip::SkipsCheckpoints)),
+    ("storage: recovers by writing anew", Slip::Storage(StorageSlip::RecoversByWritingAnew)),
+    ("client: comes back under old numbers", Slip::Client(ClientSlip::ForgetsItsNumbers)),
+    ("client: keeps its incarnation", Slip::Client(ClientSlip::KeepsItsIncarnation)),
+    ("disk: syncs every second time", Slip::Disk(DiskSlip::SyncsEverySecondTime)),
+    ("disk: does not sync names", Slip::Disk(DiskSlip::NamesAreNotSynced)),
+];
