@@ -6,8 +6,8 @@
 use crate::common::*;
 use chinwag::{
     AppliedUpdate, Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord,
-    ManagerState, Message, REPLACEABLE_MAX, Replica, ReplicaId, ReplicaManager, RequestId, Rules,
-    Sender, Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
+    ManagerState, Message, REPLACEABLE_MAX, Replica, ReplicaManager, RequestId, Rules, Sender,
+    Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
 };
 use chinwag_models::mutants;
 use serde::{Deserialize, Serialize};
