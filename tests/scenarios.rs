@@ -162,10 +162,13 @@ fn invalid_scenario_is_rejected_with_its_line() {
     for (text, problem) in [
         ("replicas 2\n\ndance", "line 3: dance: see models/scenarios/README.md for the commands"),
         ("gossip 0 -> 9", "line 1: gossip 0 -> 9: \"9\" is not a number from 0 to 8"),
-        ("client c at 0\nreplicas 3", "line 2: replicas 3: say this before the first client"),
+        (
+            "client c at 0\nreplicas 3",
+            "line 2: replicas 3: this command must come before the first client",
+        ),
         (
             "client c at 0\nc update a\nc update a",
-            "line 3: c update a: an update of this name was asked",
+            "line 3: c update a: an update with this name exists",
         ),
         (
             "client c at 0 claims [1]",
@@ -175,25 +178,31 @@ fn invalid_scenario_is_rejected_with_its_line() {
         ("gossip 0 -> 0", "line 1: gossip 0 -> 0: a replica does not gossip to itself"),
         ("client c at 0\ngossip 0 -> 5", "line 2: gossip 0 -> 5: there is no \"5\""),
         ("start 0", "line 1: start 0: rm0 is up or down already"),
-        ("replicas 0", "line 1: replicas 0: there is at least one replica that takes"),
-        ("client c at 0 copies 0", "line 1: client c at 0 copies 0: there is at least one copy"),
+        ("replicas 0", "line 1: replicas 0: at least one writable replica"),
+        ("client c at 0 copies 0", "line 1: client c at 0 copies 0: at least one copy"),
         ("client c at 0\nclient c at 1", "line 2: client c at 1: there is a \"c\" already"),
         ("client rm1 at 0", "line 1: client rm1 at 0: there is a \"rm1\" already"),
-        ("restore 0", "line 1: restore 0: no copy was put away: say `backup` before"),
-        ("lose 0", "line 1: lose 0: say `replaces` before: it cannot do that"),
-        ("replaces", "line 1: replaces: one that is lost, one that stays and one that comes"),
+        ("restore 0", "line 1: restore 0: there is no backup: use `backup` first"),
+        ("lose 0", "line 1: lose 0: the replica cannot take this step: use `replaces` first"),
+        ("replaces", "line 1: replaces: a replacement needs"),
         (
             "replicas 3\nreplaces\nrecord 1\nrecord 1",
-            "line 4: record 1: not now: it cannot do that",
+            "line 4: record 1: the replica cannot take this step: not in this state",
         ),
-        ("replicas 3\nreplaces\nlose 1", "line 3: lose 1: not now: it cannot do that"),
+        (
+            "replicas 3\nreplaces\nlose 1",
+            "line 3: lose 1: the replica cannot take this step: not in this state",
+        ),
         ("backup 0\nrestore 0\nsettle", "line 3: settle: rm0 has an old copy"),
         ("client c at 0\nc tell 0", "line 2: c tell 0: \"0\" is no client"),
-        ("client c at 0\nretry c#1", "line 2: retry c#1: no such request is unanswered"),
-        ("client c at 0\nretry c#x", "line 2: retry c#x: \"c#x\" is no request, such as `c1#0`"),
-        ("bug none", "line 1: bug none: there is no such seeded bug; `check --list` has them"),
-        ("claim none", "line 1: claim none: there is no such property; `check --list` has them"),
-        ("client c at 0\nlink 0 -> 1", "line 2: link 0 -> 1: say this before the first client"),
+        ("client c at 0\nretry c#1", "line 2: retry c#1: there is no such unanswered request"),
+        ("client c at 0\nretry c#x", "line 2: retry c#x: \"c#x\" is not a request like `c1#0`"),
+        ("bug none", "line 1: bug none: there is no such seeded bug; `check --list` shows them"),
+        ("claim none", "line 1: claim none: there is no such property; `check --list` shows them"),
+        (
+            "client c at 0\nlink 0 -> 1",
+            "line 2: link 0 -> 1: this command must come before the first client",
+        ),
         ("# mutant: lazy", "line 1: no ` => ` and property"),
     ] {
         let outcome = Script::read(text).and_then(|script| script.run(PROTOCOL, ()));
@@ -243,7 +252,7 @@ fn scenario_can_select_one_of_several_messages() {
 fn managers_with_links_gossip_along_them_only() {
     let text = "replicas 2\nlink 1 -> 0\nclient c at 0\n\nc update a\n\ngossip 0 -> 1\n";
     let printed = printed(text);
-    assert!(printed.ends_with("gossip 0 -> 1\n----\nrm0 has no reason to\n"), "{printed}");
+    assert!(printed.ends_with("gossip 0 -> 1\n----\nrm0 has nothing to send\n"), "{printed}");
 }
 
 #[test]
@@ -270,7 +279,7 @@ fn scenario_with_a_replacement_runs_only_on_the_model() {
 
     let script = Script::read(text).expect("it can be read");
     let why = script.run(PROTOCOL, &mut Live::default()).expect_err("hosts do not");
-    assert_eq!(why, "line 2: replaces: hosts replace nobody here");
+    assert_eq!(why, "line 2: replaces: scenarios on real hosts do not support replacement");
 }
 
 #[test]

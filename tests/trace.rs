@@ -188,7 +188,8 @@ fn recording_of_killed_processes_is_an_execution_of_the_model() {
     let speaks = |step: &&chinwag_models::render::Step| step.action.starts_with("gossips to");
     let mut spoken = shown.run.steps.iter().filter(speaks);
     assert!(spoken.all(|step| !step.sent.is_empty() || !step.changes.is_empty()));
-    let note = shown.notes.iter().find_map(|note| note.strip_suffix(", left out."));
+    let note =
+        shown.notes.iter().find_map(|note| note.strip_prefix("Timer steps")?.strip_suffix('.'));
     let left_out = note.and_then(|note| note.rsplit(' ').next()?.parse::<usize>().ok()).unwrap();
     let most = summary.steps - left_out;
     assert!(left_out > 0 && shown.moments.len() <= most.min(5_000), "{left_out} of {most}");
@@ -440,7 +441,7 @@ fn start_killed_before_its_first_line_leaves_no_gap() {
 
     fs::write(&named, "").unwrap();
     let why = Trace::<Counter>::read(directory.path()).unwrap_err().to_string();
-    assert!(why.contains("rm0.00000.jsonl:1: empty, or cut within its first line"), "{why}");
+    assert!(why.contains("rm0.00000.jsonl:1: the file is empty"), "{why}");
 }
 
 /// Prints the ratio of the rates with and without recording, measured alternately in one run. There is no

@@ -131,7 +131,7 @@ fn say_difference(mismatch: &Mismatch, console: &Console) {
             Whose::Printed => console.ink(Ink::Good, &format!("    + {line}")),
         });
     }
-    console.say(&console.ink(Ink::Dim, "    (- the text says, + it prints)"));
+    console.say(&console.ink(Ink::Dim, "    (- expected, + printed)"));
 }
 
 /// The pictures of one that is not as it should be.

@@ -20,14 +20,14 @@ impl<F: Follower> Stage<F> {
         let mut parts = vec![format!("{writable} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*read_only > 0, format!("{read_only} read-only"));
-        also(*links == Links::Ring, "gossip round a ring".into());
+        also(*links == Links::Ring, "gossip along a ring".into());
         let links: Vec<_> =
             self.links.iter().flatten().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
         also(!links.is_empty(), format!("gossip only from {}", links.join(", ")));
         also(*batch > 0, format!("gossip after {batch} updates"));
-        also(*pulls, "managers ask for what they miss".into());
+        also(*pulls, "replicas request missing records".into());
         also(*replaces, format!("rm{} may take the place of rm0", writable - 1));
-        also(self.fragments, "one record a message".into());
+        also(self.fragments, "one record per message".into());
         parts.extend(self.bug.map(|bug| format!("seeded bug \"{}\"", bug.name)));
         parts.join("; ")
     }

@@ -212,7 +212,7 @@ impl Command {
     pub fn read(line: &str) -> Result<Self, String> {
         let words: Vec<_> = line.split_whitespace().collect();
         let command = match words[..] {
-            ["replicas", n] => Self::Replicas(some(n, "replica that takes updates")?),
+            ["replicas", n] => Self::Replicas(some(n, "writable replica")?),
             ["read-only", n] => Self::ReadOnly(number(n)?),
             ["fragments"] => Self::Fragments,
             ["pulls"] => Self::Pulls,
@@ -270,7 +270,7 @@ fn number(word: &str) -> Result<u16, String> {
 /// Reads a number from 1 on.
 fn some(word: &str, what: &str) -> Result<u16, String> {
     match number(word)? {
-        0 => Err(format!("there is at least one {what}")),
+        0 => Err(format!("at least one {what} is required")),
         number => Ok(number),
     }
 }
@@ -286,7 +286,8 @@ fn service(name: &str) -> Result<Serves, String> {
         "bank-naive" => Serves::NaiveBank,
         _ => {
             return Err(
-                "there are transcript, counter, set, registers, board, bank, bank-naive".into()
+                "the services are transcript, counter, set, registers, board, bank, bank-naive"
+                    .into(),
             );
         }
     })
@@ -315,7 +316,7 @@ fn retry(request: &str, via: Option<u16>) -> Result<Command, String> {
         return Ok(Command::Retry { client: request.into(), number: None, via });
     };
     let number = number.parse();
-    let number = number.map_err(|_| format!("{request:?} is no request, such as `c1#0`"))?;
+    let number = number.map_err(|_| format!("{request:?} is not a request like `c1#0`"))?;
     Ok(Command::Retry { client: client.into(), number: Some(number), via })
 }
 
@@ -325,7 +326,7 @@ fn client(name: &str, home: Option<u16>, rest: &[&str]) -> Result<Command, Strin
         match *pair {
             ["copies", n] => copies = some(n, "copy of each update")?,
             ["claims", ts] => claims = Some(timestamp(ts)?),
-            _ => return Err("after the home come `copies N` or `claims [1,0]`".into()),
+            _ => return Err("only `copies N` or `claims [1,0]` can follow the replica".into()),
         }
     }
     Ok(Command::Client { name: name.into(), home, copies, claims })
@@ -357,10 +358,13 @@ fn pick(words: &[&str]) -> Result<Pick, String> {
         rest => (false, rest),
     };
     let [kind, from, "->", to] = *words else {
-        return Err("say which: `deliver update c1 -> 0`, `deliver newest gossip 0 -> 1`".into());
+        return Err(
+            "name a message: `deliver update c1 -> 0`, `deliver newest gossip 0 -> 1`".into()
+        );
     };
     let known = Kind::ALL.into_iter().find(|known| known.word() == kind);
-    let kind = known.ok_or("there are update, query, reply, gossip, pull, tell, vote")?;
+    let kind =
+        known.ok_or("the message kinds are update, query, reply, gossip, pull, tell, vote")?;
     Ok(Pick { kind, from: from.into(), to: to.into(), which, again })
 }
 

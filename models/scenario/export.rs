@@ -84,7 +84,7 @@ fn about(
     if left_out > 0 {
         let steps = if left_out == 1 { "step" } else { "steps" };
         lines.push("# A violated property ends a scenario.".to_owned());
-        lines.push(format!("# Not here: {left_out} more {steps} of the path."));
+        lines.push(format!("# Omitted: {left_out} more {steps} of the path."));
     }
     block(lines)
 }
@@ -267,7 +267,7 @@ impl Writer<'_> {
         if let Some(node) = differs.min() {
             let name = self.run.stage.node_name(node);
             return Err(format!(
-                "a scenario cannot say this: {what} leaves {name} in another state"
+                "a scenario cannot express this: {what} leaves {name} in another state"
             ));
         }
         if self.stop.is_some() {
@@ -308,7 +308,9 @@ impl Writer<'_> {
         self.say(vec![format!("settle{patiently}")])?;
         match &self.stop {
             Some(Stop::Violated(sentences)) if sentences.contains(&claim.name) => Ok(()),
-            _ => Err(format!("a scenario cannot say this: at its end, \"{}\" holds", claim.name)),
+            _ => {
+                Err(format!("a scenario cannot express this: at its end, \"{}\" holds", claim.name))
+            }
         }
     }
 

@@ -11,7 +11,7 @@ impl<F: Follower> Stage<F> {
     /// Restarts a replica from its disk.
     pub fn restart(&mut self, node: usize) -> Result<(), Stop> {
         let (Party::Manager(party), Some(local)) = (&self.parties[node], self.manager(node)) else {
-            return Err(Stop::Unusable("that is no replica".into()));
+            return Err(Stop::Unusable("that is not a replica".into()));
         };
         self.has_its_own(node)?;
         let local = party.crash(local);
@@ -40,7 +40,7 @@ impl<F: Follower> Stage<F> {
         let has_backup = self.manager(node).is_some_and(|local| local.backup.is_some());
         // One that is to be replaced may come back with an empty directory as well.
         if !has_backup && !self.model.replaces {
-            return Err(Stop::Unusable("no copy was put away: say `backup` before".into()));
+            return Err(Stop::Unusable("there is no backup: use `backup` first".into()));
         }
         let (mut local, id) = self.turn(node, Turn::Restored)?;
         if !self.by.waits_for_peers {
@@ -59,18 +59,20 @@ impl<F: Follower> Stage<F> {
     fn turn(&self, node: usize, turn: Turn) -> Result<(ManagerLocal, ReplicaId), Stop> {
         match (&self.parties[node], self.manager(node)) {
             (Party::Manager(party), Some(local)) => Ok((party.turn(local, turn).0, party.node.id)),
-            _ => Err(Stop::Unusable("that is no replica".into())),
+            _ => Err(Stop::Unusable("that is not a replica".into())),
         }
     }
 
     /// The first manager may be replaced. Hosts of a scenario are not: their configurations stay.
     pub fn may_replace(&mut self) -> Result<(), Stop> {
         if self.follower.has_datagrams() {
-            return Err(Stop::Unusable("hosts replace nobody here".into()));
+            return Err(Stop::Unusable(
+                "scenarios on real hosts do not support replacement".into(),
+            ));
         }
         if self.model.writable < 3 {
             let why =
-                "one that is lost, one that stays and one that comes: say `replicas 3` before";
+                "a replacement needs a lost, a remaining and a new replica: use `replicas 3` first";
             return Err(Stop::Unusable(why.into()));
         }
         self.set_up(|s| s.model.replaces = true)
@@ -79,12 +81,13 @@ impl<F: Follower> Stage<F> {
     /// A replica is lost, records a replacement, or asks for confirmations or a copy.
     pub fn takes_turn(&mut self, node: usize, turn: Turn) -> Result<(), Stop> {
         let (Party::Manager(party), Some(local)) = (&self.parties[node], self.manager(node)) else {
-            return Err(Stop::Unusable("that is no replica".into()));
+            return Err(Stop::Unusable("that is not a replica".into()));
         };
         let can = [party.turns(local), party.fair_turns(local)].concat();
         if !can.contains(&turn) {
-            let why = if self.model.replaces { "not now" } else { "say `replaces` before" };
-            return Err(Stop::Unusable(format!("{why}: it cannot do that")));
+            let why =
+                if self.model.replaces { "not in this state" } else { "use `replaces` first" };
+            return Err(Stop::Unusable(format!("the replica cannot take this step: {why}")));
         }
         let (local, sent) = party.turn(local, turn);
         let told = befalls(node, &Happens::Turn(turn));

@@ -137,7 +137,7 @@ pub fn lost<B: Beside>(
     let input = HostInput::Datagram { from, bytes: &bytes };
     match hosts.host(id).take(now, input) {
         Err(HostError::StateLost { .. }) => Ok(()),
-        other => Err(format!("the host of {id:?} should have stopped, and there came {other:?}")),
+        other => Err(format!("the host of {id:?} should have stopped, but returned {other:?}")),
     }
 }
 
@@ -184,10 +184,10 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
             (from, Packet::Message(message)) => (from, message),
             // The questions after a start are lost, because gossip contains the same information here.
             (_, Packet::Joining { .. }) => continue,
-            other => return Err(format!("{id:?} sent no message of the protocol: {other:?}")),
+            other => return Err(format!("{id:?} sent an unexpected message: {other:?}")),
         };
         if from != Sender::Replica(id) {
-            return Err(format!("{id:?} speaks as {from:?}"));
+            return Err(format!("{id:?} sends under the name {from:?}"));
         }
         let to = match place.checked_sub(codec.group.replicas.into()) {
             None => Destination::Replica(ReplicaId(place as u16)),

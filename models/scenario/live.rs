@@ -132,7 +132,7 @@ impl Beside for Live {
     }
 
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, MemoryStorage> {
-        self.hosts[id.index()].host.as_mut().expect("a host is there but while it is opened")
+        self.hosts[id.index()].host.as_mut().expect("a host is absent only while it is opened")
     }
 
     /// From its sender's door.

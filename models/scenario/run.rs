@@ -135,7 +135,7 @@ impl<F: Follower> Run<F> {
             Asked::Wait => Line::Wait,
             Asked::Tell(other) => {
                 let client = stage.node(other)?.checked_sub(stage.managers());
-                let none = || Stop::Unusable(format!("{other:?} is no client"));
+                let none = || Stop::Unusable(format!("{other:?} is not a client"));
                 Line::Tell(client.ok_or_else(none)? as u64)
             }
         };
@@ -144,7 +144,7 @@ impl<F: Follower> Run<F> {
             .stage
             .act(node, &words(asked), |client, local| ask_line(client, local, via, line))?;
         if sent.is_empty() && *asked != Asked::Wait {
-            out.push("it waits its turn".into());
+            out.push("the request is queued".into());
         }
         if whole { self.exchange(sent, out) } else { Ok(()) }
     }
@@ -167,7 +167,7 @@ impl<F: Follower> Run<F> {
             Local::Manager(_) => Vec::new(),
         };
         if number.is_some_and(|number| !numbers.contains(&number)) {
-            return Err(Stop::Unusable("no such request is unanswered".into()));
+            return Err(Stop::Unusable("there is no such unanswered request".into()));
         }
         for number in numbers.into_iter().filter(|one| number.is_none_or(|only| only == *one)) {
             let sent = self.stage.step(node, Input::Timer(Timer::Retry { number }))?;
@@ -187,7 +187,7 @@ impl<F: Follower> Run<F> {
 
     fn restart_client(&mut self, client: &str) -> Result<(), Stop> {
         let node = self.stage.node(client)?;
-        self.stage.act(node, "loses its memory and comes back", anew).map(drop)
+        self.stage.act(node, "loses its state and restarts", anew).map(drop)
     }
 
     // ---- managers ----
@@ -212,7 +212,7 @@ impl<F: Follower> Run<F> {
         }
         let sent = stage.gossip(from, to)?;
         if sent.is_empty() {
-            out.push(format!("{} has no reason to", stage.node_name(from)));
+            out.push(format!("{} has nothing to send", stage.node_name(from)));
         }
         for packet in sent.iter().filter(|_| whole) {
             stage.take(packet);
@@ -263,7 +263,9 @@ impl<F: Follower> Run<F> {
         let node = self.stage.node(&manager.to_string())?;
         self.stage.restore(node)?;
         let name = self.stage.node_name(node);
-        out.push(format!("{name} takes no update until its peers have told what they know of it"));
+        out.push(format!(
+            "{name} accepts no updates until its peers report which of its updates they have"
+        ));
         Ok(())
     }
 
@@ -318,17 +320,17 @@ impl<F: Follower> Run<F> {
 /// Describes a request of a client.
 fn words(asked: &Asked) -> String {
     match asked {
-        Asked::Update(tag) => format!("asks for update {}", name(*tag)),
-        Asked::Independent(tag) => format!("asks for update {}, without waiting", name(*tag)),
-        Asked::Query => "asks a question".into(),
-        Asked::Tell(other) => format!("tells {other} all it knows"),
-        Asked::Wait => "waits to be told something".into(),
+        Asked::Update(tag) => format!("requests update {}", name(*tag)),
+        Asked::Independent(tag) => format!("requests update {}, without waiting", name(*tag)),
+        Asked::Query => "requests a query".into(),
+        Asked::Tell(other) => format!("sends its timestamp to {other}"),
+        Asked::Wait => "waits for a message from another client".into(),
     }
 }
 
 fn fresh<F: Follower>(stage: &mut Stage<F>, tag: Tag) -> Result<Tag, Stop> {
     if stage.asked.has(tag) {
-        return Err(Stop::Unusable("an update of this name was asked for before".into()));
+        return Err(Stop::Unusable("an update with this name exists already".into()));
     }
     stage.asked = stage.asked.with(tag);
     Ok(tag)

@@ -245,7 +245,7 @@ impl<F: Follower> Stage<F> {
         act: impl FnOnce(&mut Client, &Local) -> (Local, Vec<Sent>),
     ) -> Result<Vec<Packet>, Stop> {
         let Party::Client(client) = &mut self.parties[node] else {
-            return Err(Stop::Unusable("that is no client".into()));
+            return Err(Stop::Unusable("that is not a client".into()));
         };
         let (local, sends) = act(client, &self.locals[node]);
         self.settled(Step { lane: node, action: action.into(), ..Step::default() }, local, sends)
@@ -315,7 +315,7 @@ impl<F: Follower> Stage<F> {
     /// Sets one thing up, before anyone is there.
     pub fn set_up(&mut self, set: impl FnOnce(&mut Self)) -> Result<(), Stop> {
         if !self.parties.is_empty() {
-            return Err(Stop::Unusable("say this before the first client".into()));
+            return Err(Stop::Unusable("this command must come before the first client".into()));
         }
         set(self);
         Ok(())
@@ -329,7 +329,7 @@ impl<F: Follower> Stage<F> {
     pub fn break_by(&mut self, name: &str) -> Result<(), Stop> {
         let known = MUTANTS.iter().find(|mutant| mutant.name == name);
         let mutant = known.ok_or_else(|| {
-            Stop::Unusable("there is no such seeded bug; `check --list` has them".into())
+            Stop::Unusable("there is no such seeded bug; `check --list` shows them".into())
         })?;
         self.set_up(|s| (s.by, s.bug) = (By::from(mutant), Some(mutant)))
     }
@@ -340,7 +340,7 @@ impl<F: Follower> Stage<F> {
         let promised = PROPERTIES.iter().filter(|p| p.kind == Meant::Always).map(|p| p.sentence);
         let known = promised.chain([SILENCE]).find(|known| *known == sentence);
         let known = known.ok_or_else(|| {
-            Stop::Unusable("there is no such property; `check --list` has them".into())
+            Stop::Unusable("there is no such property; `check --list` shows them".into())
         })?;
         self.set_up(|s| {
             s.claim = Some(known);

@@ -62,7 +62,7 @@ impl Script {
             recording.judged = if is_as_said { Judged::Good } else { Judged::Bad };
             recording.broken(broken.iter().map(|s| (*s).into()).collect(), why);
             if is_as_said {
-                recording.headline += ", as the text says";
+                recording.headline += ", as expected";
             }
         } else if !mismatches.is_empty() {
             recording.differs(&mismatches);
@@ -79,14 +79,14 @@ impl Recording {
     fn differs(&mut self, mismatches: &[Mismatch]) {
         let row = |m: &Mismatch| (format!("line {}, `{}`", m.line, m.command), m.columns());
         let rows = mismatches.iter().map(row).collect();
-        self.beside = Beside { columns: ["the text says", "it prints"], rows };
+        self.beside = Beside { columns: ["expected", "printed"], rows };
         let lines: Vec<_> = mismatches.iter().map(|m| m.line.to_string()).collect();
         let lines = format!("line{} {}", if lines.len() == 1 { "" } else { "s" }, lines.join(", "));
         self.judged = Judged::Bad;
-        self.headline = format!("Not as the text says: {lines}");
+        self.headline = format!("Unexpected output: {lines}");
         self.run.outcome = Outcome::Violated;
-        self.run.claim = "It prints what its text says".into();
-        self.run.verdict = format!("{lines} printed something else; no property is broken");
+        self.run.claim = "The output is as expected".into();
+        self.run.verdict = format!("{lines} printed something else; no property is violated");
     }
 
     fn is_good(&mut self, expects: bool) {
@@ -95,15 +95,15 @@ impl Recording {
         self.run.outcome = Outcome::Witnessed;
         (self.headline, self.run.claim) = match expects {
             true => (
-                "As the text says, and no property is broken".into(),
-                "It prints what its text says, and no property is broken".into(),
+                "Output as expected, and no property is violated".into(),
+                "The output is as expected, and no property is violated".into(),
             ),
             false => (
-                "No property is broken; the text does not say what is printed".into(),
-                "No property is broken".into(),
+                "No property is violated; the scenario has no expected output".into(),
+                "No property is violated".into(),
             ),
         };
-        self.run.verdict = format!("so it is, in {steps} steps");
+        self.run.verdict = format!("confirmed in {steps} steps");
     }
 }
 

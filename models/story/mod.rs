@@ -235,7 +235,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
         Net::Once => "delay and any order",
         Net::Lossy => "delay, any order and loss",
         Net::Copies => "delay, any order, loss and two copies of each update",
-        Net::Echoes => "delay, any order, loss and requests repeated where they went",
+        Net::Echoes => "delay, any order, loss and requests repeated to the same replica",
         Net::RepeatsRequests => "delay, any order, loss and repeated requests",
         Net::Repeats => "delay, any order, loss and repetition",
     };
@@ -266,7 +266,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(model.pulls, "replicas request missing records".to_owned());
     let fragments = model.records_per_gossip_max;
     let records = if fragments == 1 { "one record" } else { "few records" };
-    also(fragments < usize::MAX, format!("{records} a message"));
+    also(fragments < usize::MAX, format!("{records} per message"));
     also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
     let gone: Vec<_> = model.gone.iter().map(|old| format!("rm{old}")).collect();
     also(!gone.is_empty(), format!("{} were replaced before", gone.join(", ")));
@@ -294,7 +294,7 @@ pub fn describe_script(lines: &[Line]) -> String {
         Line::Update(tag) => format!("updates {}", name(*tag)),
         Line::Independent(tag) => format!("updates {} independently", name(*tag)),
         Line::Query => "queries".to_owned(),
-        Line::Ask => "asks and goes on".to_owned(),
+        Line::Ask => "asks without waiting".to_owned(),
         Line::Tell(to) => format!("tells fe{to}"),
         Line::Wait => "waits for a message".to_owned(),
     };

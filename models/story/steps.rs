@@ -191,7 +191,7 @@ pub fn does(event: &Happens) -> String {
         Happens::Turn(Turn::Restored) => "restarts from an old copy of its disk".to_owned(),
         Happens::Turn(Turn::Lost) => "is lost permanently".to_owned(),
         Happens::Turn(Turn::Records) => "restarts and records the replacement".to_owned(),
-        Happens::Turn(Turn::Asks) => "asks who has recorded it".to_owned(),
+        Happens::Turn(Turn::Asks) => "asks which replicas have recorded it".to_owned(),
         Happens::Turn(Turn::Copies(from)) => format!("asks {from:?} for a copy"),
     }
 }

@@ -75,7 +75,7 @@ fn played(text: &str, path: &Trace<System>) -> Result<Recording, String> {
 
 /// How many steps of the path a text says that it does not have.
 fn left_out(text: &str) -> usize {
-    let words = text.lines().find_map(|line| line.split_once("Not here: "));
+    let words = text.lines().find_map(|line| line.split_once("Omitted: "));
     let number = words.and_then(|(_, words)| words.split(' ').next());
     number.map_or(0, |number| number.parse().expect("it is a number"))
 }

@@ -75,7 +75,7 @@ impl Chronicle {
         let kind = if fault { StepKind::Fault } else { StepKind::Action };
         let mut action = action(&step.input);
         if lost {
-            action += " (and a crash takes it before it is journalled)";
+            action += " (lost in a crash before it is journalled)";
         }
         let lines = in_lines(&portrait);
         let changes = story::named(render::diff(&self.lines[node], &lines));
@@ -120,9 +120,7 @@ impl Chronicle {
         let mut recording = self.recording;
         if self.idle > 0 {
             let many = self.idle;
-            recording
-                .notes
-                .push(format!("Timers at which there was nothing to tell: {many}, left out."));
+            recording.notes.push(format!("Timer steps without an effect are omitted: {many}."));
         }
         recording.run.model = format!("{} replicas", trace.group().replicas);
         match ended {
@@ -181,7 +179,7 @@ impl Recording {
         match summary.missing.is_empty() {
             true => (self.judged, self.run.outcome) = (Judged::Good, Outcome::Witnessed),
             false => {
-                self.headline += ", as far as it goes: the trace does not tell all that happened";
+                self.headline += ", but the trace is incomplete";
                 self.why = summary.missing;
             }
         }
@@ -197,7 +195,7 @@ impl Recording {
         let rows = differences.into_iter().map(row).collect();
         self.beside = Beside { columns: ["recorded", "computed"], rows };
         self.judged = Judged::Bad;
-        self.headline = format!("Refused: {file}:{line} is no step of the model");
+        self.headline = format!("Refused: {file}:{line} is not a step of the model");
         self.broken(vec![refusal], reasons);
         self.run.claim = "It is an execution of the model".to_owned();
         self.run.verdict = format!("refused at step {}", self.moments.len());
@@ -206,16 +204,16 @@ impl Recording {
 
 fn action<S: Service>(input: &TraceInput<S>) -> String {
     match input {
-        TraceInput::Start { .. } => "starts with what it had journalled".to_owned(),
+        TraceInput::Start { .. } => "starts from its journal".to_owned(),
         TraceInput::Message { from, message } => {
             let from = match from {
                 Sender::Replica(id) => words(id),
                 Sender::FrontEnd(id) => words(id),
             };
-            format!("takes {} from {from}", words(message))
+            format!("receives {} from {from}", words(message))
         }
         TraceInput::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
-        TraceInput::Timer(timer) => format!("has a timer: {timer:?}"),
+        TraceInput::Timer(timer) => format!("handles the timer {timer:?}"),
         TraceInput::TurnedAway { message, .. } => format!("has no room for {}", words(message)),
         TraceInput::GiveUp { queries } => format!("gives up on {}", words(queries)),
     }

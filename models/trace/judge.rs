@@ -83,17 +83,19 @@ impl<S: Service> Judge<S> {
     fn logged(&mut self, me: ReplicaId, record: &Record<S>) -> Judged {
         let (key, id) = (record.key(), record.update.id);
         let past_plus_one = record.update.prev.get(key.origin) < key.seq && record.is_stamped();
-        promise(past_plus_one, || format!("{key:?} is its past with one new update in it"))?;
+        promise(past_plus_one, || format!("{key:?} must cover only its dependencies and itself"))?;
         let seat = &mut self.seats[me.index()];
-        promise(seat.received.insert(key), || format!("{key:?} is journalled once"))?;
+        promise(seat.received.insert(key), || format!("{key:?} must be journalled only once"))?;
         if let Some(known) = self.records.get(&key) {
-            return promise(known == record, || format!("{key:?} names one record"));
+            return promise(known == record, || format!("{key:?} must identify only one record"));
         }
         let is_ordered = key.origin == ReplicaId::SEQUENCER;
-        promise(key.origin == me || is_ordered, || format!("{key:?} is made by its own replica"))?;
+        promise(key.origin == me || is_ordered, || {
+            format!("{key:?} must come from its own replica")
+        })?;
         let keys = self.keys.entry(id).or_default();
         let is_first = keys.iter().all(|other| other.origin != key.origin);
-        promise(is_first, || format!("{me:?} makes one record of {id:?}"))?;
+        promise(is_first, || format!("{me:?} must create only one record of {id:?}"))?;
         keys.push(key);
         self.records.insert(key, Arc::clone(record));
         for seat in self.seats.iter_mut().filter(|seat| !seat.ran.contains(&id)) {
@@ -111,10 +113,7 @@ impl<S: Service> Judge<S> {
             let held = replica_ts(&players[peer.index()]);
             promise(held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
-                format!(
-                    "{me:?} discards what {peer:?} has, but discards up to {upto:?}, and {peer:?} \
-                     holds {held}"
-                )
+                format!("{me:?} discards records up to {upto:?}, but {peer:?} holds {held}")
             })?;
         }
         Ok(())
@@ -129,23 +128,25 @@ impl<S: Service> Judge<S> {
         let seat = &mut seats[me.index()];
         for id in &order[seat.judged.min(order.len())..] {
             let own: &[_] = keys.get(id).map_or(&[], Vec::as_slice);
-            promise(!own.is_empty(), || format!("{id:?} has a record when it runs"))?;
-            promise(seat.ran.insert(*id), || format!("{me:?} runs {id:?} once"))?;
+            promise(!own.is_empty(), || format!("{id:?} is applied without a record"))?;
+            promise(seat.ran.insert(*id), || format!("{me:?} applies {id:?} twice"))?;
             for key in own {
                 seat.lacks.remove(key);
             }
             let prev = &records[&own[0]].update.prev;
             if let Some(key) = seat.lacks.iter().find(|key| prev.covers(&records[key].ts)) {
-                return Err(format!("{me:?} runs {id:?} after its past, so after {key:?}"));
+                return Err(format!("{me:?} applies {id:?} before its dependency {key:?}"));
             }
             let here = own.iter().filter(|key| seat.received.contains(key));
             let reflected = here.into_iter().any(|key| value_ts.covers(&records[key].ts));
-            promise(reflected, || format!("{me:?} reflects {id:?}, which ran"))?;
+            promise(reflected, || {
+                format!("{me:?} applied {id:?}, but its value timestamp omits it")
+            })?;
         }
         seat.judged = order.len();
         let unreflected = seat.lacks.iter().find(|key| value_ts.covers(&records[key].ts));
         promise(unreflected.is_none(), || {
-            format!("{me:?} reflects what its timestamp covers, so {unreflected:?}")
+            format!("the value timestamp of {me:?} covers {unreflected:?}, which is not applied")
         })
     }
 
@@ -158,14 +159,11 @@ impl<S: Service> Judge<S> {
             let is_true = held.unwrap_or(&nothing).covers(row);
             promise(is_true, || {
                 let held = held.unwrap_or(&nothing);
-                format!(
-                    "{me:?} knows of {peer:?} what that has, but takes it to hold {row:?}, and it \
-                     holds {held:?}"
-                )
+                format!("{me:?} assumes that {peer:?} holds {row:?}, but it holds {held:?}")
             })?;
         }
         promise(state.replica.replica_ts().covers(state.replica.value_ts()), || {
-            format!("the value of {me:?} never runs ahead of its log")
+            format!("the value of {me:?} is ahead of its log")
         })
     }
 
@@ -179,14 +177,16 @@ impl<S: Service> Judge<S> {
         }
         for (me, state) in self.group.members().zip(&states) {
             let none = state.replica.pending_count() == 0;
-            promise(none, || format!("nothing waits at {me:?} when all hold the same"))?;
+            promise(none, || format!("{me:?} has all records, but still blocks an update"))?;
             let seat = &self.seats[me.index()];
             promise(seat.lacks.is_empty(), || {
-                format!("every update has run at {me:?}, and so {:?}", seat.lacks)
+                format!("{me:?} has all records, but has not applied {:?}", seat.lacks)
             })?;
             let same = state.replica.value_ts() == first.replica.value_ts()
                 && (self.alike)(&state.replica.value().value, &first.replica.value().value);
-            promise(same, || format!("rm0 and {me:?} are equal when all hold the same"))?;
+            promise(same, || {
+                format!("rm0 and {me:?} have the same records, but different values")
+            })?;
         }
         Ok(true)
     }

@@ -234,7 +234,7 @@ impl<'a, S: Service> Merge<'a, S> {
         };
         let asked = (*from, bytes);
         if *self.asked.entry(id).or_insert_with(|| asked.clone()) != asked {
-            return Err(Objection::new(format!("{id:?} was asked before with other content")));
+            return Err(Objection::new(format!("{id:?} was sent before with different content")));
         }
         Ok(())
     }
@@ -263,7 +263,9 @@ impl<'a, S: Service> Merge<'a, S> {
                 return Err(self.refused(place, self.why_stuck(place)));
             }
             let (file, line) = (&self.trace.boots[place.boot].file, place.step + 2);
-            waiting.push(format!("{file}:{line}: rm{node} goes on with what was not recorded"));
+            waiting.push(format!(
+                "{file}:{line}: rm{node} continues with an input that was not recorded"
+            ));
         }
         self.summary.missing.append(&mut waiting);
         Ok(())
@@ -272,7 +274,7 @@ impl<'a, S: Service> Merge<'a, S> {
     fn why_stuck(&self, place: Place) -> Objection {
         let TraceInput::Message { from: Sender::Replica(from), message } = &self.step(place).input
         else {
-            return Objection::new("it waits for what never happens");
+            return Objection::new("this step waits for an event that never happens");
         };
         let later = self.queues[from.index()][self.next[from.index()]..].iter();
         let mut sends = later.filter(|p| !p.lost).flat_map(|p| &self.step(*p).sends);
@@ -281,7 +283,7 @@ impl<'a, S: Service> Merge<'a, S> {
             sent.0 == Destination::Replica(ReplicaId(to)) && is_part(message, &sent.1)
         };
         let why = match sends.any(explains) {
-            true => format!("{from:?} sends this only after what comes of it: a circle"),
+            true => format!("{from:?} sends this only after its own effects: a causal cycle"),
             false => format!("{from:?} never sent this"),
         };
         Objection::new(why)
@@ -354,7 +356,7 @@ fn summary_of<S: Service>(trace: &Trace<S>) -> Summary {
         let boots: Vec<_> = trace.boots.iter().filter(|boot| boot.header.node == id.0).collect();
         let gap = (0..).zip(&boots).find(|(number, boot)| *number != boot.header.boot);
         if let Some((number, _)) = gap {
-            summary.missing.push(format!("{id:?}: the log of its start {number} is not here"));
+            summary.missing.push(format!("{id:?}: the trace of its start {number} is missing"));
         }
         if boots.is_empty() {
             summary.missing.push(format!("{id:?} recorded nothing"));

@@ -84,7 +84,8 @@ impl<S: Service> Player<S> {
         compare("timers stopped", &step.cancel_timers, &fx.cancel_timers, &mut differences);
         compare_states(&step.after, &summary, &mut differences);
         if !differences.is_empty() {
-            let why = "the handlers come to something else from the same state and input".into();
+            let why =
+                "the handlers compute a different result from the same state and input".into();
             return Err(Objection { why, differences });
         }
         self.summary = Some(summary);
@@ -106,12 +107,10 @@ impl<S: Service> Player<S> {
             compare("recovered replica", &recovered, &found, &mut differences);
             let is_new = recovered == Digest::of(&empty());
             let why = match is_new {
-                true => {
-                    "it starts with nothing stored, and had journalled something before: its data \
+                true => "the replica starts empty, although it had written a journal: its data \
                          directory was wiped, or these are the records of two clusters"
-                        .into()
-                }
-                false => "it does not start with what it had journalled".into(),
+                    .into(),
+                false => "the replica starts with a state that differs from its journal".into(),
             };
             return Err(Objection { why, differences });
         }
@@ -134,7 +133,7 @@ impl<S: Service> Player<S> {
             return Err(Objection::new("it has not started"));
         };
         match input {
-            TraceInput::Start { .. } => unreachable!("a start is no step of a handler"),
+            TraceInput::Start { .. } => unreachable!("a start is not a step of a handler"),
             TraceInput::Message { from, message } => {
                 self.node.handle(state, Input::Message(*from, message.clone()), fx);
             }
@@ -155,7 +154,7 @@ impl<S: Service> Player<S> {
                 fx.sends.push((Destination::FrontEnd(id.front_end), refused));
             }
             TraceInput::TurnedAway { .. } => {
-                return Err(Objection::new("only updates are turned away with an answer"));
+                return Err(Objection::new("only updates are refused with a reply"));
             }
             TraceInput::GiveUp { queries } => {
                 let gone = queries.iter().all(|id| state.waiting.remove(id).is_some());
@@ -231,7 +230,7 @@ fn compare_lists<T: PartialEq>(
     }
     let told = |list: Vec<String>, all: &[T]| match (list.is_empty(), all.is_empty()) {
         (true, true) => "nothing".to_owned(),
-        (true, false) => "nothing beyond what both have".to_owned(),
+        (true, false) => "only the common entries".to_owned(),
         (false, _) => list.join("; "),
     };
     let (recorded, computed) = (told(only, recorded), told(other, computed));
@@ -245,15 +244,15 @@ fn compare_states(was: &TraceState, is: &TraceState, differences: &mut Vec<Diffe
     timestamps("discarded up to", &was.discarded, &is.discarded);
     let mut counts = |what, a, b| compare(what, a, b, differences);
     counts("records in the log", &was.log, &is.log);
-    counts("records that wait", &was.pending, &is.pending);
-    counts("executed table", &was.executed, &is.executed);
-    counts("queries that wait", &was.waiting, &is.waiting);
+    counts("blocked records", &was.pending, &is.pending);
+    counts("deduplication table", &was.executed, &is.executed);
+    counts("blocked queries", &was.waiting, &is.waiting);
     compare("timestamp table", &was.known_by_peer, &is.known_by_peer, differences);
     compare("pending acknowledgements", &was.pending_acks, &is.pending_acks, differences);
     compare("updates since the last batch", &was.unsent, &is.unsent, differences);
-    compare("the queries that wait (a digest)", &was.queries, &is.queries, differences);
+    compare("digest of the blocked queries", &was.queries, &is.queries, differences);
     if differences.is_empty() {
         // Else it differs as well, and says nothing.
-        compare("all that is stored (a digest)", &was.replica, &is.replica, differences);
+        compare("digest of the stored state", &was.replica, &is.replica, differences);
     }
 }

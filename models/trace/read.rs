@@ -21,8 +21,8 @@ pub const FILE_BYTES_MAX: u64 = 1 << 32;
 pub const BOOTS_MAX: usize = 10_000;
 
 /// The error for an incomplete first line. A recorder never leaves such a file.
-const CUT_HEADER: &str = "empty, or cut within its first line: this start's steps are lost; without \
-                          this file the rest is checked, and said to be incomplete";
+const CUT_HEADER: &str = "the file is empty, or its first line is truncated; \
+    remove it to check the other files as an incomplete trace";
 
 const MADE_BY: &str = "`chinwag cluster --record DIR` makes one";
 
@@ -121,8 +121,7 @@ impl<S: Service> Trace<S> {
             let wrong = |problem: &str| Err(TraceError::at(&boot.file, 1, problem));
             if of_cluster(&boot.header) != of_cluster(&first.header) {
                 return wrong(&format!(
-                    "of another cluster than {}: a directory holds what one cluster recorded; put the files \
-                     of the other in one of its own",
+                    "belongs to a different cluster than {}; use one directory for each cluster",
                     first.file
                 ));
             }
@@ -157,7 +156,7 @@ impl<S: Service> Boot<S> {
         for (number, line) in lines {
             let wrong = |problem: String| TraceError::at(file, number, problem);
             if last != End::Cut {
-                return Err(wrong("something follows the end".into()));
+                return Err(wrong("a line follows the end of the trace".into()));
             }
             let line = serde_json::from_str::<TraceLine<S>>(line);
             let count = steps.len() as u64;
@@ -188,7 +187,7 @@ impl<S: Service> Boot<S> {
             && node < replicas
             && partners.iter().all(|peer| peer.0 < *replicas && peer.0 != *node);
         if !sizes {
-            return wrong("there is no such replica in such a cluster".into());
+            return wrong("the header names a replica that the cluster does not have".into());
         }
         let entries = usize::from(*writable);
         let mut commit = 0;
@@ -199,7 +198,7 @@ impl<S: Service> Boot<S> {
                 return wrong(format!("step {} where step {seq} should be", step.seq));
             }
             if matches!(step.input, TraceInput::Start { .. }) != (seq == 0) {
-                return wrong("a log begins with the start, and has one".into());
+                return wrong("a trace file must have exactly one start, as its first step".into());
             }
             let follows = step.commit == commit || step.commit == commit + 1 && seq > 0;
             if !follows {
@@ -235,8 +234,8 @@ fn one_service(files: &[(String, String)]) -> Result<(), TraceError> {
                 file,
                 1,
                 format!(
-                    "of another cluster than {known}: that has the service {service:?}, this {:?}; put \
-                     the files of one of them in a directory of their own",
+                    "belongs to a different cluster than {known}: that file has the service {service:?}, \
+                 and this one {:?}; use one directory for each cluster",
                     header.service
                 ),
             ));
@@ -262,7 +261,9 @@ pub fn service_of(directory: &Path) -> Result<String, TraceError> {
 /// The trace files of a directory with their texts: those with the name of one.
 fn files(directory: &Path, left: &mut u64) -> Result<Vec<(String, String)>, TraceError> {
     let wrong = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => TraceError::of(directory, format!("there is none; {MADE_BY}")),
+        io::ErrorKind::NotFound => {
+            TraceError::of(directory, format!("no such directory; {MADE_BY}"))
+        }
         io::ErrorKind::NotADirectory => {
             TraceError::of(directory, format!("a trace is a directory; {MADE_BY}"))
         }
@@ -296,7 +297,7 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
         Err(error) => {
             let (valid, mut bytes) = (error.utf8_error().valid_up_to(), error.into_bytes());
             if bytes[valid..].contains(&b'\n') {
-                return Err(TraceError::of(path, "no UTF-8: a trace is text"));
+                return Err(TraceError::of(path, "the file is not valid UTF-8"));
             }
             bytes.truncate(valid);
             String::from_utf8(bytes).map_err(|error| TraceError::of(path, error))?

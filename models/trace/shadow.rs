@@ -147,7 +147,7 @@ impl Shadow {
         names.sort();
         let names: Vec<_> =
             names.into_iter().map(|(tag, id)| format!("{} is {id:?}", name(*tag))).collect();
-        why.push(format!("Of the updates, {}.", names.join(", ")));
+        why.push(format!("Names of the updates: {}.", names.join(", ")));
         why
     }
 

@@ -12,15 +12,16 @@ pub fn bytes_of<S: Service>(
     message: &Message<S>,
 ) -> Result<Vec<u8>, String> {
     if !is_in_shape(codec.group, message) {
-        return Err("it speaks of replicas that the cluster does not have".into());
+        return Err("it refers to replicas that the cluster does not have".into());
     }
     let packet = Packet::Message(message.clone());
-    let bytes =
-        codec.encode_long(from, &packet).map_err(|error| format!("no datagram: {error}"))?;
+    let bytes = codec
+        .encode_long(from, &packet)
+        .map_err(|error| format!("not a valid datagram: {error}"))?;
     match codec.decode_long::<S>(&bytes) {
         Ok((sender, same)) if sender == from && same == packet => Ok(bytes),
-        Ok(_) => Err("no datagram says just this".into()),
-        Err(error) => Err(format!("no datagram: {error}")),
+        Ok(_) => Err("encoding and decoding change the message".into()),
+        Err(error) => Err(format!("not a valid datagram: {error}")),
     }
 }
 

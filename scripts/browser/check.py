@@ -24,7 +24,7 @@ def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
     # Those that nobody can tell from the protocol have no counterexample, and so no link.
     heads = page.evaluate("[...document.querySelectorAll('#famous-list h3')].map((h) => h.textContent).join('; ')")
     # How many there are is not the business of this test.
-    assert re.search(r"finds each out \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
+    assert re.search(r"their counterexamples \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
     equal(page.evaluate("document.querySelectorAll('#famous-list h3 + ul')[1].querySelectorAll('a').length"), 0)
     page.evaluate("""{ const search = document.getElementById('famous-search');
         search.value = 'single pass'; search.dispatchEvent(new Event('input')); }""")
@@ -122,7 +122,7 @@ def a_fair_continuation_is_walked_through(page, explorer):
     page.wait("document.querySelector('.violated')?.innerText.includes('will never stop sending')")
     page.press("ArrowLeft")
     page.wait("!document.querySelector('.violated')")
-    assert "The fair continuation" in page.evaluate("document.getElementById('steps').innerText")
+    assert "The faults have ended" in page.evaluate("document.getElementById('steps').innerText")
 
 
 def a_counterexample_file_is_opened(page, program):
@@ -141,7 +141,7 @@ def a_counterexample_file_is_opened(page, program):
 
 def a_scenario_is_walked_through(page, explorer):
     page.open(explorer.base + "#run=c03_single_pass")
-    page.wait("document.getElementById('about').innerText.includes('C3: what becomes stable')")
+    page.wait("document.getElementById('about').innerText.includes('unblocked by another update')")
     length = page.evaluate("Number(document.body.dataset.at)")
     assert length > 10, length
     page.wait("document.getElementById('read-only')?.innerText.includes('Read only')")
@@ -181,11 +181,11 @@ def a_scenario_shows_a_seeded_bug(page, explorer):
 
 def a_scenario_says_whether_it_prints_what_its_text_says(page, explorer):
     page.open(explorer.base + "#run=c24b_pull")
-    page.wait("document.querySelector('.witnessed')?.innerText.includes('As the text says')")
+    page.wait("document.querySelector('.witnessed')?.innerText.includes('Output as expected')")
     page.open(explorer.base + "#run=c24b_pull&bug=drops+queries+that+must+wait")
-    page.wait("document.querySelector('.violated')?.innerText.includes('Not as the text says: line 13')")
+    page.wait("document.querySelector('.violated')?.innerText.includes('Unexpected output: line 13')")
     heads = "[...document.querySelectorAll('.beside thead th')].map((head) => head.textContent).join()"
-    equal(page.evaluate(heads), ",the text says,it prints")
+    equal(page.evaluate(heads), ",expected,printed")
     cells = "[...document.querySelectorAll('.beside tbody td')].map((cell) => cell.textContent).join('|')"
     assert "c1 reads <a> at [1,0]" in page.evaluate(cells).split("|")[0]
 
@@ -375,7 +375,7 @@ def main():
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
         stateright_is_still_there(page, explorer)
-        print("ok files, famous runs, strangers, a phone, stateright's own")
+        print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()
         explorer.close()

@@ -104,7 +104,7 @@ def a_stopped_peers_lag_is_seen(page, cluster):
     page.wait(says("[data-party=rm1]", "does not answer"))
     page.wait(says("[data-link='rm0-rm1']", "lacks 2"))
     page.wait(says("[data-link='rm2-rm1']", "lacks 2"))
-    page.wait(says("[data-link='rm0-rm2']", "has all"))
+    page.wait(says("[data-link='rm0-rm2']", "is up to date"))
     # The most behind come first, and the picture says the same.
     page.wait("document.querySelector('#links tbody tr').dataset.link.endsWith('-rm1')")
     page.wait("document.querySelectorAll('#ring .behind').length === 2")
@@ -118,22 +118,22 @@ def a_held_back_query_is_seen_and_leaves(page, cluster):
     cluster.stop(0, 2)
     cluster.start(1)
     query = cluster.command("query", 1)
-    page.wait(says("#about", "1 query is held back"))
+    page.wait(says("#about", "1 query is blocked"))
     page.wait(says("[data-party=rm1]", "waits for rm0:3"))
-    assert "HELD-BACK QUERIES" in text(page, "[data-party=rm1]").upper()
+    assert "BLOCKED QUERIES" in text(page, "[data-party=rm1]").upper()
     assert "holds 1" in text(page, "#ring"), text(page, "#ring")
     cluster.go_on(0, 2)
     said = query.communicate(timeout=PATIENCE)[0].split()
     assert said == ["bread", "milk", "oil", "salt"], said
     page.wait(says("#about", "3 of 3 replicas answer"))
-    page.wait(says("#about", "0 queries are held back"))
+    page.wait(says("#about", "0 queries are blocked"))
     page.wait("document.querySelectorAll('#links .tag.stable').length === 6")
 
 
 def it_pauses(page):
     page.press("p")
     page.wait("document.body.classList.contains('paused')")
-    assert text(page, "#pause") == "Go on"
+    assert text(page, "#pause") == "Resume"
     page.press("p")
     looks = page.evaluate("document.body.dataset.looks")
     page.wait(f"document.body.dataset.looks !== '{looks}'")
@@ -149,11 +149,11 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
     cluster.start(1)
     cluster.start(2)
     query = cluster.command("query", 1)
-    page.wait(says("#about", "1 query is held back"))
+    page.wait(says("#about", "1 query is blocked"))
     for element in ["figs", "rice"]:
         cluster.add(2, element, of="bob")
     page.wait(says("[data-link='rm2-rm0']", "lacks 2"))
-    page.wait(says("[data-link='rm2-rm1']", "has all"))
+    page.wait(says("[data-link='rm2-rm1']", "is up to date"))
     for name, width, height, dark in [("", 1280, 960, False), ("-dark", 1280, 960, True),
                                       ("-phone", 390, 844, False)]:
         page.look(width, height, dark)
@@ -174,7 +174,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
 
 def it_says_so_when_nothing_is_heard(page, cluster):
     cluster.close()
-    page.wait(says("#about", "Nothing is heard of the cluster"))
+    page.wait(says("#about", "The cluster does not answer"))
     # What is left on the page is old, and looks so.
     page.wait(says("#about", "s old."))
     for shown in ["#gossip", "#parties"]:

@@ -252,10 +252,10 @@ fn recording_with_a_seeded_bug_is_rejected_at_its_step() {
     recorded(&plan, Some(slip("never discards")), false, &directory);
     let recording = trace::record_directory::<ReadyMade>(&directory).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
-    assert!(why.contains("is refused: the handlers come to something else"), "{why}");
+    assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
     // The last entry is the step itself, with the recorded and the computed result side by side.
     let last = recording.run.steps.last().expect("it has steps");
-    assert!(last.violates.as_ref().is_some_and(|why| why.contains("something else")), "{last:?}");
+    assert!(last.violates.as_ref().is_some_and(|why| why.contains("different result")), "{last:?}");
     assert_eq!(recording.judged, Judged::Bad);
     assert_eq!(recording.beside.columns, ["recorded", "computed"]);
     let (what, [was, is]) = &recording.beside.rows[0];
@@ -285,7 +285,7 @@ fn traces_of_two_clusters_are_reported() {
     };
     let why = trace::check_directory::<ReadyMade>(&changed("two-services", strange))
         .expect_err("there are two");
-    assert!(why.problem.starts_with("of another cluster than"), "{why}");
+    assert!(why.problem.starts_with("belongs to a different cluster"), "{why}");
     assert!(
         why.problem.ends_with(
             "this \"counter\"; put the files of one of them in a directory of \
@@ -305,7 +305,7 @@ fn traces_of_two_runs_are_reported() {
     std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
     let verdict = trace::check_directory::<ReadyMade>(&directory).expect("it is a trace");
     let trace::Verdict::Refused(refused) = verdict else { panic!("{verdict:?}") };
-    assert!(refused.why.starts_with("it starts with nothing stored"), "{refused}");
+    assert!(refused.why.starts_with("the replica starts empty"), "{refused}");
 }
 
 #[test]

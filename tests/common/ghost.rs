@@ -166,7 +166,7 @@ impl Ghost {
             assert_eq!(same, key, "two records have the timestamp {:?}", record.ts);
             assert!(record.update.prev < record.ts, "{record:?} is not after its past");
             let new = self.received[me.index()].insert(key);
-            assert!(new, "C16: {me:?} logs {key:?} again");
+            assert!(new, "{me:?} logs {key:?} again");
             let late = self.forgotten[me.index()].contains(&id);
             assert!(!late, "{me:?} logs {record:?}, which it had forgotten");
         }
@@ -240,7 +240,7 @@ impl Ghost {
             ran.merge(&record.ts);
             told.insert((record.update.op.clone(), entries(&record.ts)));
         }
-        assert_eq!(replica.value().1, told, "C10: timestamps that the service at {me:?} knows");
+        assert_eq!(replica.value().1, told, "timestamps that the service at {me:?} knows");
         assert_eq!(*reflected, ran, "value timestamp of {me:?}");
         for record in self.records.values().filter(|r| reflected.covers(&r.ts)) {
             assert!(replica.value().0.contains(&record.update.op), "{me:?} lacks {record:?}");

@@ -206,7 +206,7 @@ fn a_scenario_is_opened_at_its_end_with_each_step_back_and_comes_out_as_it_went_
     let at = |at: Option<usize>| explorer.post("/api/run", &json!({ "run": "opened", "at": at }));
     let last = at(None);
     let texts = json!([
-        "c1 (fe0) asks for update a",
+        "c1 (fe0) requests update a",
         "rm0 receives update fe0#0 a",
         "c1 (fe0) learns that fe0#0 is recorded at [1,0]",
         "rm0 gossips to rm1",
@@ -261,8 +261,8 @@ fn every_scenario_of_the_tests_is_in_the_program_and_can_be_looked_at() {
     assert!(state["diagram"].to_string().contains("VIOLATED: rm1 still blocks"), "{state}");
     let bug = json!({ "run": "c24b_pull", "mutant": "drops queries that must wait" });
     let state = explorer.post("/api/run", &bug);
-    assert_eq!(state["headline"], "Not as the text says: line 13");
-    assert_eq!(state["beside"]["columns"], json!(["the text says", "it prints"]));
+    assert_eq!(state["headline"], "Unexpected output: line 13");
+    assert_eq!(state["beside"]["columns"], json!(["expected", "printed"]));
     let row = &state["beside"]["rows"][0];
     assert_eq!(row[0], "line 13, `settle`");
     assert!(row[1].as_str().is_some_and(|text| text.contains("c1 reads <a> at [1,0]")), "{row}");

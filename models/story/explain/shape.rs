@@ -78,7 +78,7 @@ pub fn wrong_stamps(view: &View<'_>) -> Vec<String> {
                 ));
             } else if !r.is_stamped() {
                 found.push(format!(
-                    "{id:?} has {update} as {key:?} after {prev:?} with the timestamp {:?}. Correct would be \
+                    "{id:?} has {update} as {key:?} after {prev:?} with the timestamp {:?}. It should be \
                      {right:?}.",
                     r.ts
                 ));

@@ -207,14 +207,14 @@ fn the_judge_finds_out_rules_that_are_wrong_by_each_of_its_promises() {
     let found: Vec<_> = found.collect();
     let by = |promise: &str| found.iter().filter(|(_, why)| why.contains(promise)).count();
     for promise in [
-        "is its past with one new update",
-        "reflects what its timestamp covers",
-        "after its past",
-        "makes one record of",
-        "knows of",
-        "discards what",
-        "when all hold the same",
-        "is journalled once",
+        "must cover only its dependencies",
+        "which is not applied",
+        "before its dependency",
+        "must create only one record of",
+        "assumes that",
+        "discards records up to",
+        "records, but",
+        "must be journalled only once",
     ] {
         assert!(by(promise) > 0, "{promise} finds out nothing: {found:?}");
     }

@@ -1,11 +1,11 @@
-// Gossip between each two replicas: what flows, and how far the other end is behind.
+// Gossip between each pair of replicas: the traffic, and the lag of the receiver.
 
 import { el, table } from './cards.js';
 
 const DRAWN_MAX = 8; // replicas; more of them do not fit a ring
 const ROWS_MAX = 40;
 
-/** Each direction of each pair. What one end says is missing if that end is silent. */
+/** Each direction of each pair. The figures of a replica are missing if it does not answer. */
 export function links(replicas, last) {
   const of = (state, peer) => state?.gossip.find((row) => row.peer === peer);
   const state = (one) => one.live?.state;
@@ -25,7 +25,7 @@ function row({ from, to, lag, sent, received, heard, flows }) {
   const unknown = el('span', { class: 'faint' }, '?');
   const last = heard === null ? 'never' : heard === undefined ? unknown : seconds(heard);
   const behind = lag === undefined ? unknown.cloneNode(true)
-    : lag === 0 ? el('b', { class: 'tag stable' }, 'has all') : el('b', { class: 'tag waits' }, `lacks ${lag}`);
+    : lag === 0 ? el('b', { class: 'tag stable' }, 'is up to date') : el('b', { class: 'tag waits' }, `lacks ${lag}`);
   const now = flows ? el('b', { class: 'flows' }, '● flows') : '';
   const cells = [`${from} → ${to}`, behind, last, now, sent ?? '?', received ?? '?'];
   return el('tr', { 'data-link': `${from}-${to}` }, ...cells.map((content) => el('td', {}, content)));
@@ -34,9 +34,9 @@ function row({ from, to, lag, sent, received, heard, flows }) {
 /** The links as a table, those that are most behind first. */
 export function linkTable(all) {
   const sorted = all.toSorted((a, b) => (b.lag ?? 0) - (a.lag ?? 0));
-  const heads = ['link', 'other end', 'last heard', '', 'sent', 'received'];
+  const heads = ['link', 'receiver', 'last heard', '', 'sent', 'received'];
   const hidden = all.length - ROWS_MAX;
-  return el('div', {}, table('', heads, sorted.slice(0, ROWS_MAX).map(row), 'There is only one: nobody to gossip with.'),
+  return el('div', {}, table('', heads, sorted.slice(0, ROWS_MAX).map(row), 'The cluster has only one replica, so there is no gossip.'),
     hidden > 0 ? el('p', { class: 'faint' }, `and ${hidden} more, none of them further behind`) : null);
 }
 
@@ -59,7 +59,7 @@ export function ring(replicas, all) {
     const [[x1, y1], [x2, y2]] = [at.get(from), at.get(to)];
     const length = Math.hypot(x2 - x1, y2 - y1);
     const [dx, dy] = [(x2 - x1) / length, (y2 - y1) / length];
-    // Each way a little to its own side. `t` along the arrow, `n` across it.
+    // Offset the two directions from each other. `t` along the arrow, `n` across it.
     const point = (t, n) => [x1 + dx * t - dy * (n - 8), y1 + dy * t + dx * (n - 8)];
     const [start, end] = [point(node + 3, 0), point(length - node - 9, 0)];
     const head = [point(length - node - 1, 0), point(length - node - 10, 5), point(length - node - 10, -5)];
@@ -81,7 +81,7 @@ export function ring(replicas, all) {
       ...(held ? [svg('text', { x, y: y + 10, class: 'small' }, `holds ${held}`)] : []));
   });
   const behind = all.filter(({ lag }) => lag > 0).map(({ from, to, lag }) => `${to} lacks ${lag} of ${from}`);
-  const said = behind.length ? behind.join(', ') : 'all have all';
+  const said = behind.length ? behind.join(', ') : 'all replicas are up to date';
   const lowest = Math.max(...[...at.values()].map(([, y]) => y));
   const height = lowest + size / 2 - radius;
   return svg('svg', { viewBox: `0 0 ${size} ${height}`, role: 'img', 'aria-label': `Gossip: ${said}` }, ...arrows, ...nodes);

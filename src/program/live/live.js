@@ -1,20 +1,20 @@
-// The page of a running cluster: looks again and again, and draws with the explorer's cards.
+// The page of a running cluster: polls the replicas, and draws them with the explorer's cards.
 
 import { card, el } from './cards.js';
 import { linkTable, links, ring } from './links.js';
 
 const $ = (id) => document.getElementById(id);
 const EVERY_MS = 500;
-const OLD_MS = 1500; // a busy replica shows itself less often
+const OLD_MS = 1500; // a busy replica publishes its state less often
 
 let paused = false;
 let heard = null; // when the cluster was heard last
 let last = new Map(); // the state of each replica at the last look
 
-/** What is marked as a change: not that time goes by, nor gossip that says nothing new. */
+/** The state that is compared to mark changes. It omits times and gossip without new records. */
 const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held_ms'].includes(key) ? null : value));
 
-/** The card of one that answers, without the rows of those who were replaced. */
+/** The card of a replica that answers, without the rows of replaced peers. */
 function running({ name, live }, replaced) {
   const those = (state) => ({ ...state, table: state.table.filter((row) => !replaced.includes(row.id)) });
   const [before, after] = [those(last.get(name) ?? live.state), those(live.state)];
@@ -22,14 +22,14 @@ function running({ name, live }, replaced) {
   const shown = card({ name, kind: 'manager', before, after, changes });
   if (live.age_ms > OLD_MS) {
     shown.querySelector('h3').after(el('p', { class: 'error' },
-      `As of ${(live.age_ms / 1000).toFixed(1)} s ago: it is busy, or hangs.`));
+      `As of ${(live.age_ms / 1000).toFixed(1)} s ago: the replica is busy or unresponsive.`));
   }
   return shown;
 }
 
 const silent = ({ name, why }) => el('article', { class: 'card silent', 'data-party': name },
   el('h3', {}, name, ' ', el('small', {}, 'replica')),
-  why ? el('p', { class: 'error' }, why) : el('p', { class: 'faint' }, 'was asked just now'));
+  why ? el('p', { class: 'error' }, why) : el('p', { class: 'faint' }, 'waiting for its first answer'));
 
 const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 
@@ -37,13 +37,13 @@ function draw({ cluster, service, replicas, replaced }) {
   const up = replicas.filter(({ live }) => live?.state);
   const sum = (field) => up.reduce((all, { live }) => all + live.state[field], 0);
   $('cluster').textContent = `${cluster} · ${service}`;
-  // At first it has asked nobody yet: then nothing is known, and that is no alarm.
+  // Before the first poll, missing answers are not an error.
   const asked = last.size > 0 || up.length > 0 || replicas.some(({ live, why }) => live || why);
   $('about').textContent = !asked ? 'Asking the replicas.' : [
     `${up.length} of ${replicas.length} replicas answer.`,
-    `${counted(sum('waiting_updates'), 'update waits for its', 'updates wait for their')} past,`,
-    `${counted(sum('held_queries'), 'query is', 'queries are')} held back.`,
-    replaced.length ? `Replaced for good: ${replaced.join(', ')}.` : '',
+    `${counted(sum('waiting_updates'), 'update waits for its', 'updates wait for their')} dependencies,`,
+    `${counted(sum('held_queries'), 'query is', 'queries are')} blocked.`,
+    replaced.length ? `Replaced: ${replaced.join(', ')}.` : '',
   ].join(' ');
   const page = service === 'kv' ? up.find(({ data }) => data)?.data : undefined;
   $('data').hidden = !page;
@@ -70,8 +70,8 @@ async function look() {
       document.body.classList.remove('unheard');
       document.body.dataset.looks = Number(document.body.dataset.looks ?? 0) + 1;
     } catch (error) {
-      const age = heard === null ? '' : ` What is shown is ${Math.round((performance.now() - heard) / 1000)} s old.`;
-      $('about').textContent = `Nothing is heard of the cluster: ${error.message}.${age}`;
+      const age = heard === null ? '' : ` The data shown is ${Math.round((performance.now() - heard) / 1000)} s old.`;
+      $('about').textContent = `The cluster does not answer: ${error.message}.${age}`;
       document.body.classList.add('unheard');
     }
   }
@@ -81,7 +81,7 @@ async function look() {
 function pause() {
   paused = !paused;
   document.body.classList.toggle('paused', paused);
-  $('pause').textContent = paused ? 'Go on' : 'Pause';
+  $('pause').textContent = paused ? 'Resume' : 'Pause';
 }
 
 $('pause').addEventListener('click', pause);

@@ -1,4 +1,4 @@
-// The page: where it is (the address says it), what it asks the server, and what the reader can do.
+// The explorer's page: its position (stored in the URL), its requests to the server, and the user's actions.
 
 import { card, el, message, table } from './cards.js';
 
@@ -10,7 +10,7 @@ const ALL_FORMATS = ['svg', 'itf.json', 'shiviz.log', 'txt', 'scenario.txt'];
 let here = null; // the place that is shown
 let shown = null; // the server's answer for it
 let catalogue = null;
-let asked = 0; // the number of the latest question: older answers are not drawn
+let asked = 0; // the number of the latest request: older answers are not drawn
 
 // ---- the address
 
@@ -19,7 +19,7 @@ function placeOf(hash) {
   const numbers = (said.get('path') ?? '').split('.').filter((part) => part !== '').map(Number);
   const run = said.get('run');
   return {
-    // A run that was recorded is no path of a model.
+    // A recorded run is not a path of a model.
     place: run ? { run, mutant: said.get('bug'), at: said.has('at') ? Number(said.get('at')) : null } : {
       model: said.get('model') ?? 'pair',
       mutant: said.get('bug'),
@@ -72,13 +72,13 @@ async function ask(path, body) {
   return answer.json();
 }
 
-/** Says what goes on while it goes on, if it takes long enough to be read. */
+/** Shows a progress message during a slow operation. */
 async function busy(words, work) {
   const late = setTimeout(() => { $('busy').textContent = `${words} …`; $('busy').hidden = false; }, 150);
   try {
     return await work();
   } catch (error) {
-    tellNews([el('p', { class: 'error' }, `Cannot do that: ${error.message}`)]);
+    tellNews([el('p', { class: 'error' }, `Error: ${error.message}`)]);
     return null;
   } finally {
     clearTimeout(late);
@@ -90,7 +90,7 @@ async function load() {
   const number = ++asked;
   const { place, find } = placeOf(location.hash);
   if (find) {
-    const found = await busy(`Looking for the shortest way to “${find}”`, () =>
+    const found = await busy(`Looking for the shortest path to “${find}”`, () =>
       ask('/api/find', { ...place, until: find }));
     if (found && number === asked) {
       history.replaceState(null, '', hashOf(found.place));
@@ -123,7 +123,7 @@ function draw() {
   document.title = `${here.mutant ?? here.model ?? here.run}, step ${shown.at} · chinwag explorer`;
 }
 
-/** Scrolls the diagram to what happened last, which may be at its far side. */
+/** Scrolls the diagram to the last event, which may be out of view. */
 function showLastStep() {
   const box = $('diagram');
   box.scrollTop = box.scrollHeight;
@@ -131,7 +131,7 @@ function showLastStep() {
   if (last) box.scrollLeft += last.left - box.getBoundingClientRect().left - STEP_MARGIN;
 }
 
-/** A party that was not there before was nothing then. */
+/** A new participant has no previous state. */
 function seen(party) {
   const lists = Object.entries(party.after).map(([field, is]) => [field, Array.isArray(is) ? [] : is]);
   return party.before ? party : { ...party, before: Object.fromEntries(lists) };
@@ -142,12 +142,12 @@ function drawHead() {
   $('bug').value = here.mutant ?? '';
   $('bug').disabled = Boolean(here.run) && !shown.exports.includes('scenario.txt');
   const about = here.run ? [[`${shown.about}.`, ...shown.tale].join(' ')]
-    : [`${shown.about}. It is there for: ${shown.purpose}.`];
+    : [`${shown.about}. Purpose: ${shown.purpose}.`];
   for (const button of document.querySelectorAll('[data-format]')) {
     button.hidden = !(shown.exports ?? ALL_FORMATS).includes(button.dataset.format);
   }
   for (const id of ['violation', 'random', 'search', 'group']) $(id).disabled = Boolean(here.run);
-  $('footer').hidden = Boolean(here.run); // It is of models.
+  $('footer').hidden = Boolean(here.run); // The footer applies only to models.
   if (shown.slip) about.push(el('br'), `The bug: “${here.mutant}” — ${shown.slip}.`);
   $('about').replaceChildren(...about);
   $('position').textContent = `step ${shown.at} of ${shown.length}`;
@@ -163,14 +163,14 @@ function drawNews() {
   const news = shown.last.map((line) => el('p', { class: 'last' }, line));
   if (shown.said) news.unshift(el('p', { class: 'seen' }, el('code', {}, shown.said)));
   if (shown.at === 0) {
-    news.push(el('p', { class: 'last' }, `The start. ${shown.length ? 'Go forward with → .' : 'Take a step, or press f for famous runs.'}`));
+    news.push(el('p', { class: 'last' }, `The start. ${shown.length ? 'Go forward with → .' : 'Take a step, or press f for example runs.'}`));
   }
   if (shown.found || shown.headline) {
     const isBad = shown.found ? shown.violated.includes(shown.found) : shown.judged === 'bad';
     const others = shown.headline ? [] : shown.violated.filter((sentence) => sentence !== shown.found);
-    // The diagram counts what arrives at once with a step (a reduction), too.
+    // The diagram also counts messages that a reduction delivers within a step.
     const verdict = shown.verdict.replace(/at step \d+/, '$& of the diagram');
-    const lines = others.length ? [...shown.explain, `Violated as well: ${others.join('; ')}.`] : shown.explain;
+    const lines = others.length ? [...shown.explain, `Also violated: ${others.join('; ')}.`] : shown.explain;
     const head = shown.headline ?? `${isBad ? 'Violated' : 'Seen'}: ${shown.found}`;
     const sign = isBad ? '✗ ' : shown.judged === 'not' ? '' : '✓ ';
     news.push(el('div', { class: isBad ? 'violated' : 'witnessed', role: 'alert' },
@@ -182,7 +182,7 @@ function drawNews() {
   tellNews(news);
 }
 
-/** What should have been beside what was. */
+/** Shows the expected and the actual values side by side. */
 function beside({ columns, rows }) {
   const body = rows.map(([what, ...texts]) => el('tr', {}, el('th', { scope: 'row' }, what),
     ...texts.map((text) => el('td', {}, text || 'nothing'))));
@@ -209,12 +209,12 @@ function drawSteps() {
   if (here.run) {
     $('steps-count').textContent = 'none';
     $('steps').replaceChildren(
-      el('p', { id: 'read-only' }, 'Read only: this is a recorded run, no path of a model. It can be walked back and forth, and nothing else can happen in it.'),
+      el('p', { id: 'read-only' }, 'Read only: this is a recorded run. You can step back and forward, but you cannot choose other steps.'),
       ...shown.read_only.map((note) => el('p', { class: 'faint' }, note)));
     return;
   }
   const fair = shown.length > here.path.length && shown.at >= here.path.length;
-  const why = fair ? 'The fair continuation: everything in flight arrives, everyone gossips.' : 'Nothing can happen any more.';
+  const why = fair ? 'The faults have ended: all messages arrive, and all replicas gossip.' : 'No further step is possible.';
   $('steps').replaceChildren(...(all === 0 ? [el('p', { class: 'faint' }, why)] : drawn));
 }
 
@@ -227,7 +227,7 @@ function drawPath() {
   $('path').scrollTop = current.offsetTop - $('path').offsetTop - $('path').clientHeight / 2;
 }
 
-// ---- what the reader can do
+// ---- user actions
 
 const untilHere = () => here.path.slice(0, shown.at);
 
@@ -281,11 +281,11 @@ function drawFamous() {
   const link = (hash, name, about) =>
     line(name, about, el('a', { href: hash, onclick: () => $('famous').close() }, name));
   const lists = [
-    ['Seeded bugs: the counterexample that finds each out', catalogue.mutants.filter((m) => m.by).map((m) =>
+    ['Seeded bugs and their counterexamples', catalogue.mutants.filter((m) => m.by).map((m) =>
       link(hashOf(start(m.model, m.name), m.by), m.name, `${m.slip}; “${m.by}” in ${m.model}`))],
     ['Harmless seeded bugs: they have no counterexample',
       catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.slip}; ${m.why}`))],
-    ['Corner cases: how it comes that …', catalogue.witnesses.map((w) =>
+    ['Corner cases: runs in which …', catalogue.witnesses.map((w) =>
       w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],
     ['Corner cases, as scenarios', catalogue.scenarios.flatMap((s) => [
       link(hashOf(startOfRun(s.run, null)), s.run, s.about),
@@ -307,14 +307,14 @@ const KEYS = [
   ['End', 'to the last step', () => goTo(shown.length), ['End']],
   ['1 to 9', 'take that step', null, []],
   ['/', 'search the steps', () => $('search').focus(), ['/']],
-  ['Enter', 'in the search: take the first step that fits', null, []],
-  ['g', 'group the steps by party or by kind', regroup, ['g']],
+  ['Enter', 'in the search: take the first matching step', null, []],
+  ['g', 'group the steps by participant or by kind', regroup, ['g']],
   ['v', 'jump to the nearest violation', jumpToViolation, ['v']],
   ['r', `random walk of ${RANDOM_STEPS} steps`, randomWalk, ['r']],
-  ['f', 'famous runs', openFamous, ['f']],
+  ['f', 'example runs', openFamous, ['f']],
   ['s', 'save the diagram as SVG', () => save('svg'), ['s']],
   ['?', 'this help', () => $('help').showModal(), ['?']],
-  ['Esc', 'leave the search or a window', null, []],
+  ['Esc', 'close the search or a dialog', null, []],
 ];
 
 function regroup() {
@@ -368,7 +368,7 @@ async function begin() {
   $('bug').append(el('option', { value: '' }, 'none'),
     ...catalogue.mutants.map((m) => el('option', { value: m.name }, m.name)));
   $('keys').append(...KEYS.map(([keys, what]) => el('tr', {}, el('th', {}, el('kbd', {}, keys)), el('td', {}, what))));
-  $('footer').append('Beside this page: ', el('a', { href: catalogue.stateright },
+  $('footer').append('See also: ', el('a', { href: catalogue.stateright },
     `stateright's own explorer`), ` of the model ${catalogue.stateright_model}.`);
   listen();
   if (!location.hash) history.replaceState(null, '', catalogue.opening);

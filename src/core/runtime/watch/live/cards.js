@@ -1,6 +1,6 @@
-// Draws the state: a card for each party, a row for each message. Marks what the last step changed.
+// Draws the state: a card for each party, a row for each message. Marks the changes of the last step.
 
-/** An element with attributes and children; text is never taken for markup. */
+/** An element with attributes and children; text is never parsed as markup. */
 export function el(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
@@ -13,7 +13,7 @@ export function el(tag, attributes = {}, ...children) {
 
 const same = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
-/** The sign of a change, with what was there before. */
+/** The mark of a change, with the previous value as its tooltip. */
 const dot = (was) => el('b', { class: 'mark', title: `was ${was}`, 'aria-label': `changed, was ${was}` }, '●');
 
 /** A timestamp; its changed entries are marked. `was` is undefined where there was none. */
@@ -45,7 +45,7 @@ function rows(after, before, cells) {
   return [...drawn, ...gone];
 }
 
-/** A table, or what is said if it has no rows. */
+/** A table, or a placeholder if it has no rows. */
 export function table(title, heads, body, empty) {
   const heading = title ? el('h4', {}, title) : null;
   if (body.length === 0) {
@@ -58,13 +58,13 @@ export function table(title, heads, body, empty) {
 
 const cell = (...children) => el('td', {}, ...children);
 
-/** The name of a request. A real front end has a long number, which is cut; the pointer shows it whole. */
+/** The name of a request. The long number of a real client is shortened; the tooltip shows all of it. */
 function request(id) {
   const cut = id.replace(/^fe\d{5,}(?=\d{4}#)/, 'fe…');
   return cut === id ? id : el('span', { title: id }, cut);
 }
 
-/** Stable, or waiting, and for what. */
+/** The state of a record: stable, or the dependency that it waits for. */
 function status(row) {
   if (!row.waits) return el('b', { class: 'tag stable' }, 'stable');
   return el('b', { class: 'tag waits' }, `waits for ${row.waits_for ?? 'nothing'}`);
@@ -86,7 +86,7 @@ function manager({ name, before, after }) {
       ? dot(was.waits ? `waiting for ${was.waits_for ?? 'nothing'}` : 'stable') : null)]);
   const executed = rows(after.executed, before.executed, (row, was, first) => [
     cell(first, ' ', request(row.id)), cell(timestamp(row.ts, was?.ts))]);
-  const others = (state) => state.table.filter((row) => row.id !== name); // What it holds it knows anyway.
+  const others = (state) => state.table.filter((row) => row.id !== name); // Omit the replica's own row.
   const peers = rows(others(after), others(before), (row, was, first) => [
     cell(first, ' ', row.id), cell(timestamp(row.ts, was?.ts))]);
   const queries = rows(after.queries, before.queries, (row, was, first) => [
@@ -96,14 +96,14 @@ function manager({ name, before, after }) {
   return [
     el('dl', {},
       ops ? field('value', el('span', {}, words(value(after), value(before)), shows),
-        'the updates that ran here, in order') : null,
-      field('value timestamp', timestamp(after.value_ts, before.value_ts), 'what the value reflects'),
-      field('replica timestamp', timestamp(after.replica_ts, before.replica_ts), 'what the log has received'),
-      field('discarded up to', timestamp(after.discarded, before.discarded), 'what has left the log')),
+        'the applied updates, in order') : null,
+      field('value timestamp', timestamp(after.value_ts, before.value_ts), 'counts the applied updates'),
+      field('replica timestamp', timestamp(after.replica_ts, before.replica_ts), 'counts the received records'),
+      field('discarded up to', timestamp(after.discarded, before.discarded), 'counts the discarded records')),
     table('Log', ['record', ...(ops ? ['update'] : []), 'request', 'after', 'timestamp', ''], log, 'empty'),
-    table('Executed', ['request', 'timestamp'], executed, 'none'),
-    table('Timestamp table', ['manager', 'is known to hold'], peers, 'none'),
-    queries.length ? table('Held-back queries', ['query', 'after', '', ''], queries, 'none') : null,
+    table('Deduplication table', ['request', 'timestamp'], executed, 'none'),
+    table('Timestamp table', ['replica', 'is known to hold'], peers, 'none'),
+    queries.length ? table('Blocked queries', ['query', 'after', '', ''], queries, 'none') : null,
   ];
 }
 
@@ -112,10 +112,10 @@ function frontEnd({ before, after }) {
     cell(first, ' ', row.id), cell(row.what), cell(timestamp(row.prev))]);
   return [
     el('dl', {},
-      field('has seen', timestamp(after.ts, before.ts), 'all that the client has seen'),
+      field('has seen', timestamp(after.ts, before.ts), 'counts the updates that the client has seen'),
       after.answer ? field('last answer', words(after.answer, before.answer ?? 'none')) : null,
-      after.outbox.length ? field('still to ask', words(after.outbox.join(', '), before.outbox.join(', '))) : null),
-    table('Unanswered requests', ['', 'what', 'after'], requests, 'none'),
+      after.outbox.length ? field('next requests', words(after.outbox.join(', '), before.outbox.join(', '))) : null),
+    table('Unanswered requests', ['', 'request', 'after'], requests, 'none'),
   ];
 }
 
@@ -125,9 +125,9 @@ export function card(party) {
   const isManager = party.kind === 'manager';
   const old = new Set(party.before.notes);
   const notes = party.after.notes.map((note) =>
-    el('li', {}, note, old.has(note) ? null : dot('not so')));
+    el('li', {}, note, old.has(note) ? null : dot('absent')));
   const heading = el('h3', {}, party.name, ' ',
-    el('small', {}, isManager ? 'replica' : 'front end'), changed ? el('b', { class: 'mark' }, ' ●') : null);
+    el('small', {}, isManager ? 'replica' : 'client'), changed ? el('b', { class: 'mark' }, ' ●') : null);
   return el('article', { class: `card ${party.kind}${changed ? ' touched' : ''}`, 'data-party': party.name },
     heading, ...(isManager ? manager(party) : frontEnd(party)),
     notes.length ? el('ul', { class: 'notes' }, ...notes) : null);
