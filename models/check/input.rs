@@ -54,7 +54,7 @@ impl Wanted {
         let text = String::from_utf8(bytes).map_err(|error| {
             let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
             let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-            format!("line {line}: no UTF-8: {what} is text")
+            format!("line {line}: {what} must be valid UTF-8")
         })?;
         let text = match text.strip_prefix('\u{feff}') {
             Some(rest) => rest.to_owned(),

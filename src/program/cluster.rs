@@ -178,7 +178,7 @@ fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
         Some(0) => "asked to stop".to_string(),
         Some(2) => "fix the error above first".to_string(),
         Some(4) => "its disk failed; see the error above".to_string(),
-        Some(5) => "it had lost state that its peers know of; see docs/operations.md".to_string(),
+        Some(5) => "it had lost state that its peers know of; see docs/recovery.md".to_string(),
         Some(_) => "see the error above".to_string(),
     };
     let config = dir.join(format!("rm{}.toml", replica.0));

@@ -53,7 +53,7 @@ struct Bug {
 impl Bug {
     fn named(name: &str) -> Result<Self, Complaint> {
         if let Some((of_host, by)) = By::of_host(name) {
-            let slip = "whoever starts may take updates at once";
+            let slip = "a replica may accept updates as soon as it starts";
             return Ok(Bug { name: of_host, slip, by });
         }
         let mutant = names::mutant(name)?;

@@ -1,4 +1,4 @@
-//! A replica is replaced as `docs/operations.md` says: each replica restarts, at its own moment, with the
+//! A replica is replaced as `docs/replace.md` says: each replica restarts, at its own moment, with the
 //! changed configuration, and records the replacement. Then the new replica copies the data.
 
 use super::*;
