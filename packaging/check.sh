@@ -18,7 +18,7 @@ python=$work/venv/bin/python
 validate=("$work/venv/bin/kubernetes-validate" --strict --quiet)
 
 "${validate[@]}" kubernetes.yaml
-# A check that cannot fail is none.
+# Make sure that the validation can fail.
 for bad in 's/serviceName/servicename/' 's/replicas: 3/replicas: three/' 's/clusterIP: None/clusterIP: [None]/'; do
   sed "$bad" kubernetes.yaml >"$work/bad.yaml"
   if cmp -s kubernetes.yaml "$work/bad.yaml" || "${validate[@]}" "$work/bad.yaml" >/dev/null 2>&1; then

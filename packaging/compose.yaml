@@ -1,5 +1,5 @@
 # Three replicas on one machine, and a client.
-# The service `key_file` makes the key ring, once.
+# The service `keys` creates the key ring, once.
 #   docker compose -f packaging/compose.yaml up --build --detach
 #   docker compose -f packaging/compose.yaml run --rm client update put door open
 #   docker compose -f packaging/compose.yaml run --rm client top

@@ -1,7 +1,7 @@
-# Three replicas. First make a key ring, and a secret of it:
+# Three replicas. First create a key ring, and store it as a secret:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
-# Besides, the network policy lets only pods of this namespace that carry
-# the label chinwag/client in, besides the replicas themselves.
+# The network policy admits only the replicas themselves, and pods of this namespace with
+# the label chinwag/client.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -33,7 +33,7 @@ metadata:
 spec:
   serviceName: chinwag
   replicas: 3
-  # One after the other, the first would wait for ever to be ready: for the others.
+  # Start all pods at once, because the first one does not become ready without the others.
   podManagementPolicy: Parallel
   updateStrategy: { type: RollingUpdate }
   selector:

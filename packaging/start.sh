@@ -19,6 +19,6 @@ esac
 # An empty volume means a first start. If the volume was wiped, the peers notice, and the replica stops with exit code 5.
 init=
 [ -e "$data/identity" ] || init=--init
-# shellcheck disable=SC2086 # no word if it is empty
+# shellcheck disable=SC2086 # an empty value must add no argument
 exec chinwag serve --config "$cluster" --keys "${CHINWAG_RING:-/etc/chinwag-ring/ring}" --id "$id" \
   --data-dir "$data" --listen "${CHINWAG_LISTEN:-[::]:4001}" --http "${CHINWAG_HTTP:-[::]:9464}" $init

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs every command of the book (docs/) and of README.md, and compares with what the pages say.
+# Runs every command of the book (docs/) and of README.md, and compares its output with the page.
 # scripts/book/run.py has the rules of such pages. Needs python3. `scripts/mdbook.sh` builds the book.
 #
-#   scripts/book.sh [--write] [PAGE...]      --write puts what is printed in place of what differs
-#   scripts/book.sh --list [PAGE...]         lists the commands, and which of them the gate runs; runs none
+#   scripts/book.sh [--write] [PAGE...]      --write replaces differing output by the actual output
+#   scripts/book.sh --list [PAGE...]         lists the commands, and which of them CI runs; runs none
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PYTHONDONTWRITEBYTECODE=1

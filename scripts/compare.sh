@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Measures this program beside the limits of the machine and beside other servers, on loopback, in turns: a
-# machine that others use changes its mind, so only ratios within one run mean anything, and of several
-# rounds the middle one is shown. Needs python3. Uses redis-server and redis-benchmark (Debian: redis-server,
-# redis-tools) and, beside three replicas, three nodes of etcd under wrk (Debian: etcd-server, wrk), if they
-# are there; what is missing is said. etcd has no load generator in Debian for so small values, so it is asked over
-# its HTTP gateway, which has a price of its own.
+# Compares chinwag with the machine's baselines and with other servers, on loopback. The speed of a shared
+# machine varies, so the cases alternate and the median round is shown. Compare only figures of the same run.
+#
+# Needs python3. Also measures Redis (Debian: redis-server, redis-tools) and three etcd nodes (Debian:
+# etcd-server, wrk), or reports that they are missing. Debian has no load generator for small etcd values, so
+# wrk uses etcd's HTTP gateway, which adds overhead.
 #
 #   scripts/compare.sh [ROUNDS [SECONDS]]      3 rounds, 2 seconds for each case
 #   CHINWAG=PROGRAM scripts/compare.sh         measures another build
@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 rounds=${1:-3} seconds=${2:-2}
 [[ -n ${CHINWAG:-} ]] || cargo build --quiet --release --bin chinwag
 chinwag=${CHINWAG:-${CARGO_TARGET_DIR:-target}/release/chinwag}
-work=$(mktemp -d "$PWD/compare.XXXXXX") # On the same disk as everything else: /tmp may be memory.
+work=$(mktemp -d "$PWD/compare.XXXXXX") # Avoid /tmp, because it may be in memory.
 started=()
 finish() {
   for process in "${started[@]}"; do kill "$process" 2>/dev/null || true; done
@@ -83,7 +83,7 @@ if command -v redis-server >/dev/null && command -v redis-benchmark >/dev/null; 
     started+=($!)
   done
 fi
-# 32 bytes, and the same under one key in the words of etcd's gateway, in base64.
+# A value of 32 bytes, and the same value as a request to etcd's gateway, in base64.
 text=0123456789abcdef0123456789abcdef
 etcd_text='{"key":"a2V5","value":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}'
 if command -v wrk >/dev/null; then

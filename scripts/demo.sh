@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Three replicas, each a process with its own data directory; clients add to a set all the while.
-# Each replica is killed with SIGKILL in turn and started again. Ends with exit code 0 if nothing that
-# was acknowledged is missing anywhere and all three are equal. No fixed ports, nothing left behind.
+# Runs three replicas, each with its own process and data directory, while clients add elements to a set.
+# Kills each replica in turn with SIGKILL and restarts it. Exits with 0 if all replicas are equal and have
+# every acknowledged element. Uses no fixed ports, and removes its files.
 #
 #   scripts/demo.sh [PATH OF chinwag]
 set -euo pipefail
@@ -15,7 +15,7 @@ trap 'touch stop; kill "${loads[@]}" "${pids[@]}" "$cluster" 2>/dev/null || true
 say() { printf '%s  %s\n' "$(date +%T.%3N)" "$*"; }
 fail() { say "FAILED: $*"; exit 1; }
 acknowledged() { cat acknowledged.* | wc -l; }
-# await SECONDS COMMAND...: until it succeeds, or fail.
+# await SECONDS COMMAND...: repeats the command until it succeeds, and fails after this time.
 await() {
   local end=$((SECONDS + $1)); shift
   until "$@"; do ((SECONDS < end)) || fail "not in time: $*"; sleep 0.02; done
@@ -32,7 +32,7 @@ for i in 0 1 2; do
   say "rm$i is process ${pids[i]}"
 done
 
-# A client each: adds an element, and notes it once it is acknowledged. Its session reads its own writes.
+# Each client adds elements, and notes the acknowledged ones. Its session must read its own writes.
 load() {
   local n=0
   while [[ ! -e stop ]]; do

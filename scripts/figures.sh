@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Verifies every model that is not deep, and puts what came of it into docs/models.md, between its markers: the
-# output, in short, and the table of figures. Says what was found, as expected or not, and ends as `check`
-# did. Needs python3. With --deep, it runs the deep models too and writes their table, and leaves the rest as
-# it is.
+# Verifies all models except the deep ones, and writes the shortened output and the table of figures between
+# the markers in docs/models.md, even after an unexpected result. Exits with the code of `check`. Needs
+# python3. With --deep, it also runs the deep models, and writes only their table.
 #
 #   scripts/figures.sh [--deep --memory-limit 12GiB]
 set -euo pipefail
@@ -48,7 +47,7 @@ put("deep" if deep else "figures", rows)
 
 if not deep:
     output = open(sys.argv[1] + "/output").read().rstrip().split("\n")
-    heading, ends = 4, output.index("", 4)  # The lines of the models are from the one to the other.
+    heading, ends = 4, output.index("", 4)  # The range of lines that list the models.
     last = max(n for n in range(heading, ends) if not output[n].startswith(" "))
     output[heading + 4:last] = [f".. {len(models) - 6} more models"]
     put("output", ["```text", *output, "```"])

@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Builds the book of docs/ with mdBook, and checks that every chapter is there and every link leads somewhere.
-# What is absent: with --install, mdBook is compiled into target/tools, once;
-# otherwise, or where it cannot be had, this says that it did nothing.
+# Builds the book in docs/ with mdBook, and checks its chapters and links. If mdBook is missing, --install
+# compiles it into target/tools. Without mdBook, the script reports that it did nothing.
 #
 #   scripts/mdbook.sh [--install]      the book is in target/book/html
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The version that was looked at. Neither its server nor its watcher is needed.
+# The tested version of mdBook. Its server and its file watcher are not needed.
 version=0.5.4
 tools=target/tools
 

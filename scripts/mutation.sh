@@ -3,7 +3,7 @@
 #
 #   scripts/mutation.sh [options of `cargo mutants`]     needs: cargo install cargo-mutants
 #
-# In a copy of the tree without the runtime and the models, so that a mutant costs seconds.
+# Works in a copy of the tree without the runtime and the models, so that a mutant takes only seconds.
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 copy=${MUTATION_DIR:-$root/target/mutation}

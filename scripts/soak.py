@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Ten million updates by three replicas on loopback, one of which is away for a part of it: does memory
-stay bounded? Samples the resident memory and the log of each process; writes DIR/soak.csv and DIR/soak.svg, and
-prints what must be so: all three end up with the same and with empty logs, and those that stayed are back
-within twice the memory that they had before.
+"""Tests that memory stays bounded during ten million updates on three replicas, one of which is down for a
+while.
+
+Samples the resident memory and the log length of each process, and writes DIR/soak.csv and DIR/soak.svg. At
+the end, all replicas must have the same updates and empty logs, and the replicas that stayed up must use at
+most twice their earlier memory.
 
     scripts/soak.py [UPDATES [AWAY-FROM AWAY-UNTIL]]    10000000 3000000 4000000
 """
@@ -18,7 +20,7 @@ CLIENTS, DRAIN_SECONDS, CAUGHT_UP = "64", 300, 50_000
 def main():
     subprocess.run(["cargo", "build", "--quiet", "--release", "--bin", "chinwag"], cwd=ROOT, check=True)
     os.makedirs(PICTURE, exist_ok=True)
-    work = tempfile.mkdtemp(dir=PICTURE)  # On the disk: /tmp may be memory, and counted.
+    work = tempfile.mkdtemp(dir=PICTURE)  # Avoid /tmp, because it may be in memory.
     replicas, load = [], None
     try:
         write_configurations(work)
@@ -53,7 +55,8 @@ def start(work, i):
 
 
 def soak(work, replicas, load):
-    """A row a second: time, updates held by rm0, then memory in MiB and log of each. Until all logs are empty."""
+    """Samples each second until all logs are empty: time, updates at rm0, and MiB and log length per
+    replica."""
     rows, began, away, ended = [], time.time(), False, None
     while True:
         time.sleep(1)

@@ -39,7 +39,7 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
         console.say(&format!("{} lost in a crash before any effect", plural(*lost, "step")));
     }
     if *lies > 0 {
-        console.say(&format!("{} of what nobody had made", plural(*lies, "claim")));
+        console.say(&format!("{} about updates that do not exist", plural(*lies, "claim")));
     }
     let judged = match summary.all_properties {
         true => "each step was judged by every property of nodes and pairs",

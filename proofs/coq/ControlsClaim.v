@@ -8,7 +8,7 @@ Notation work3 := (@work nat (list nat)).
 Notation handlers3 := (@handlers nat (list nat)).
 Definition claim_of (h : handlers3) : Prop := @claim nat (list nat) P3 h.
 
-(** The protocol, but for updates, queries or gossip. *)
+(** The protocol with a different handler for updates, queries or gossip. *)
 Definition with_update (f : cfg -> mgr3 -> req3 -> work3) : handlers3 :=
   fun C m x => match x with Update q => f C m q | _ => protocol C m x end.
 Definition with_query (f : cfg -> mgr3 -> cid -> vec -> work3) : handlers3 :=
@@ -23,7 +23,7 @@ Definition q1 : req3 := mkreq (0, 1) 0 [] 1.
 Lemma is_there i : i < 3 -> i < @nM nat (list nat) P3.
 Proof. intros H. exact H. Qed.
 
-(** Nothing is ever issued or asked in these worlds but [q1] and one query. *)
+(** In these worlds, clients send only [q1] and one query. *)
 Section Worlds.
 Context {h : handlers3}.
 Definition issued1 : world := mkworld (fun i => mkmgr (rm0 i) [] [] 0) (fun _ => []) [q1] [] [].

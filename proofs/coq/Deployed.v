@@ -1,6 +1,6 @@
-(** Of the handlers themselves: if every timer goes off again and again, and of the messages that are sent again
-    and again, again and again one arrives, then all come to have everything, know it, and rest. Nobody crashes
-    any more, nobody is read-only, and everyone has everyone for a partner. *)
+(** Liveness of the handlers: eventually all replicas have all records, know this, and stop gossiping. It assumes that
+    every timer fires infinitely often, and that a replica that keeps sending keeps getting messages through. No
+    replica crashes any more or is read-only, and all replicas are gossip partners. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -18,7 +18,7 @@ Notation gsp := (@gsp Op).
 Inductive input :=
 | GUpdate (q : @req Op) | GQuery (c : cid) (prev : vec) | GGossip (g : gsp) | GPull (j : nat) (v : vec) |
   GTimer (j : nat).
-(** What happens at a time: a handler of [i] is called, or front ends act. *)
+(** An event: a handler of [i] is called, or clients act. *)
 Inductive event := Handler (i : nat) (x : input) | FrontEnds.
 Definition handle (C : cfg) (m : mgr) (x : input) := match x with
   | GUpdate q => on_update C m q
@@ -30,8 +30,8 @@ Definition handle (C : cfg) (m : mgr) (x : input) := match x with
 
 Variables (C : nat -> cfg) (s : nat -> st) (m : nat -> nat -> mgr) (ev : nat -> event).
 
-(** The managers are those of the system, and between [t] and [S t] this happens, and nothing else. Gossip
-    arrives that was sent. *)
+(** The replicas are those of the system, and exactly this event happens between [t] and [S t]. Only gossip that was
+    sent can arrive. *)
 Definition occurs (t : nat) : Prop := match ev t with
   | Handler i x => i < nM /\ (forall g, x = GGossip g -> In (MGsp g) (net (s t)) /\ g_dst g = i) /\
       Sim steps i (s t) (handle (C i) (m t i) x) (s (S t)) /\ m (S t) i = now (handle (C i) (m t i) x) /\
@@ -39,23 +39,23 @@ Definition occurs (t : nat) : Prop := match ev t with
   | FrontEnds => step (s t) (s (S t)) /\ rms (s (S t)) = rms (s t) /\ forall k, m (S t) k = m t k
   end.
 
-(** At [t], the timer of [i] makes it send something to [j], which is this. *)
+(** At [t], the timer of [i] sends this message to [j]. *)
 Definition sends (i j t : nat) : Prop := ev t = Handler i (GTimer j) /\ has_reason (C i) (m t i) j = true.
 Definition what (i j t : nat) : gsp := let x := core (m t i) in
   make_gossip x j (tget x j) (negb (vleb nR (rts x) (known_through (C i) x j))) (relays (C i)).
-(** From [t] on, these arrive at [j] in this order; between them, whatever else. *)
+(** From [t] on, these messages arrive at [j] in this order, with any other events between them. *)
 Inductive comes (j : nat) : nat -> list gsp -> nat -> Prop :=
 | C_last t t1 g : t <= t1 -> ev t1 = Handler j (GGossip g) -> comes j t [g] (S t1)
 | C_next t t1 g gs t' : t <= t1 -> ev t1 = Handler j (GGossip g) -> comes j (S t1) gs t' -> comes j t (g ::
   gs) t'.
-(** It arrives, whole or in fragments. *)
+(** The message arrives, whole or in fragments. *)
 Definition gets (i j t : nat) : Prop := exists sizes t', comes j (S t) (fragments sizes (what i j t)) t'.
 
-(** All that is assumed of such a run. From [t0] on there are no new records. *)
+(** The assumptions about a run. From [t0] on there are no new records. *)
 Record undisturbed (t0 : nat) : Prop := {
   U_starts : reach (s 0) /\ forall i, i < nM -> rms (s 0) i = core (m 0 i);
-  (** At the start none has waiting what it could answer, or in its log what it may discard: so it is of every
-      manager that has just started, and after every handler ([handlers_rest]). *)
+  (** Initially, no replica blocks a query that it could answer, or keeps a record that it could discard. This holds
+      after a start and after every handler ([handlers_rest]). *)
   U_rest : forall i, i < nM -> rests (C i) (m 0 i);
   U_happens : forall t, occurs t;
   U_members : forall k, k < nM -> member (s 0) k;
@@ -63,10 +63,10 @@ Record undisturbed (t0 : nat) : Prop := {
   U_honest : forall t, lied (s t) = false;
   U_partners : forall i j, i < nM -> j < nM -> i <> j -> In j (partners (C i));
   U_stop : forall t, t0 <= t -> acc (s t) = acc (s t0);
-  (** Every timer goes off again and again. *)
+  (** Every timer fires infinitely often. *)
   U_timers : forall i j u, i < nM -> j < nM -> i <> j -> exists t, u <= t /\ ev t = Handler i (GTimer j);
-  (** If [i] sends to [j] again and again, what it sends arrives again and again. (Said so that no decision is
-      needed of what never happens again: [K] is anything that may happen instead.) *)
+  (** If [i] sends to [j] infinitely often, its messages arrive infinitely often. [K] is any alternative outcome, so
+      that the proof need not decide whether [i] ever stops sending. *)
   U_network : forall (K : nat -> Prop) i j, i < nM -> j < nM -> i <> j ->
     (forall u, exists t, u <= t /\ (K t \/ sends i j t)) ->
     forall u, exists t, u <= t /\ (K t \/ (sends i j t /\ gets i j t)) }.
@@ -139,7 +139,7 @@ Proof.
   induction sizes as [|n sizes IH]; simpl; intros g f Hc [<-|H]; auto; [easy|]. now apply IH in H.
 Qed.
 
-(** What arrives is heard: it never looks as if state were lost. *)
+(** Arriving gossip is accepted: it never triggers the check for lost state. *)
 Lemma not_lost t j f : ev t = Handler j (GGossip f) -> g_comp f = true \/ g_ts f = reached (g_log f) ->
   j < nM /\ lost (m t j) f = false.
 Proof.
@@ -186,7 +186,7 @@ Proof.
   apply (G _ (S t) Hc); auto. intros f Hf. now apply (fragment_claims sizes (what i j t) f eq_refl).
 Qed.
 
-(** ** Nobody forgets *)
+(** ** Knowledge never decreases *)
 
 Lemma rows_grow t i k : i < nM -> k < nM -> vle (tget (core (m t i)) k) (tget (core (m (S t) i)) k).
 Proof.
@@ -263,7 +263,7 @@ Proof.
     now apply is_needed in Hk.
 Qed.
 
-(** While [j] has no reason of its own to tell [i] anything, it owes a receipt until it sends something. *)
+(** While [j] has no reason of its own to tell [i] anything, it owes an acknowledgement until it sends something. *)
 Lemma stays_owed tc i j t t' : i < nM -> j < nM -> i <> j -> tc <= t -> t <= t' ->
   (forall u, tc <= u -> own_reason (C j) (core (m u j)) i = false) ->
   (forall u, tc <= u -> get (rts (core (m (S u) j))) j <= get (rts (core (m u j))) j) ->
@@ -309,7 +309,7 @@ Proof.
   assert (NoOwn : forall t, tc <= t -> own_reason (C i) (core (m t i)) j = false -> K t).
   { intros t Ht H. split; auto. eapply vle_trans; [apply (Eq t t j i); auto|].
     eapply vle_trans; [exact (no_own_reason i j t Hi Hj Hn H)|apply known_is]. }
-  (* [i] knows it, or what it says and asks arrives at [j]. *)
+  (* [i] knows it, or its gossip, which requests an acknowledgement, arrives at [j]. *)
   assert (A : forall v, exists t, v <= t /\ tc <= t /\ (K t \/ (own_reason (C i) (core (m t i)) j = true /\
     gets i j t))).
   { intros v. destruct (network K i j Hi Hj Hn) with (u := Nat.max v tc) as (t & Hu & [Hk|[_ Hg]]).
@@ -329,7 +329,7 @@ Proof.
     { intros w Hw. apply (OwnEq a w j i); auto; lia. }
     assert (Hasks : g_asks (what i j b) = true).
     { cbn [what g_asks make_gossip]. unfold own_reason in Ow. now apply andb_true_iff in Ow as [_ Ow]. }
-    (* When the last fragment has come, it is owed. *)
+    (* After the last fragment, an acknowledgement is pending. *)
     assert (Q : S b <= b' /\ is_owed (m b' j) i = true).
     { assert (G : forall sz g w, comes j w (fragments sz g) b' -> g_comp g = true -> g_asks g = true -> g_src
       g = i ->
@@ -375,7 +375,7 @@ Proof.
   - now apply timer_rests.
 Qed.
 
-(** So all come to rest: [handlers_come_to_rest] says it in words. *)
+(** So gossip terminates. [handlers_come_to_rest] spells this out. *)
 Theorem all_come_to_rest : exists t1, forall t i, t1 <= t -> i < nM ->
   (forall r, In r (acc (s t)) -> In r (hist (s t) i)) /\ knows_all (m t i) /\
   pend (core (m t i)) ++ done (core (m t i)) = [] /\

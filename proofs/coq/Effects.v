@@ -1,4 +1,4 @@
-(** What the handlers do to what is known of others, and to what is owed to them. *)
+(** The effects of the handlers on the timestamp table and on pending acknowledgements. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems
@@ -39,7 +39,7 @@ Proof.
   destruct (_ && _); [|auto]. destruct (take _ _ l); discriminate.
 Qed.
 
-(** It finds that it has lost state. (It has not, in the system; but it looks.) *)
+(** The check for lost state. The handler makes it, although the system never loses state. *)
 Definition lost (m : mgr) (g : gsp) : bool :=
   updatable (me (core m)) && (get (rts (core m)) (me (core m)) <? get (g_ts g) (me (core m))).
 Definition overtaken (m : mgr) (g : gsp) : bool :=
@@ -80,7 +80,7 @@ Qed.
 Lemma lost_does m g : lost m g = true -> now (on_gossip C m g) = m.
 Proof. intros L. unfold on_gossip. fold (lost m g). now rewrite L. Qed.
 
-(** Updates that are not recorded change nothing; one that is is counted. *)
+(** An update that is not recorded changes nothing. A recorded update is counted. *)
 Lemma update_does m q : me (core m) < nR \/ updatable (me (core m)) = false -> let w := on_update C m q in
   now w = m \/ (tbl (core (now w)) = tbl (core m) /\
     get (rts (core (now w))) (me (core m)) = S (get (rts (core m)) (me (core m)))).

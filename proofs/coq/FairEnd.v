@@ -12,7 +12,7 @@ Notation urec := (@urec Op).
 Notation st := (@st Op Val).
 Notation mgr := (@mgr Op Val).
 
-(** While no front end lies, and nobody is replaced, no record goes. *)
+(** While clients are honest and no replica is replaced, no record disappears. *)
 Lemma calm_acc (s s' : st) : calm s s' -> lied s' = false -> lied s = false /\ incl (acc s) (acc s').
 Proof.
   induction 1 as [s|s1 s2 s3 H _ _ IH]; intros L; [split; auto using incl_refl|]. destruct (IH L) as [L2 A].
@@ -25,7 +25,7 @@ Proof.
   destruct X as [L1 A1]. split; auto. eapply incl_tran; eauto.
 Qed.
 
-(** Who has received all has received what any other one has. *)
+(** A replica that has received all records has those of every other replica. *)
 Lemma all_equal (s s' : st) i j : reach s -> reach s' -> acc s = acc s' -> i < nM -> j < nM ->
   (forall r, In r (acc s') -> received s' j r) -> vle (rts (rms s i)) (rts (rms s' j)).
 Proof.
@@ -52,8 +52,8 @@ Proof.
   now apply (calm_acc _ _ (run_goes t')).
 Qed.
 
-(** From some time on, every query that a front end asks at any time, with what it has seen then, can be answered
-    by every member; so no manager that keeps to the handlers has one waiting. *)
+(** Eventually, every member can answer every query of an honest client. So no replica that follows the handlers
+    blocks such a query. *)
 Theorem queries_are_answered : (forall u, lied (run u) = false) ->
   exists t1, forall u i, t1 <= u -> i < nM -> member (run u) i -> forall t f, let prev := fts (fes (run t) f) in
     on_query (rms (run u) i) prev = Some (val (rms (run u) i), vts (rms (run u) i)) /\
@@ -73,8 +73,8 @@ Proof.
   split; auto. intros m c Em Pm Hc. specialize (Pm c prev Hc). rewrite <- Em in Pm. congruence.
 Qed.
 
-(** Again and again, of whom anyone keeps records for, he knows that they have what they have, or a message of
-    theirs gets through to him: what receipts are for. *)
+(** Infinitely often, a replica knows the replica timestamp of each peer that it keeps records for, or receives a
+    message from this peer. Acknowledgements ensure this. *)
 Definition told : Prop := forall i j u, i < nM -> j < nM -> i <> j -> minds i j ->
   member (run 0) i -> member (run 0) j ->
   exists t, u <= t /\ (vle (rts (rms (run t) j)) (tget (rms (run t) i) j) \/ exchanges run j i t).
@@ -139,8 +139,8 @@ Proof.
     rewrite (me_i _ j (reach_inv _ (reaches t)) Hj) in X. now apply X.
 Qed.
 
-(** So then, of managers that keep to the handlers, the logs are empty, if no front end lied; and they say
-    nothing of their own accord ([silent_timer], [silent_gossip]). *)
+(** Then replicas that follow the handlers have empty logs, if clients were honest, and initiate no gossip
+    ([silent_timer], [silent_gossip]). *)
 Theorem comes_to_rest : told -> remember -> (forall k, k < nM -> member (run 0) k) ->
   exists t1, forall u i C m, t1 <= u -> i < nM -> rms (run u) i = core m -> thrifty C m ->
     knows_all m /\ (lied (run u) = false -> pend (core m) ++ done (core m) = []).

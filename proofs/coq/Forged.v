@@ -1,4 +1,4 @@
-(** Negative controls of the checker of [Trace]: without a check, a trace is accepted that is no run. *)
+(** Negative controls for the checker of [Trace]: without one of its checks, it accepts a trace that is not a run. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Trace Controls.
@@ -6,13 +6,13 @@ From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Re
 Definition C3 : cfg := mkcfg [] 0 false false 9 9 0 [] [] None.
 Definition accepts (l : list event) : bool := match check Nat.eqb t0 l with Some _ => true | None => false end.
 
-(** Replica manager 1 hears of an update that nobody made. *)
+(** Replica 1 hears of an update that nobody made. *)
 Definition r7 : @urec nat := mkrec 0 [1] (0, 0) 0 [] 7.
 Definition g7 : gsp3 := mkgsp 0 1 [r7] [1] true false [].
 Definition event3 := @event nat (list nat).
 Definition forged : event3 := mkevent 1 C3 (IGossip g7) [] [CLog [1] [r7]] [1] [1] [].
 
-(** [check1] without looking whether the gossip was sent. *)
+(** [check1] without the check that the gossip was sent. *)
 Definition believes (e : event3) : bool :=
   match e_in e with
   | IGossip g => matches Nat.eqb e (on_gossip (e_cfg e) (fresh (e_at e)) g)
@@ -23,7 +23,7 @@ Proof. reflexivity. Qed.
 Example forged_believed : believes forged = true.
 Proof. reflexivity. Qed.
 
-(** What it tells of never is: one holds a record of another one who has made none. *)
+(** The resulting state is unreachable: a replica holds a record that its origin never created. *)
 Theorem forged_is_no_run (s : @st nat (list nat)) : reach s ->
   ~ (same_ts (rts (rms s 1)) (e_rts forged) = true /\ rts (rms s 0) = rts (core (fresh 0))).
 Proof.
@@ -34,7 +34,7 @@ Proof.
   specialize (H 0 Z). cbn in H, B. apply (Nat.nle_succ_0 0). exact (Nat.le_trans _ _ _ H B).
 Qed.
 
-(** A whole trace: an update is taken, gossiped and heard. *)
+(** A complete trace: an update is accepted, gossiped and received. *)
 Definition q7 : req3 := mkreq (0, 0) 0 [] 7.
 Definition sends : event3 :=
   mkevent 0 C3 (IUpdate q7) [OReply (0, 0) [1]] [CLog [1] [r7]] [1] [1] [].

@@ -1,4 +1,4 @@
-(** What a message of gossip brings, whole or in fragments. *)
+(** The records that a gossip message delivers, whole or in fragments. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced Reachable Converge Theorems.
@@ -13,7 +13,7 @@ Notation st := (@st Op Val).
 Lemma take_ge claimed (l : list urec) v : (forall r, In r l -> WF r) -> vle v (fst (take claimed v l)).
 Proof. intros W. destruct (take claimed v l) as [v' l'] eqn:E. now apply take_grows in E. Qed.
 
-(** Of each origin, the records of a log ascend. *)
+(** In a log, the records of each origin ascend. *)
 Fixpoint ascending (l : list urec) : Prop :=
   match l with
   | [] => True
@@ -91,10 +91,10 @@ Qed.
 
 (** ** Fragments, as [Gossip::fragments] of src/core/protocol/message.rs cuts them, of any sizes *)
 
-(** What a log reaches. *)
+(** The timestamp that a log reaches. *)
 Definition reached (l : list urec) : vec :=
   tab nR (fun o => fold_right (fun r m => if r_org r =? o then Nat.max (r_seq r) m else m) 0 l).
-(** All but the last claim no more than they carry, and tell no table. *)
+(** Each fragment except the last claims only the records that it carries, and has no table. *)
 Fixpoint fragments (sizes : list nat) (g : @gsp Op) : list (@gsp Op) :=
   match sizes with
   | [] => [g]
@@ -111,7 +111,7 @@ Proof.
   destruct Hr as [->|Hr]; [rewrite Nat.eqb_refl; lia|]. specialize (IH Hr). destruct (r_org x =? r_org r); lia.
 Qed.
 
-(** They are what [cut] allows. *)
+(** [cut] allows these fragments. *)
 Lemma fragments_are_cuts sizes : forall g f, In f (fragments sizes g) -> cut g f.
 Proof.
   induction sizes as [|n sizes IH]; simpl; intros g f H.
@@ -123,7 +123,7 @@ Proof.
       Hi].
 Qed.
 
-(** They are heard in order, from when [v] is held; between them, and before and after, anything else. *)
+(** The fragments arrive in order at a replica that holds [v], with any other steps around them. *)
 Inductive heard : vec -> list (@gsp Op) -> vec -> Prop :=
 | heard_last v v1 f v2 : vle v v1 -> vle (fst (take (g_ts f) v1 (g_log f))) v2 -> heard v [f] v2
 | heard_next v v1 f fs v2 : vle v v1 -> heard (fst (take (g_ts f) v1 (g_log f))) fs v2 -> heard v (f :: fs) v2.
@@ -169,8 +169,7 @@ Proof.
     + split; [now rewrite app_assoc|]. eapply vle_trans; [exact Hv1|]. eapply vle_trans; eauto.
 Qed.
 
-(** Gossip made for [j] from what is known of it fills every gap there, now and at any later time, also in
-    fragments. *)
+(** Gossip that is built from the known timestamp of [j] fills every gap at [j], now or later, even in fragments. *)
 Theorem fragments_deliver (s : st) i j asks relays sizes v v' : reach s -> i < nM -> j < nM -> member s j ->
   minds i j -> vle (rts (rms s j)) v ->
   heard v (fragments sizes (make_gossip (rms s i) j (tget (rms s i) j) asks relays)) v' -> vle (rts (rms s
@@ -184,7 +183,7 @@ Proof.
   { intros r Hr. apply B in Hr as [Hr _]. apply (log_exact s HR i r Hi) in Hr as [Hr _].
     now apply (replica_ts_correct s HR) in Hr. }
   assert (W : forall r, In r (g_log g) -> WF r) by (intros r Hr; apply I; now apply Lr).
-  (* What [j] lacks is in the message. *)
+  (* The message contains the records that [j] lacks. *)
   assert (Has : forall o n, o < nR -> get (rts (rms s j)) o < n -> n <= get (rts (rms s i)) o ->
             exists r, In r (g_log g) /\ r_org r = o /\ r_seq r = n).
   { intros o n Ho Hn Hle. destruct (I_cnt _ I o n Ho ltac:(lia)) as (r & Hr & Hro & Hrs).

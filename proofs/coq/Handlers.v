@@ -1,5 +1,5 @@
-(** The handlers of the replica manager, with everything that they decide and send: each follows the
-    function of the same name in src/core/protocol/replica_manager.rs. [Simulation] proves that a handler does
+(** The handlers of the replica, with everything that they decide and send: each follows the
+    function of the same name in src/core/protocol/replica_manager/. [Simulation] proves that a handler does
     nothing but steps of [System]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
@@ -9,7 +9,7 @@ Section Handlers.
 Context {Op Val : Type} {P : Params Op Val}.
 Notation rm := (@rm Op Val).
 
-(** What never changes, until it starts again with a configuration in which another member was replaced. *)
+(** The configuration. It changes only at a restart after a replacement. *)
 Record cfg := mkcfg {
   partners : list nat; batch : nat; pulls : bool; relays : bool;
   pend_max : nat; wait_max : nat;
@@ -21,15 +21,15 @@ Record cfg := mkcfg {
 Record mgr := mkmgr {
   core : rm;
   waiting : list (cid * vec);       (* queries that wait, by ascending identifier, with their [prev] *)
-  owed : list bool;                 (* peers that asked for a receipt *)
+  owed : list bool;                 (* peers that asked for an acknowledgement *)
   unsent : nat }.                   (* updates accepted since the last full batch *)
 
 Inductive refusal := ReadOnly | UnknownPast | Overloaded.
 
-(** What is sent, in order; [OLost] is the event StateLost, and no message. *)
+(** The outputs, in order. [OLost] is the event StateLost, not a message. *)
 Inductive out :=
 | OReply (c : cid) (t : vec)
-| OAnswer (c : cid) (v : Val) (t : vec)      (* the answer is the query's, to the value [v] *)
+| OAnswer (c : cid) (v : Val) (t : vec)      (* the answer is the query evaluated on [v] *)
 | ORefuse (c : cid) (why : refusal)
 | OGossip (g : @gsp Op)
 | OPull (dst : nat) (t : vec)
@@ -40,7 +40,7 @@ Record work := mkwork {
   now : mgr;
   sent : list out;
   jrnl : list (@change Op);         (* changes of the durable replica, in order *)
-  ran : list (@urec Op) }.          (* what was executed, in order *)
+  ran : list (@urec Op) }.          (* the applied records, in order *)
 
 Variable C : cfg.
 
@@ -59,17 +59,17 @@ Definition do_commit (c : change) (w : work) : work :=
 
 Definition is_absent (k : nat) : bool := existsb (Nat.eqb k) (absent C).
 Definition is_new (k : nat) : bool := existsb (Nat.eqb k) (newcomers C).
-(** Whom it asks before it discards anything. *)
+(** The peers that must have a record before it is discarded. *)
 Definition counted (s : rm) : list nat := filter (fun k => negb (is_absent k)) (needed s).
 
-(** ** Whom to tell what *)
+(** ** Choice of gossip *)
 
-(** What gossip to [j] must bring about: that it holds what we hold. One that relays is not content before
-    it knows the same of all. *)
+(** The goal of gossip to [j]: that [j] holds all records of this replica. A relaying replica continues until it knows
+    this of all replicas. *)
 Definition known_through (s : rm) (j : nat) : vec :=
   if relays C then fold_left (fun v k => vmin nR v (tget s k)) (counted s) (tget s j) else tget s j.
-(** A read-only manager, which has no partners, has a reason too while its log is not empty: only its peers
-    can tell it that they hold what is in there, and they may think that they have. *)
+(** A read-only replica has no partners, but gossips while its log is not empty. It needs its peers to confirm these
+    records, and they may assume that they have already done so. *)
 Definition drains (s : rm) (j : nat) : bool :=
   negb (updatable (me s)) && keeps s j && (0 <? length (pend s ++ done s)).
 Definition own_reason (s : rm) (j : nat) : bool :=
@@ -96,7 +96,7 @@ Definition drop_needless_receipts (w : work) : work :=
 
 (** The first entry in which [v] is beyond [u]. *)
 Definition first_beyond (v u : vec) : option nat := find (fun o => get u o <? get v o) (seq 0 nR).
-(** Who is asked for records of this entry: the replica that made them, or the leader of ordered updates. *)
+(** The target of a pull for this entry: the origin of the records, or the leader for ordered updates. *)
 Definition source (o : nat) : nat :=
   match sequencer C with Some (entry, leader) => if o =? entry then leader else o | None => o end.
 Definition pull_for (prev : vec) (w : work) : work :=
@@ -186,7 +186,7 @@ Definition on_gossip (m : mgr) (g : gsp) : work :=
     let w := with_core (learn (core_of w) g) w in
     drop_needless_receipts (answer_waiting (do_collect w)).
 
-(** Gossip is heard of whoever has recorded as many replacements: the number comes with the message. *)
+(** Gossip is accepted only if its sender has recorded the same number of replacements. *)
 Definition hear (m : mgr) (said : nat) (g : gsp) : work := if said =? epoch C then on_gossip m g else start m.
 
 Definition on_pull (m : mgr) (from : nat) (t : vec) : work :=
@@ -197,16 +197,16 @@ Definition on_gossip_timer (m : mgr) (j : nat) : work :=
   let w := start m in
   if has_reason m j then gossip j w else w.
 
-(** The first start, the start after a crash, and the start with another configuration, which says who was
-    replaced. Nothing is known of a newcomer before it has said what it holds. *)
+(** The first start, a restart after a crash, or a restart with a configuration that records a replacement. A new
+    replica is assumed to hold nothing until it reports its timestamp. *)
 Definition begins (s : rm) : rm :=
   with_tbl s (map (fun k => if is_absent k || is_new k then [] else tget (restart s) k) (seq 0 nM)).
 Definition on_start (s : rm) : mgr := mkmgr (begins s) [] (map (fun _ => false) (seq 0 nM)) 0.
 
-(** The newcomer [i] starts with a copy of the durable replica of another one. *)
+(** The new replica [i] starts with a copy of the durable replica of another one. *)
 Definition on_copy (i : nat) (x : rm) : mgr :=
   on_start (mkrm i (rts x) (vts x) (pend x) (done x) (exec x) (val x) (fin x) (gone x) []).
-(** It may ask for one when so many of the others have said that they have recorded the replacement. *)
+(** The new replica may request a copy when this many peers have confirmed the replacement. *)
 Definition may_ask (confirmed others : nat) : bool := confirmed =? others.
 
 (** The durable replica after the changes of a journal. *)

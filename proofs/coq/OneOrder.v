@@ -143,7 +143,7 @@ Proof.
   intros (t & n & l & -> & N & _). rewrite decided_begins, decided_final by assumption. destruct l; [easy|]. simpl. lia.
 Qed.
 
-(** ** What holds in every reachable state *)
+(** ** The invariant *)
 (** A majority joined the view, and the newest proposal that it had accepted is as [R] says. *)
 Definition elected (s : state) (v : view) (R : list urec -> Prop) : Prop := exists l, majority (map fst l) = true /\
   (forall j x, In (j, x) l -> In (j, v, x) (answered s) /\ forall b p, x = Some (b, p) -> earlier (fst b) v = true) /\
@@ -252,7 +252,7 @@ Proof.
   - destruct (Z r' r c q b p) as [|(_ & z & Hz & Ez & Nz)]; auto. apply Y in Ez; auto. subst z. now symmetry in E.
 Qed.
 
-(** ** Every step keeps it *)
+(** ** Every step preserves the invariant *)
 Record grows (s s' : state) (i : nat) : Prop := {
   G_answered : incl (answered s) (answered s');
   G_proposed : incl (proposed s) (proposed s');
@@ -328,7 +328,7 @@ Proof.
   - intros m Hm. destruct (K m Hm) as (r & Hr & X). exists r. split; auto. now apply elect_grows.
 Qed.
 
-(** Only what is new remains to be shown. *)
+(** Only the new parts of the state need a proof. *)
 Lemma inv_grows : Inv s -> seated s' i (seats s' i) -> sound s' i ->
   (forall r, In r (made s') -> In r (made s) \/ r_org r < nR /\ shaped SEQ r /\ (is_ordered r = true -> elect s' r)) ->
   (forall j b, In (j, b) (voted s') -> In (j, b) (voted s) \/ j = i) ->
@@ -519,7 +519,7 @@ Proof.
   - intros c q [E|[]]. injection E as <- <-. splits; auto. intros q' Hq. specialize (N _ _ Hq eq_refl). simpl in N. lia.
 Qed.
 
-(** Replica [i] changes nothing that counts here. *)
+(** Replica [i] changes nothing that the invariant mentions. *)
 Lemma quiet_inv s i m h a : Inv s -> fits SEQ m h -> h = hist s i -> me m = i -> rts m = rts (rms s i) ->
   incl (pend m) (pend (rms s i)) -> (forall c, known (rms s i) c = true -> known m c = true) ->
   joined a = joined (seats s i) -> accepted a = accepted (seats s i) -> a = seats s i \/ role a = Follower ->
@@ -700,7 +700,7 @@ Proof.
   apply (I_made _ I); auto. apply (I_sound _ I i). auto.
 Qed.
 
-(** An ordered update of a client has one position and one outcome, and runs once. *)
+(** An ordered update of a client has one position and one outcome, and is applied once. *)
 Theorem one_outcome i j r r' : In r (forced SEQ s i) -> In r' (forced SEQ s j) -> r_cid r = r_cid r' -> r = r'.
 Proof.
   intros H H' E. apply (elect_one s); auto; [now apply reachable_inv|now apply (forced_elect i)|now apply
@@ -726,7 +726,7 @@ Proof.
   destruct (IH m (S n)) as (k & [->| ->]); auto; exists k; auto.
 Qed.
 
-(** The ordered updates that one replica has executed are the beginning of those that another one has. *)
+(** Of the sequences of ordered updates that two replicas have applied, one is a prefix of the other. *)
 Theorem same_sequence i j : exists l, forced SEQ s i = forced SEQ s j ++ l \/ forced SEQ s j = forced SEQ s i ++ l.
 Proof.
   pose proof (reachable_inv s R) as I.

@@ -18,7 +18,7 @@ Notation orderer := (@orderer op (list op)).
 Notation note := (@note op).
 Definition new (i : nat) : orderer := mkorderer (mkmgr (rm0 i) [] [] 0) (mkseat (0, 0) None Follower) [] None.
 
-(** The replicas, and the messages of the vote that are under way: from whom, to whom, what. *)
+(** The replicas, and the voting messages in flight: sender, receiver and content. *)
 Record net := mknet { at_ : nat -> orderer; under_way : list (nat * nat * note) }.
 Definition quiet : net := mknet new [].
 Definition done_by (i : nat) (w : @owork op (list op)) (n : net) : net :=
@@ -29,7 +29,7 @@ Definition done_by (i : nat) (w : @owork op (list op)) (n : net) : net :=
 Definition orders (C : cfg) (i c : nat) (o : op) (n : net) : net :=
   done_by i (on_forced 3 as_asked 10 C (at_ n i) (mkreq (c, 1) 0 [] o)) n.
 
-(** The first message between these replicas arrives. [seen] is what the receiver sees of it. *)
+(** The first message between these replicas arrives. [seen] gives the receiver's view of it. *)
 Section Talk.
 Variable seen : note -> note.
 Fixpoint talk (n : nat) (who : list nat) (w : net) : net := match n with
@@ -44,7 +44,7 @@ Fixpoint talk (n : nat) (who : list nat) (w : net) : net := match n with
       end
   end.
 End Talk.
-(** What is under way is lost. *)
+(** All messages in flight are lost. *)
 Definition lost (n : net) : net := mknet (at_ n) [].
 Definition values (n : net) : list (list op) := map (fun i => val (core (causal (at_ n i)))) [0; 1; 2].
 Definition plain (x : note) : note := x.
@@ -81,7 +81,7 @@ Definition then_1_leads (seen : note -> note) : net :=
   talk seen 30 [0; 1] (done_by 1 (on_order_timer 3 as_asked 10 config (at_ n 1)) (lost n)).
 Example takes_the_highest : values (then_1_leads plain) = [[8; 9]; [8; 9]; [8]].
 Proof. reflexivity. Qed.
-(** It does not see the newer one of the two that the majority has accepted. *)
+(** The leader misses the newer of the two proposals that the majority has accepted. *)
 Example takes_the_lowest : values (then_1_leads accepted_unseen) = [[8; 9]; [7; 9]; [8]].
 Proof. reflexivity. Qed.
 
@@ -92,7 +92,7 @@ Example one_is_enough : values (orders (alone 1) 1 8 8 (orders (alone 0) 0 7 7 q
 Proof. reflexivity. Qed.
 (** ** Such runs exist *)
 Notation cluster := (@Ordered.cluster op (list op)).
-(** Replica [i] gets an update of a client, or hears what was said as the [n]th last. *)
+(** Replica [i] receives an update of a client, or the [n]th most recent message. *)
 Inductive event := Asked (i : nat) (o : op) | Heard (i n : nat).
 Definition happen (G : cluster) (i : nat) x : cluster :=
   if i =? 3 then G else Ordered.after 3 as_asked 10 (fun _ => config) G i x.

@@ -1,5 +1,4 @@
-(** The handlers of [Ordering] do nothing but steps of [Sequencer].
-  So in every run of the handlers, all replicas execute the
+(** The handlers of [Ordering] take only steps of [Sequencer]. So in every run of the handlers, all replicas apply the
     same ordered updates in the same order. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
@@ -30,7 +29,7 @@ Proof.
 Qed.
 
 (** ** The causal part *)
-(** What changes neither the durable replica nor what was executed. *)
+(** Work that changes neither the durable replica nor the history. *)
 Definition still (w w' : work) : Prop := core_of w' = core_of w /\ ran w' = ran w.
 Lemma still_refl w : still w w.
 Proof. split; auto. Qed.
@@ -56,7 +55,7 @@ Proof.
   specialize (G (waiting (now w)) w []). destruct (fold_left _ _ _) as [w' k]. simpl in G. split; apply G.
 Qed.
 
-(** ** What was said in a state *)
+(** ** The messages sent in a state *)
 Definition said (s : state) (i : nat) (x : @note Op) : Prop := match x with
   | Forward _ | NewView _ => True
   | Joined v y => In (i, v, y) (answered s)
@@ -153,7 +152,7 @@ Proof. intros Z. apply reachable_inv; auto. eapply steps_reach; [apply Z|exact R
 Lemma sim_me w s : Sim w s -> me (rm_of w) = i.
 Proof. intros Z. rewrite <- (Z_rm _ _ _ _ Z). apply (I_sound _ _ _ (sim_inv w s Z) i). Qed.
 
-(** The state stays, and so does what counts of the work. *)
+(** The state and the relevant part of the work are unchanged. *)
 Lemma sim_same w w' s : Sim w s -> still (base w) (base w') -> seat_ w' = seat_ w ->
   (forall k x, In (k, x) (notes w') -> In (k, x) (notes w) \/ said s i x) ->
   (forall p, offered_ w' = Some p -> offered_ w = Some p \/ In p (proposed s)) ->
@@ -366,7 +365,7 @@ Proof.
 Qed.
 End Next.
 
-(** Forwarded requests are no promise. *)
+(** Forwarding a request promises nothing. *)
 Lemma follow_spec k (w : owork) : base (follow k w) = base w /\ offered_ (follow k w) = None /\
   seat_ (follow k w) = mkseat (joined (seat_ w)) (accepted (seat_ w)) Follower /\
   (ascending (wanted_ w) -> ascending (wanted_ (follow k w))) /\
@@ -629,14 +628,13 @@ Variable SEQ : nat.
 Hypothesis place : SEQ < nR.
 Variable decide : Val -> list Op -> Op -> Op.
 Variable batch_max : nat.
-(** The configuration of each replica. They agree on who votes. *)
+(** The configuration of each replica. All have the same voters. *)
 Variable config : nat -> cfg.
 Variable voters : list nat.
 Hypothesis same_voters : forall i, Ordering.voters (config i) = voters.
 
-(** What a replica is given. [Says] is a message of the vote, [Orders] an ordered update of a client,
-  and [Updates] a causal
-    one. [Clock] is the timer of the vote. *)
+(** The inputs of a replica. [Says] is a voting message, [Orders] an ordered update of a client, and [Updates] a
+    causal one. [Clock] is the timer of the vote. *)
 Inductive input :=
 | Orders (q : req) | Says (from : nat) (x : @note Op) | Clock | Updates (q : req) | Queries (c : cid) (prev : vec)
 | Hears (n : nat) (g : @gsp Op) | Pulls (from : nat) (t : vec) | Ticks (to : nat) | Restarts.
@@ -653,14 +651,13 @@ Definition handle (C : cfg) (m : orderer) (x : input) : owork := match x with
   | Restarts => begin (on_order_start C (core (causal m)) (own m))
   end.
 
-(** The replicas; what each has executed, in order; and what was said in the vote, by whom. *)
+(** The replicas, their histories, and the voting messages with their senders. *)
 Record cluster := mkcluster { at_ : nat -> orderer; history : nat -> list urec; told : list (nat * @note Op) }.
 Definition empty : cluster :=
   mkcluster (fun i => mkorderer (mkmgr (rm0 i) [] [] 0) (mkseat (0, 0) None Follower) [] None) (fun _ => []) [].
 
-(** Messages arrive at any time, any number of times, or never.
-  Gossip may bring any records that any replica ever had in its
-    log, and may claim anything. Clients may send anything. *)
+(** Messages arrive at any time, any number of times, or never. Gossip may bring any records that any replica ever had
+    in its log, and may claim anything. Clients may send anything. *)
 Definition arrives (G : cluster) (x : input) : Prop := match x with
   | Says j x => In (j, x) (told G)
   | Hears _ g => forall r, In r (g_log g) -> exists k, In r (history G k) \/ In r (pend (core (causal (at_ G k))))
@@ -737,9 +734,8 @@ Proof.
            apply (said_same (config j)); [now rewrite !same_voters|now apply K].
 Qed.
 
-(** In every run of the handlers, the ordered updates that one replica has executed are the beginning of those that
-  another
-    one has executed. *)
+(** In every run of the handlers, of the sequences of ordered updates that two replicas have applied, one is a prefix
+    of the other. *)
 Theorem handlers_keep_order G i j : possible G ->
   exists l, ordered_at G i = ordered_at G j ++ l \/ ordered_at G j = ordered_at G i ++ l.
 Proof.

@@ -1,5 +1,5 @@
 (** The handlers of ordered updates: each follows the function of the same name in
-    src/core/protocol/replica_manager/sequencer.rs. [Ordered] proves that they do nothing but steps of [Sequencer]. *)
+    src/core/protocol/replica_manager/sequencer.rs. [Ordered] proves that they take only steps of [Sequencer]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Sequencer.
@@ -13,7 +13,7 @@ Notation proposal := (@proposal Op).
 
 (** The entry of ordered updates in timestamps: a place that no replica has. *)
 Variable SEQ : nat.
-(** What the service decides, by its value and the operations that are decided already in the same proposal. *)
+(** The decision of the service, from its value and the earlier operations of the same proposal. *)
 Variable decide : Val -> list Op -> Op -> Op.
 (** How many updates fit in a proposal. *)
 Variable batch_max : nat.
@@ -90,7 +90,7 @@ Definition follow (leader : nat) (w : owork) : owork :=
   fold_left (fun w x => say [leader] (Forward (fst (snd x))) w) mine
     (with_wanted mine (with_offered None (with_role Follower w))).
 
-(** ** What may follow at once: [next] is what happens after a proposal is chosen. *)
+(** ** Follow-up steps: [next] runs after a proposal is chosen. *)
 Section Next.
 Variable next : owork -> owork.
 

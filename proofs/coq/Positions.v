@@ -126,7 +126,7 @@ Proof.
   - intros c Hc. now apply K, exec1_known.
 Qed.
 
-(** What may enter the log: the ordered records at the next positions, without a gap. *)
+(** Ordered records may enter the log only at the next positions, without a gap. *)
 Definition next (s : rm) (v : vec) (l : list urec) : Prop :=
   turns l = seq (S (held s)) (get v SEQ - held s) /\ held s <= get v SEQ /\ forall r, In r l -> shaped r.
 

@@ -1,4 +1,4 @@
-(** The steps of front ends and managers keep the invariant. *)
+(** The steps of clients and replicas keep the invariant. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant.
@@ -40,7 +40,7 @@ Proof.
   destruct (Nat.eq_dec c (r_org r)) as [->|Hn]; [exact Ht|]. rewrite W2 by assumption. now apply (B r Hr).
 Qed.
 
-(** What is known of an identifier, a new record of it may break nothing. *)
+(** While a writable member still accepts an identifier, no replica that applied it has forgotten it. *)
 Lemma not_dead (s : st) i j c : Inv s -> i < nR -> member s i -> j < nM -> finished (rms s i) c = false ->
   In c (map r_cid (hist s j)) -> In c (keys (rms s j)).
 Proof.

@@ -1,4 +1,4 @@
-(** Every step keeps the invariant, so it holds in every state that can be reached. *)
+(** Every step keeps the invariant, so it holds in every reachable state. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced.
@@ -70,7 +70,7 @@ Qed.
 
 Theorem reach_inv (s : st) : reach s -> Inv s.
 Proof. induction 1; [now apply inv_begin|eapply inv_step; eauto]. Qed.
-(** No record is twice in what an answer reflects. *)
+(** The history of an answer contains no record twice. *)
 Lemma answers_once (s : st) : reach s -> forall c v t d h, In (MQrep c v t d h) (net s) -> NoDup h.
 Proof.
   induction 1 as [h0 _|s s' R IH S]; [easy|]. intros c v t d h Hm. pose proof (reach_inv s R) as I.
@@ -85,7 +85,7 @@ Proof.
     induction (hist s i) as [|x l IHl]; intros p N; [constructor|]. inversion N; subst.
     constructor; [intros Hx; apply H1, in_or_app; now left|eapply IHl; eauto].
 Qed.
-(** The timestamp of a reply is made of timestamps of records, whatever front ends claim. *)
+(** The timestamp of a reply is made of timestamps of records, even with dishonest clients. *)
 Lemma replies_made (s : st) : reach s -> forall c t d, In (MRep c t d) (net s) -> Gen (acc s) t.
 Proof.
   induction 1 as [h0 _|s s' R IH S]; [easy|]. intros c t d Hm. pose proof (reach_inv s R) as I.

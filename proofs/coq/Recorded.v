@@ -1,6 +1,5 @@
-(** While a replacement is being recorded: the handlers of each manager, of one that has recorded it and of one that
-    has not, do nothing but what [Replacement] allows; and to record it is to start with a configuration that says
-    who was replaced. *)
+(** During a replacement, the handlers take only steps that [Replacement] allows, whether or not their replica has
+    recorded it. A replica records it by restarting with a configuration that names the replaced members. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -14,8 +13,8 @@ Notation gsp := (@gsp Op).
 Notation stage := (@stage Op Val).
 Variables (lost new : nat -> bool).
 
-(** A configuration of [i] in this stage. Everyone who counts is asked; one of who has recorded it says of whom
-    nothing is known at the start. Tables are not relayed. *)
+(** A configuration of [i] in this stage. Records are kept for all relevant peers. After [i] has recorded the
+    replacement, it names the peers about which nothing is known at the start. Tables are not relayed. *)
 Record configured (S : stage) (i : nat) (C : cfg) : Prop := {
   Y_partners : forall j, In j (partners C) -> j < nM;
   Y_relays : relays C = false;
@@ -38,10 +37,10 @@ Let L0 := said S0.
 Let B := had S0.
 Let s0 := sys S0.
 
-(** From [s] they go on to [s'], and nobody records anything meanwhile. *)
+(** Steps from [s] to [s'] in which no replica records the replacement. *)
 Definition reachable_from (s s' : st) : Prop :=
   exists L, goes_on lost new (mkstage s F L0 B) (mkstage s' F L B) /\ incl L0 L /\ heir s' = heir s.
-(** What is heard by who has recorded it was said by such. *)
+(** A replica that has recorded the replacement accepts gossip only from senders that had recorded it. *)
 Definition heard (g : gsp) : Prop := F i = true -> In g L0.
 
 Lemma reachable_from_start : reachable_from s0 s0.
@@ -83,7 +82,7 @@ Hypothesis Ha : asked s0 m.
 Notation does w := (exists s, Sim reachable_from i s0 w s).
 Ltac by_acts H := intros; eapply H; eauto using reachable_from_start, acts_go, reachable_from_reach, (Y_partners _ _ _ Y).
 
-(** Every handler call: what [Replacement] allows. *)
+(** [Replacement] allows every handler call. *)
 Theorem handlers_go :
   (forall q, In (MReq q) (net s0) -> does (on_update C m q)) /\
   (forall c prev d, In (MQry c prev d) (net s0) -> does (on_query_message C m c prev)) /\
@@ -109,7 +108,7 @@ Proof.
 Qed.
 End One.
 
-(** To record it: to start with a configuration that says who was replaced, and by whom. *)
+(** Recording the replacement is a restart with a configuration that names the old and the new members. *)
 Theorem start_records (s : st) F L B i C :
   stays lost s i -> F i = false -> (forall k, new k || lost k = true -> is_absent C k || is_new C k = true) ->
   goes lost new (mkstage s F L B)
@@ -123,7 +122,7 @@ Proof.
   destruct (is_absent C k || is_new C k); [apply vle_nil|apply vle_refl].
 Qed.
 
-(** The newcomer starts with what [replaced] gives it, or knows less. *)
+(** The new replica starts with the state that [replaced] gives it, or with less knowledge of its peers. *)
 Theorem copy_starts C i (x : @rm Op Val) :
   core (on_copy C i x) = begins C (fresh_copy i x) /\
   forall k, k < nM -> vle nR (tget (core (on_copy C i x)) k) (tget (restart (fresh_copy i x)) k).

@@ -65,7 +65,7 @@ Qed.
 Lemma rms_cases i : src i = i /\ rms s' i = rms s i \/ src i <> i /\ rms s' i = fresh_copy i (rms s (src i)).
 Proof. simpl. destruct (Nat.eqb_spec (src i) i); auto. Qed.
 
-(** All but the number and the table is the other one's. *)
+(** All fields except the number and the table come from the other replica. *)
 Lemma rms_same i : rts (rms s' i) = rts (rms s (src i)) /\ gone (rms s' i) = gone (rms s (src i)) /\
   fin (rms s' i) = fin (rms s (src i)) /\ keys (rms s' i) = keys (rms s (src i)) /\
   val (rms s' i) = val (rms s (src i)) /\ pend (rms s' i) = pend (rms s (src i)).
@@ -213,7 +213,7 @@ Proof.
 Qed.
 End Replaced.
 
-(** A manager that takes the state of a member that is ahead. *)
+(** A replica that takes the state of a member that is ahead. *)
 Theorem inv_copy (s : st) i j : Inv s -> i < nM -> j < nR -> member s j -> vle (rts (rms s i)) (rts (rms s
   j)) ->
   Inv (mkst (upd (rms s) i (fresh_copy i (rms s j))) (upd (hist s) i (hist s j)) (acc s) (net s) (fes s)

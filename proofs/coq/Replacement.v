@@ -1,8 +1,9 @@
-(** How a replacement comes about: each member that stays records it in its own time, starts again, and goes by
-    other rules from then on. Meanwhile all act on, those who are to be replaced too. When the last one has
-    recorded it, [replaced] is the state of the system: no member that stays is in another state than here.
+(** The process of a replacement. Each survivor records it at its own time, restarts, and then follows different
+    rules. Meanwhile, all replicas continue, including those being replaced. When the last survivor has recorded it,
+    the system is in the state [replaced], in which each survivor has the same state as here.
 
-    The rules are those of src/core/protocol/rules.rs: [hears], [counts], [knows_at_start], and [may_copy]. *)
+    The rules are those of src/core/protocol/rules.rs: [accepts_epoch], [blocks_discard], [knows_at_start] and
+    [may_copy]. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced Reachable Theorems Fragments Progress.
@@ -14,29 +15,30 @@ Notation urec := (@urec Op).
 Notation rm := (@rm Op Val).
 Notation gsp := (@gsp Op).
 Notation st := (@st Op Val).
-Variables (lost new : nat -> bool).   (* who is to be replaced, and the places of those who come *)
+Variables (lost new : nat -> bool).   (* the replaced members, and the places of the new ones *)
 
-(** The system; who has recorded the replacement; what these have said since; and, as a ghost, what they held
-    when they recorded it. *)
+(** The system, the replicas that have recorded the replacement, their messages since then, and, as ghost state, the
+    records that they held at that time. *)
 Record stage := mkstage { sys : st; rec : nat -> bool; said : list gsp; had : nat -> vec }.
 
 Definition stays (s : st) (i : nat) : Prop := i < nM /\ member s i /\ lost i = false.
-(** Whoever has recorded it hears only what was said by such. (Who has not hears all, which is more than he does.) *)
+(** A replica that has recorded the replacement accepts only messages from senders that had recorded it. The others
+    accept all messages here, which is more than the code allows. *)
 Definition hears (F : nat -> bool) (L : list gsp) (i : nat) (g : gsp) : Prop := F i = true -> In g L.
-(** Whose need keeps records in the log of [i]: its members'. *)
+(** [i] keeps log records for the members of its own configuration. *)
 Definition counts (s : st) (F : nat -> bool) (i k : nat) : Prop :=
   if F i then (member s k /\ lost k = false) \/ new k = true else member s k.
-(** Of the newcomers, nothing is known at the start, nor of the lost. *)
+(** At the start, nothing is known about the new and the lost replicas. *)
 Definition starts (F : bool) (x : rm) : rm :=
   with_tbl x (map (fun k => if F && (new k || lost k) then [] else tget (restart x) k) (seq 0 nM)).
-(** It starts so, or knowing less. *)
+(** A replica starts with this knowledge or less. *)
 Definition starts_with (F : bool) (x : rm) (t : list vec) : Prop :=
   forall k, k < nM -> vle (nth k t []) (tget (starts F x) k).
 (** No copy is taken before all have recorded it. *)
 Definition may_copy (S : stage) : Prop := forall i, stays (sys S) i -> rec S i = true.
 
 Inductive goes : stage -> stage -> Prop :=
-| G_client s F L B s' :       (* front ends act, or are answered *)
+| G_client s F L B s' :       (* clients act, or are answered *)
     step s s' -> rms s' = rms s -> acc s' = acc s -> heir s' = heir s ->
     (forall g, In (MGsp g) (net s) <-> In (MGsp g) (net s')) -> goes (mkstage s F L B) (mkstage s' F L B)
 | G_accept s F L B i q a l :
@@ -76,7 +78,7 @@ Inductive goes_on (S0 : stage) : stage -> Prop :=
 (** From [s0], when nobody has recorded it yet. *)
 Definition leads_to (s0 : st) (S : stage) : Prop := goes_on (mkstage s0 (fun _ => false) [] (fun _ => [])) S.
 
-(** ** What holds meanwhile *)
+(** ** The invariant during a replacement *)
 Record GI (S : stage) : Prop := {
   G_reach : reach (sys S);
   G_stay : forall i, rec S i = true -> stays (sys S) i;
@@ -93,7 +95,7 @@ Record GI (S : stage) : Prop := {
     vle (tget (rms (sys S) i) u) (gone (rms (sys S) i)) \/
     (rec S u = true /\ get (had S u) k <= get (rts (rms (sys S) i)) k) }.
 
-(** Newcomers have places that were never used, and take updates; so does everyone who stays. *)
+(** New replicas have unused places. They and all survivors are writable. *)
 Record fits (s : st) : Prop := {
   T_new : forall k, new k = true -> k < nR /\ ~ member s k;
   T_none : forall r, In r (acc s) -> new (r_org r) = false;
@@ -114,7 +116,7 @@ Proof.
   intros -> N. now rewrite N in C.
 Qed.
 
-(** Of [goes], nothing but steps of the system. *)
+(** [goes] takes only steps of the system. *)
 Lemma goes_steps S S' : goes S S' -> GI S -> fits (sys S) -> step (sys S) (sys S').
 Proof.
   intros H G T. pose proof (reach_inv _ (G_reach _ G)) as I. destruct H; simpl in *; auto.
@@ -146,7 +148,7 @@ Proof.
   - destruct (IH _ _ _ H c Hc) as [X|(x & Hx & Ho & X)]; [auto|right; exists x; auto].
 Qed.
 
-(** What all steps but [G_record] do to those who have recorded it. *)
+(** The effect of all steps except [G_record] on replicas that have recorded the replacement. *)
 Lemma frame s s' F L L' B : GI (mkstage s F L B) -> step s s' -> heir s' = heir s -> (forall g, In (MGsp g)
   (net s) -> In (MGsp g) (net s')) ->
   (forall i k, F i = true -> k < nR -> ~ stays s k -> get (rts (rms s i)) k <= get (rts (rms s' i)) k /\
@@ -304,7 +306,7 @@ Proof.
     destruct (new i) eqn:N; auto. now apply (T_new _ T) in N as (_ & N).
 Qed.
 
-(** ** When all have recorded it *)
+(** ** After all survivors have recorded the replacement *)
 
 (** The greatest of those below [n], and [d], that satisfy [p]. *)
 Fixpoint best (f : nat -> nat) (p : nat -> bool) (n d : nat) : nat :=
@@ -330,7 +332,7 @@ Proof.
   unfold stayb, stays, member. rewrite !andb_true_iff, Nat.ltb_lt, Nat.eqb_eq, negb_true_iff. tauto.
 Qed.
 
-(** Whose state each place goes on with; [from] is whom a newcomer copies. *)
+(** The source of the state of each place. A new replica copies [from]. *)
 Definition heirs (S : stage) (from : nat -> nat) (d i : nat) : nat :=
   if stayb (sys S) i then i else if new i then from i else best (fun u => get (had S u) i) (stayb (sys S)) nM d.
 
@@ -383,7 +385,7 @@ Proof.
     destruct (Nat.eq_dec (top s k) 0); [lia|].
     destruct (I_cnt _ I k (top s k) Hr ltac:(lia) (le_n _)) as (r & Ha & Ho & _).
     pose proof (T_none _ T r Ha). congruence. }
-  (* The heir of one who does not stay held most when it recorded it, and still does. *)
+  (* The heir of a lost replica held most of its records when it recorded the replacement, and still does. *)
   assert (Most : forall i k, stays s i -> k < nR -> ~ stays s k -> new k = false ->
             get (rts (rms s i)) k <= get (had S (src k)) k /\ get (had S (src k)) k <= get (rts (rms s (src
               k))) k).

@@ -1,6 +1,6 @@
-(** How the cluster comes to rest. What handlers leave undone: nothing. No query that can be answered waits on,
-    nothing that may be discarded stays, and who knows that all have everything says nothing. And in the end, if
-    updates stop and gossip is fair, everyone knows it. *)
+(** How the cluster becomes idle. After a handler, no answerable query is blocked and no discardable record is kept. A
+    replica that knows that all peers have its records sends nothing. If updates stop and gossip is fair, every
+    replica eventually knows this. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -20,7 +20,7 @@ Variable C : cfg.
 
 (** No query waits that can be answered. *)
 Definition patient (m : mgr) : Prop := forall c prev, In (c, prev) (waiting m) -> on_query (core m) prev = None.
-(** Nothing may be discarded that is not. *)
+(** All discardable records are discarded. *)
 Definition thrifty (m : mgr) : Prop := collects (counted C (core m)) (core m) = None.
 Definition rests (m : mgr) : Prop := patient m /\ thrifty m.
 
@@ -90,7 +90,7 @@ Proof.
   apply (G (partners C) (with_ctl (waiting (now w)) (owed (now w)) 0 w)).
 Qed.
 
-(** What comes last in the handlers of updates and gossip. *)
+(** The last part of the handlers for updates and gossip. *)
 Lemma end_ok m (w w' : work) : answers m w -> core_of w' = core_of (answer_waiting (do_collect C w)) ->
   waiting (now w') = waiting (now (answer_waiting (do_collect C w))) ->
   incl (sent (answer_waiting (do_collect C w))) (sent w') -> rests (now w') /\ answers m w'.
@@ -191,10 +191,10 @@ Qed.
 
 (** ** Silence *)
 
-(** It knows that everyone for whom it keeps records has all that it has. *)
+(** The replica knows that each peer for which it keeps records has all of its records. *)
 Definition knows_all (m : mgr) : Prop :=
   forall j, In j (needed (core m)) -> vle (rts (core m)) (tget (core m) j).
-(** Partners are such. (A read-only manager has none.) *)
+(** A replica keeps records for all its partners. A read-only replica has no partners. *)
 Definition partners_kept (m : mgr) : Prop := forall j, In j (partners C) -> keeps (core m) j = true.
 Definition owes_nothing (m : mgr) : Prop := forall j, is_owed m j = false.
 
@@ -230,7 +230,7 @@ Proof.
   rewrite all_known; auto. now apply is_needed.
 Qed.
 
-(** Its timer then makes it send nothing of its own accord. *)
+(** The timer of such a replica initiates no gossip. *)
 Theorem silent_timer m j : knows_all m -> partners_kept m -> j < nM -> j <> me (core m) -> is_owed m j = false ->
   on_gossip_timer C m j = start m.
 Proof.
@@ -240,7 +240,7 @@ Qed.
 Lemma owed_set j b l k : k < nM -> nth k (set_owed j b l) false = if k =? j then b else nth k l false.
 Proof. intros Hk. unfold set_owed. now rewrite nth_map_seq. Qed.
 
-(** It owes one receipt to each message that asks for it, and a receipt asks for none. *)
+(** A replica sends one acknowledgement for each message that requests it. An acknowledgement requests none. *)
 Theorem one_receipt m j : knows_all m -> j < nM -> In j (needed (core m)) -> is_owed m j = true ->
   let w := on_gossip_timer C m j in
   exists g, sent w = [OGossip g] /\ g_asks g = false /\ core (now w) = core m /\
@@ -263,7 +263,7 @@ Proof.
   - symmetry. apply Nat.eqb_neq. specialize (H r (or_introl eq_refl)). lia.
 Qed.
 
-(** Nor do messages that bring nothing new make it send anything at once. *)
+(** A message without new records causes no immediate message either. *)
 Theorem silent_gossip m g : knows_all m -> partners_kept m -> rests m -> owes_nothing m -> vle (g_ts g) (rts (core m)) ->
   (forall r, In r (g_log g) -> r_seq r <= get (rts (core m)) (r_org r)) -> me (core m) < nM ->
   let w := on_gossip C m g in
@@ -319,9 +319,9 @@ Proof.
     + exfalso. pose proof (Ow j) as X. unfold is_owed in X. congruence.
 Qed.
 
-(** ** What is left *)
+(** ** The remaining log *)
 
-(** Of who knows that all have everything, the log holds only what waits, and what is behind that. *)
+(** If a replica knows that all peers have its records, its log holds only blocked records and their successors. *)
 Theorem log_is_least (s : st) i m : reach s -> i < nM -> rms s i = core m -> thrifty m -> knows_all m ->
   (forall r, In r (done (core m)) -> get (prefix (core m)) (r_org r) < r_seq r) /\
   (pend (core m) = [] -> done (core m) = []).

@@ -34,16 +34,15 @@ Definition held (s : rm) : nat := get (rts s) SEQ.
 
 Inductive phase :=
 | Follower
-| Candidate (answers : list (nat * option proposal))                       (* who joined,
-  and what it had accepted last *)
+| Candidate (answers : list (nat * option proposal))                       (* the joined replicas, with their last votes *)
 | Leader (count : nat) (open : option proposal) (accepted_by : list nat).  (* [open] is not chosen yet *)
-(** What a replica has promised, which survives a crash, and what it does in its view, which does not. *)
+(** The promises of a replica, which survive a crash, and its role in its view, which does not. *)
 Record seat := mkseat { joined : view; accepted : option proposal; role : phase }.
 
 Definition majority (l : list nat) : bool :=
   length voters <? 2 * length (filter (fun k => existsb (Nat.eqb k) l) voters).
 
-(** The accepted proposal with the highest ballot, and who said so. *)
+(** The accepted proposal with the highest ballot, and the replica that reported it. *)
 Fixpoint newest (l : list (nat * option proposal)) : option (nat * proposal) := match l with
   | [] => None
   | (j, x) :: l => match x, newest l with
@@ -53,7 +52,7 @@ Fixpoint newest (l : list (nat * option proposal)) : option (nat * proposal) := 
     end
   end.
 
-(** What a new leader must complete: a proposal that its own log does not contain. *)
+(** A new leader must complete a proposal that its own log does not contain. *)
 Definition unfinished (s : rm) (l : list (nat * option proposal)) : option (nat * list urec) := match newest l with
   | Some (j, (_, p)) => if held s <? final p then Some (j, p) else None
   | None => None
@@ -63,8 +62,8 @@ Definition may_accept (s : rm) (a : seat) (b : ballot) (p : list urec) : bool :=
   negb (earlier (fst b) (joined a)) && vleb nR (depends p) (rts s) &&
   match accepted a with Some (c, _) => lower c b | None => true end.
 
-(** The next records, for requests with their decided operations.
-  They depend on all that the leader's value reflects. *)
+(** The next records, for requests with their decided operations. They depend on all updates that the leader has
+    applied. *)
 Fixpoint decided (t : vec) (n : nat) (l : list (@req Op)) : list urec := match l with
   | [] => []
   | q :: l => mkrec SEQ (vset nR t SEQ (S n)) (q_cid q) (q_ack q) (vset nR t SEQ n) (q_op q) :: decided t (S n) l
@@ -75,8 +74,8 @@ Definition choose (s : rm) (l : list urec) : @change Op :=
   CLog (vset nR (rts s) SEQ (Nat.max (held s) (final l))) (filter (fun r => held s <? r_seq r) l).
 
 (** ** The system *)
-(** Replicas with their seats; for the statements, what each has executed, and every record that was ever in a log. What
-    was said in the vote is kept: it may arrive at any time, any number of times, or never. *)
+(** The replicas with their seats, and, for the statements, their histories and every record that was ever in a log.
+    Voting messages are kept, so they can arrive at any time, any number of times, or never. *)
 Record state := mkstate {
   rms : nat -> rm;
   hist : nat -> list urec;
@@ -89,7 +88,7 @@ Definition initial : state := mkstate rm0 (fun _ => []) [] (fun _ => mkseat (0, 
 
 Definition at_i {A} (i : nat) (x : A) (f : nat -> A) : nat -> A := fun k => if k =? i then x else f k.
 
-(** Replica [i] changes its log and executes what it can. *)
+(** Replica [i] changes its log and applies all stable records. *)
 Definition changes (s : state) (i : nat) (c : @change Op) (a : seat) (b : list ballot) : state :=
   let (m, ran) := commit (rms s i) c in
   mkstate (at_i i m (rms s)) (at_i i (hist s i ++ ran) (hist s)) (match c with CLog _ l => l ++ made s | _ => made s

@@ -1,11 +1,11 @@
-(** Services that keep the law, as src/core/services has them: the map of registers, the observed-remove set, the counter.
-    So what is proved of lawful services is proved of these: replica managers with equal value timestamps hold equal
-    sets, registers and sums, in every state that can be reached, whatever front ends claim. *)
+(** Three lawful services of src/core/services: the map of registers, the observed-remove set and the counter. So in
+    every reachable state, replicas with equal value timestamps hold equal registers, sets and sums, even with
+    dishonest clients. *)
 From Coq Require Import List Arith Lia Bool Sorted Permutation ZArith.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Claim ClaimHolds.
 
-(** ** Order, for lists that are kept sorted: what is equal as a set is then equal *)
+(** ** An order for sorted lists, so that lists with the same elements are equal *)
 
 Record order {B} (cmp : B -> B -> comparison) : Prop := {
   O_eq : forall a b, cmp a b = Eq <-> a = b;
@@ -162,7 +162,7 @@ Definition stamp_again (c : cid) (o : op) (prev t : vec) (v : value) : value :=
   | Delete _ => v
   end.
 
-(** For [R] replica managers that take updates, and [E] that are read-only. *)
+(** For [R] writable and [E] read-only replicas. *)
 Definition registers (R E : nat) : Params op value :=
   {| nR := R; nX := E; apply := put_or_delete R; also := stamp_again; v0 := [] |}.
 
@@ -186,8 +186,8 @@ Definition of_key (o : op) (k : list nat) : Prop := match o with Put k' _ | Dele
 Definition superseded (h : list urec) (k : list nat) (c : cid) : Prop :=
   exists d u, In d h /\ In u h /\ r_cid d = c /\ of_key (r_op u) k /\ vle R (r_ts d) (r_prev u).
 
-(** What a history makes of the value, but for the order of its records: all that was put, and not
-    superseded by who had seen it. *)
+(** The result of a history, regardless of its order: all written values, except those that a later update had seen
+    and superseded. *)
 Definition holds (h : list urec) (b : sibling X) : Prop :=
   (exists r, In r h /\ r_cid r = b_id b /\ r_op r = Put (b_key b) (b_val b)) /\
   (ascending (fun t => t) lex (b_stamps b) /\
@@ -205,7 +205,7 @@ Proof.
   destruct (wf r Hr) as (Ho & _ & Hs). specialize (L (r_org r) Ho). unfold r_seq in Hs. lia.
 Qed.
 
-(** The last record of a history is in the past of none of it. *)
+(** No record of a history depends on its last record. *)
 Lemma last_unseen h r u : NoDup (h ++ [r]) -> incl (h ++ [r]) acc -> ordered acc (h ++ [r]) -> In u (h ++ [r]) ->
   ~ vle R (r_ts r) (r_prev u).
 Proof.
@@ -245,7 +245,7 @@ Proof.
   assert (Last : forall u, In u (h ++ [r]) -> ~ vle R (r_ts r) (r_prev u)) by (intros u; now apply last_unseen).
   assert (Own : ~ vle R (r_ts r) (r_prev r)) by (apply Last, in_or_app; right; now left).
   unfold value_of in *. rewrite replay_snoc, app_nil_r. destruct (memc (r_cid r) (map r_cid h)) eqn:M.
-  - (* A further record of an update that ran before. *)
+  - (* A further record of an update that was applied before. *)
     apply memc_spec, in_map_iff in M as (r0 & E0 & H0).
     destruct (sub r0 r (Ih _ H0) Hr E0) as [Eo Ep].
     assert (Rep : forall k c, superseded (h ++ [r]) k c <-> superseded h k c).
@@ -377,7 +377,7 @@ Qed.
 End Law.
 End Registers.
 
-(** ** In the end, values of a service that keeps the law are equal, if gossip is fair and updates stop *)
+(** ** In the end, values of a service that obeys the law are equal, if gossip is fair and updates stop *)
 Lemma equal_in_the_end {Op Val : Type} {P : Params Op Val} : (forall s : st, reach s -> law s) ->
   forall (run : nat -> world) t0, goes_on run -> fair run ->
   (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
@@ -388,7 +388,7 @@ Proof.
   apply (right_values _ (proj1 claim_holds _ Po)); auto; [now apply all_lawful|now apply H1..].
 Qed.
 
-(** The law holds in every state that can be reached. *)
+(** The law holds in every reachable state. *)
 Section Reached.
 Context {X : Type} (R E : nat).
 Local Instance here : Params (register_op X) (list (sibling X)) := registers R E.
@@ -414,7 +414,7 @@ Proof.
   - intros (d & u & Hd & Hu & K). apply K4. exists d, u. now rewrite !S.
 Qed.
 
-(** What a value is, in words that name no order: what was put and not superseded. *)
+(** A value consists of the writes that were not superseded. This description does not depend on any order. *)
 Theorem registers_mean (s : st) i b : reach s -> i < nM -> In b (val (rms s i)) <-> holds R (hist s i) b.
 Proof.
   intros H Hi. pose proof (loc s H i Hi) as L. rewrite (L_val _ _ _ _ L).
@@ -429,7 +429,7 @@ Proof.
   intros H. apply (right_values w (proj1 claim_holds w H)). now apply all_lawful; [apply registers_law|].
 Qed.
 
-(** And in the end they do, if gossip is fair and updates stop. *)
+(** The values are eventually equal, if gossip is fair and updates stop. *)
 Corollary registers_converge (run : nat -> world) t0 : goes_on run -> fair run ->
   (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
   exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
@@ -442,8 +442,7 @@ Definition elements (v : list (sibling unit)) (k : list nat) : Prop := In k (map
 Definition Add (k : list nat) : register_op unit := Put k tt.
 Definition Remove (k : list nat) : register_op unit := Delete k.
 
-(** An element is in it if it was added by an update that no other one of this element, addition or removal,
-had seen. *)
+(** The set contains an element if it has an addition that no other addition or removal of this element had seen. *)
 Theorem or_set_means (R E : nat) (P := or_set R E) (s : st) i k : reach s -> i < nM ->
   elements (val (rms s i)) k <-> exists r, In r (hist s i) /\ r_op r = Add k /\ ~ superseded R (hist s i) k (r_cid r).
 Proof.
@@ -458,7 +457,7 @@ Proof.
     split; intros (y & K); exists y; rewrite filter_In, ceqb_spec in *; cbn in *; intuition.
 Qed.
 
-(** So two replica managers with equal value timestamps hold equal sets, whatever happened to them. *)
+(** So two replicas with equal value timestamps always hold equal sets. *)
 Corollary or_sets_agree (R E : nat) (P := or_set R E) (w : world) i j : possible w -> i < nM -> j < nM ->
   within (vts (core (at_ w i))) (vts (core (at_ w j))) -> within (vts (core (at_ w j))) (vts (core (at_ w i))) ->
   val (core (at_ w i)) = val (core (at_ w j)).
@@ -496,7 +495,7 @@ Proof.
 Qed.
 End Commuting.
 
-(** The counter's numbers wrap around, as those of 128 bits do. *)
+(** The counter wraps around like a 128-bit integer. *)
 Definition wrap (n : Z) : Z := ((n + 2 ^ 127) mod 2 ^ 128 - 2 ^ 127)%Z.
 Definition counter (R E : nat) : Params Z Z := commuting (fun o v => wrap (v + o)) 0%Z R E.
 Theorem counter_law (R E : nat) (P := counter R E) (s : st) : reach s -> law s.
@@ -517,8 +516,8 @@ Corollary counters_converge (R E : nat) (P := counter R E) (run : nat -> world) 
   exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
 Proof. apply equal_in_the_end, counter_law. Qed.
 
-(** ** The example of src/core/services/or_set.rs, and why further timestamps must be told: an addition that two recorded,
-    and a removal that had heard of one of them *)
+(** ** The example of src/core/services/or_set.rs, which shows why a service needs the timestamps of duplicates: two
+    replicas record an addition, and a removal has seen only one of the records *)
 Example the_removal_had_not_seen_it :
   map b_id (put_or_delete 2 (0, 3) (Remove [1]) [1; 0] [2; 0]
     (put_or_delete 2 (0, 2) (Add [1]) [] [0; 1] (put_or_delete 2 (0, 1) (Add [1]) [] [1; 0] []))) = [(0, 2)].

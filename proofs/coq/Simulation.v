@@ -1,5 +1,5 @@
-(** A handler does nothing but steps of [System]: what is proved of the system is proved of the handlers,
-    and of every message that they send. *)
+(** A handler takes only steps of [System]. So the theorems about the system also hold for the handlers and their
+    messages. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Converge
@@ -13,8 +13,8 @@ Notation work := (@work Op Val).
 Variable C : cfg.
 Hypothesis partners_are_members : forall j, In j (partners C) -> j < nM.
 
-(** What a handler of [i] does to the system: all of these are steps of it if nobody is left out who must be asked
-    before anything is discarded. It acts on gossip that is [heard]. *)
+(** The actions of a handler of [i]. They are steps of the system if the configuration keeps records for all peers
+    that need them. The handler acts on gossip that satisfies [heard]. *)
 Inductive act (heard : @gsp Op -> Prop) (i : nat) : st -> st -> Prop :=
 | A_tell s m : (forall g, m <> MGsp g) -> (forall c p d, m <> MQry c p d) -> step s (send s m) ->
     act heard i s (send s m)
@@ -46,7 +46,7 @@ Definition shown (s : st) (o : @out Op Val) : Prop :=
 Definition asked (s : st) (m : mgr) : Prop :=
   forall c prev, In (c, prev) (waiting m) -> exists d, In (MQry c prev d) (net s).
 
-(** From [s0], the work of replica manager [i] has led to [s], by [steps] or by others. *)
+(** From [s0], the work of replica [i] has led to [s], by [steps] or by others. *)
 Record Sim (via : st -> st -> Prop) (i : nat) (s0 : st) (w : work) (s : st) : Prop := {
   Z_steps : via s0 s;
   Z_core : rms s i = core_of w;
@@ -111,7 +111,7 @@ Proof.
   - intros c prev Hc. destruct (Z_asked _ _ _ _ _ Z c prev Hc) as (d & Hd). exists d. now right.
 Qed.
 
-(** Control state is no concern of the system. *)
+(** The system ignores control state. *)
 Lemma sim_ctl w s wt ow un : Sim via i s0 w s ->
   (forall c prev, In (c, prev) wt -> exists d, In (MQry c prev d) (net s)) -> Sim via i s0 (with_ctl wt ow un
     w) s.
@@ -224,7 +224,7 @@ Variable m : mgr.
 Hypothesis Hm : rms s0 i = core m.
 Hypothesis Ha : asked s0 m.
 
-(** What is done for an update that is new, until the reply. *)
+(** The handling of a new update, up to the reply. *)
 Definition replied (q : req) : work :=
   reply (q_cid q) (Some (r_ts (stamp (core m) q))) (record C q (start m)).
 
@@ -293,7 +293,7 @@ Proof.
     + destruct Hc as [Hc|Hc]; [inversion Hc; subst; eauto|]. apply IH; auto.
 Qed.
 
-(** What is done with gossip, until it has taught. *)
+(** The handling of gossip, up to the update of the timestamp table. *)
 Definition merged (g : gsp) : work :=
   let owes := is_owed m (g_src g) || (g_asks g && negb (vleb nR (g_ts g) (tget (core m) (g_src g)) &&
     negb (vleb nR (tget (core m) (g_src g)) (g_ts g)))) in
@@ -370,7 +370,7 @@ Variables (i : nat) (s0 : st).
 Hypothesis R0 : reach s0.
 Hypothesis Hi : i < nM.
 Hypothesis no_member_is_absent : forall k, In k (absent C) -> ~ member s0 k.
-(** Nobody else does anything meanwhile, and front ends neither submit nor ask. *)
+(** Nobody else does anything meanwhile, and clients neither submit nor ask. *)
 Record as_it_is (s s' : st) : Prop := {
   J_steps : steps s s';
   J_heir : heir s' = heir s;
@@ -460,7 +460,7 @@ Qed.
 (** All of the replica but the timestamp table, which a crash loses. *)
 Definition durable (s : @rm Op Val) := with_tbl s [].
 
-(** The durable replica is what it was before the handler, with the handler's journal replayed. *)
+(** Replaying the handler's journal on the earlier durable replica gives the new durable replica. *)
 Definition journalled (s : @rm Op Val) (w : work) : Prop :=
   durable (core_of w) = replay_journal (durable s) (jrnl w).
 
@@ -546,13 +546,13 @@ Proof.
   - unfold on_gossip_timer. destruct (has_reason _ _); reflexivity.
 Qed.
 
-(** From [m], one handler after the other led to [m']; this is what each of them wrote, all of it at once. *)
+(** A sequence of handlers leads from [m] to [m'], and each writes its journal entries atomically. *)
 Inductive worked : mgr -> list (list (@change Op)) -> mgr -> Prop :=
 | W_none m : worked m [] m
 | W_next m l m' w : worked m l m' -> works m' w -> worked m (l ++ [jrnl w]) (now w).
 
-(** So a replica manager that crashes, and replays its journal from a checkpoint, is one that only lost its table
-    (and what waits). *)
+(** So a replica that crashes and replays its journal from a checkpoint loses only its table and its blocked
+    queries. *)
 Theorem recovery m l m' : worked m l m' ->
   on_start C (replay_journal (durable (core m)) (concat l)) = on_start C (core m').
 Proof.
@@ -562,7 +562,7 @@ Proof.
   rewrite E. reflexivity.
 Qed.
 
-(** And one that crashes before all is written, is one that did not call the last handlers. *)
+(** A crash before all entries are written is equivalent to not calling the last handlers. *)
 Theorem crash_amid m l m' k : worked m l m' -> exists m'', worked m (firstn k l) m'' /\
   on_start C (replay_journal (durable (core m)) (concat (firstn k l))) = on_start C (core m'').
 Proof.

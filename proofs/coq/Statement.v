@@ -1,5 +1,5 @@
-(** More than [Claim] says. To trust it, read this file, [System] (what a run is), and what the statements use
-    besides (check.sh sees that none is missing), each with what it uses in its turn: Vec [get] [vle] [veq];
+(** Stronger statements than [Claim]. To trust them, read this file, [System] (which defines runs), and these
+    definitions with their own dependencies (check.sh verifies that none is missing): Vec [get] [vle] [veq];
     Core [Params] [nM] [urec] [r_seq] [rm0] [known] [replay]; Local [ordered]; Theorems [law]; Simulation [asked]
     [Sim]; Progress [calm] [fair] [converged]; FairEnd [told] [remember]; Rest [rests] [answers] [knows_all]
     [partners_kept]; Replacement [stage] [stays] [fits] [leads_to] [may_copy]; Deployed [event] [undisturbed]; Handlers
@@ -7,22 +7,22 @@
     is about (Handlers [on_update] [on_query_message] [on_gossip] [on_pull] [on_gossip_timer] [on_start]); but
     see the README for how they are tied to src/core/protocol.
 
-    Vocabulary. [nR] replica managers take updates, [nX] more are read-only, [nM] is their sum; all three
-    are any number, and count places: also those of managers that are replaced, and of those who come then.
+    Vocabulary. [nR] replicas are writable, [nX] more are read-only, [nM] is their sum; all three
+    are arbitrary, and count places, including those of replaced replicas and of their replacements.
     [vle nR u v] is [u <= v] in each of the [nR] entries, [veq] is equality in each.
     In a state [s] of the system:
 
-    - [rms s i] is replica manager [i]: [rts] replica timestamp, [vts] value timestamp, [pend] and [done]
-      the log (waiting, executed), [exec] executed table, [fin] watermarks, [gone] discarded, [val] value.
-    - [acc s] are all records that were ever made, by anyone; without those that were lost when their managers were.
-    - [hist s i] is what [i] executed, in order. It is kept for the statement only; no function reads it.
+    - [rms s i] is replica [i]: [rts] replica timestamp, [vts] value timestamp, [pend] and [done]
+      the log (waiting, executed), [exec] deduplication table, [fin] watermarks, [gone] discarded, [val] value.
+    - [acc s] are all records that were ever created, except those that were lost with their replicas.
+    - [hist s i] are the records that [i] applied, in order. It is kept for the statement only; no function reads it.
     - [net s] is every message that was ever sent. Any of them may arrive at any time, again, or never.
     - [gdep s c] are the records of which the client knew when it submitted [c]: those of its own updates
-      that were replied to, all that its answers reflected, and what other clients told it of. This
+      that were replied to, all that its answers reflected, and those that other clients told it of. This
       mentions no timestamp.
-    - [lied s] says whether a front end ever sent a past that it had not seen, or anyone was replaced.
-    - [member s i] says that place [i] is taken by a manager that is one of the cluster. All are until somebody
-      is replaced; the places of newcomers are empty before. *)
+    - [lied s] says whether a client ever sent dependencies that it had not seen, or anyone was replaced.
+    - [member s i] says that place [i] belongs to a current member of the cluster. All do until a replica
+      is replaced; the places of new replicas are empty before. *)
 From Coq Require Import List Arith.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -36,42 +36,42 @@ Notation urec := (@urec Op).
 Notation st := (@st Op Val).
 Notation mgr := (@mgr Op Val).
 
-(** What holds of replica manager [i], in whatever state and whatever the front ends claim. *)
+(** The properties of replica [i] in every state, even with dishonest clients. *)
 Record Correct (s : st) (i : nat) : Prop := {
   (** The value is the result of the history; of each update, [apply] ran once, on the first of its
       records that came, and [also] for each further one. ([replay] says just this.) *)
   value_is_history : val (rms s i) = replay [] v0 (hist s i);
-  (** No record is executed twice, and only what was made is executed. *)
+  (** No record is applied twice, and only existing records are applied. *)
   history_is_real : NoDup (hist s i) /\ incl (hist s i) (acc s);
-  (** Causal order, by timestamps: what a record builds on has run before it. *)
+  (** Causal order by timestamps: a record is applied after its dependencies. *)
   causal : forall l1 u l2 d, hist s i = l1 ++ u :: l2 -> In d (acc s) -> vle (r_ts d) (r_prev u) -> In d l1;
-  (** Causal order, by what clients saw. *)
+  (** Causal order by the records that clients had seen. *)
   session : forall l1 u l2 d, hist s i = l1 ++ u :: l2 -> In d (gdep s (r_cid u)) -> In d l1;
-  (** The value timestamp says exactly what the value reflects, the replica timestamp what was received. *)
+  (** The value timestamp covers exactly the applied records, and the replica timestamp the received ones. *)
   value_ts_exact : forall r, In r (hist s i) <-> (In r (acc s) /\ vle (r_ts r) (vts (rms s i)));
   replica_ts_exact : forall r, received s i r <-> (In r (acc s) /\ r_seq r <= get (rts (rms s i)) (r_org r));
   value_within : vle (vts (rms s i)) (rts (rms s i));
-  (** Log collection: what has left the log has reached all that may need it from here. *)
+  (** Log collection: a discarded record has reached all peers that may need it from this replica. *)
   log_safe : forall r j, received s i r -> ~ In r (pend (rms s i) ++ done (rms s i)) ->
     j < nM -> member s j -> minds i j -> received s j r;
-  (** Executed-table collection: what was forgotten has run here in all its records, and is refused by
-      everyone who could make another. *)
+  (** Collection of the deduplication table: all records of a forgotten update are applied here, and every writable
+      replica refuses the update. *)
   table_safe : forall c, In c (map r_cid (hist s i)) -> ~ In c (map fst (exec (rms s i))) ->
     (forall k, k < nR -> member s k -> known (rms s k) c = true) /\
     (forall r, In r (acc s) -> r_cid r = c -> In r (hist s i)) }.
 
-(** What holds of what clients are told. *)
+(** The properties of replies to clients. *)
 Record Answered (s : st) : Prop := {
   (** A reply to an update: it is recorded, and the timestamp covers it. *)
   reply_true : forall c t d, In (MRep c t d) (net s) ->
     exists r, In r (acc s) /\ r_cid r = c /\ vle (r_ts r) t;
-  (** An answer is the value of a history [h] in causal order, which holds all that the client had seen
-      when it asked ([d]), and exactly what the answer's timestamp covers. *)
+  (** An answer is the value of a causally ordered history [h]. It contains all records that the client had seen when
+      it asked ([d]), and exactly the records that the answer's timestamp covers. *)
   answer_true : forall c v t d h, In (MQrep c v t d h) (net s) ->
     incl d h /\ v = replay [] v0 h /\ NoDup h /\ ordered (acc s) h /\
     (forall r, In r h <-> In r (acc s) /\ vle (r_ts r) t) }.
 
-(** Replica managers with equal value timestamps have equal values, for every lawful service. *)
+(** Replicas with equal value timestamps have equal values, for every lawful service. *)
 Definition Convergent (s : st) : Prop := forall i j, i < nM -> j < nM ->
   veq (vts (rms s i)) (vts (rms s j)) -> law s -> val (rms s i) = val (rms s j).
 
@@ -88,7 +88,8 @@ Proof.
   - intros i j Hi Hj. now apply convergence_by_law.
 Qed.
 
-(** Every handler call is a run of the system: [safety] holds of what it changes, its messages are in [net] ([Sim]). *)
+(** Every handler call is a run of the system: its result satisfies [safety], and its messages are in [net]
+    ([Sim]). *)
 Theorem handlers (C : cfg) (s : st) (i : nat) (m : mgr) :
   (forall j, In j (partners C) -> j < nM) -> (forall j, In j (absent C) -> ~ member s j) ->
   reach s -> i < nM -> member s i -> rms s i = core m -> asked s m ->
@@ -103,10 +104,9 @@ Proof.
     now apply gossip_is_steps|now apply pull_is_steps|now apply timer_is_steps|now apply start_is_steps].
 Qed.
 
-(** Replacement. Some members are lost for good, and others come: [replaces] says when. What the members
-    that stay ([survivor]) hold is kept, as are their values and histories; a newcomer begins with those of
-    one of them; what is lost is only what none of them held. [safety] holds of the state that results, as of
-    every other one. *)
+(** Replacement: some members are lost permanently and new ones join, under the conditions in [replaces]. Each
+    [survivor] keeps its records, value and history, and a new replica starts with those of a survivor. Only records
+    that no survivor held are lost. The resulting state satisfies [safety], like every other state. *)
 Theorem replacement (s : st) src new late : reach s -> replaces s src new late ->
   let s' := replaced s src new late in
   reach s' /\
@@ -120,9 +120,9 @@ Proof.
   intros i Hi. split; [now apply (W_src _ _ _ _ W)|now apply B].
 Qed.
 
-(** How it comes about. Members that stay record it in their own time, and go by the rules of [Replacement]
-    meanwhile; the others act on. All that happens until the last one has recorded it is a run of the system
-    ([goes_steps]), and then [replaces] holds, with just what the members have then and have said since. *)
+(** The process of a replacement. Each survivor records it at its own time and follows the rules of [Replacement],
+    while the others continue. These steps are a run of the system ([goes_steps]). After the last survivor has
+    recorded it, [replaces] holds for the members' current states and the messages that they have sent since. *)
 Theorem recording lost new (s0 : st) (S : stage) (from : nat -> nat) :
   reach s0 -> fits lost new s0 -> leads_to lost new s0 S -> may_copy lost S ->
   (exists d, stays lost (sys S) d) -> (forall k, new k = true -> stays lost (sys S) (from k)) ->
@@ -136,11 +136,11 @@ Proof.
   - intros k Hk. apply heirs_new; auto. destruct (leads_to_GI _ _ _ _ R T H) as [_ [T1 _ _ _]]. now apply T1.
 Qed.
 
-(** Liveness. In an infinite run, from any state that can be reached, in which nobody is replaced and gossip
-    is fair ([fair]: again and again, every member who takes updates gets a message through to every other
-    one, or has nothing to say), and no record is made after [t0], there is a time from which on every member
-    has received every record and all value timestamps are equal; and if until then no front end ever lied, and
-    nobody was replaced, every member has executed every record ([converged]). *)
+(** Liveness. Take an infinite run from a reachable state, without replacements and without new records after [t0].
+    Let gossip be [fair]: infinitely often, every writable member gets a message through to every other member, or has
+    nothing to send. Then eventually every member has received every record, and all value timestamps are equal. If
+    clients were always honest and no replica was ever replaced, every member has applied every record
+    ([converged]). *)
 Theorem liveness (run : nat -> st) (t0 : nat) :
   reach (run 0) -> (forall t, calm (run t) (run (S t))) -> fair run ->
   (forall t, t0 <= t -> acc (run t) = acc (run t0)) ->
@@ -162,11 +162,10 @@ Proof.
     (conj (fun j => timer_rests C m j R) (conj (start_rests C (core m) (proj2 R)) (first_rests C))))))).
 Qed.
 
-(** In the end. If moreover nobody was replaced, nobody crashes any more, and of each manager that others keep
-    records for, a message gets through to them again and again until they know that it has what it has ([told]:
-    what receipts are for), then from some time on everyone knows that all have everything; so no timer makes
-    anyone say anything, unless he owes a receipt; and if no front end ever lied, every log is empty, and no query
-    waits whose front end had seen what it claims. *)
+(** Termination. Assume also that no replica was replaced, that crashes stop, and that each replica keeps reaching the
+    peers that keep records for it until they know its timestamp ([told]; acknowledgements ensure this). Then
+    eventually every replica knows that all have all records, so timers send only pending acknowledgements. If clients
+    were always honest, every log is empty, and no query with honest dependencies is blocked. *)
 Theorem in_the_end (run : nat -> st) (t0 : nat) :
   reach (run 0) -> (forall t, calm (run t) (run (S t))) -> fair run ->
   (forall t, t0 <= t -> acc (run t) = acc (run t0)) ->
@@ -186,9 +185,9 @@ Proof.
     intros t i C m Hle Hi Em [Pm _] u f c. apply (H1 t i Hle Hi); auto. now apply run_member, Ha.
 Qed.
 
-(** The same of runs of the handlers, if all that [undisturbed] says holds: then from some time on everyone has
-    executed everything, and knows that all have; the logs are empty; no timer makes anyone say anything, but for a
-    receipt that he owes; and no query waits whose front end had seen what it claims, whenever that was. *)
+(** Termination for runs of the handlers that satisfy [undisturbed]. Eventually, every replica has applied all records
+    and knows that its peers have them, the logs are empty, timers send only pending acknowledgements, and no query
+    with honest dependencies is blocked. *)
 Theorem handlers_come_to_rest (C : nat -> cfg) (s : nat -> st) (m : nat -> nat -> mgr) (ev : nat -> event) t0 :
   undisturbed C s m ev t0 -> exists t1, forall t i, t1 <= t -> i < nM ->
     (forall r, In r (acc (s t)) -> In r (hist (s t) i)) /\ knows_all (m t i) /\

@@ -1,5 +1,5 @@
-(** A crash between two changes of one handler: the journal has a part of what the handler wrote. What starts from it
-    is what a run of the system leads to: one in which the handler had got so far, and crashed. *)
+(** A crash between two changes of one handler leaves only some of them in the journal. The recovered state is still
+    reachable in the system, by a run in which the handler crashed at this point. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -37,7 +37,7 @@ Proof.
   - exists []. rewrite app_nil_r. auto.
 Qed.
 
-(** A handler writes at most two changes; so a part of them is none, all, or what is written before it collects. *)
+(** A handler writes at most two changes. So a prefix has none, all, or only the change before log collection. *)
 Lemma parts {A} n (a b : list A) : length a <= 1 -> length b <= 1 ->
   firstn n (a ++ b) = [] \/ firstn n (a ++ b) = a \/ firstn n (a ++ b) = a ++ b.
 Proof.
@@ -53,7 +53,7 @@ Hypothesis no_member_is_absent : forall k, In k (absent C) -> ~ member s0 k.
 Hypothesis Hm : rms s0 i = core m.
 Hypothesis Ha : asked s0 m.
 
-(** From [s0], a run leads to [s], where [i] is what starts from this part of the journal, and nobody else has
+(** A run leads from [s0] to [s], where [i] has recovered from this journal prefix and no other replica has
     changed. *)
 Definition starts_from (l : list change) : Prop := exists s, steps s0 s /\
   rms s i = core (on_start C (replay_journal (durable (core m)) l)) /\ forall k, k <> i -> rms s k = rms s0 k.

@@ -1,6 +1,6 @@
-(** A checker of recorded traces, and that what it accepts is a run of the system. An event is what one
-    handler was given, and what it then sent, journalled and held. The checker compares it with the proved
-    handler, and looks that nothing is received that was not sent. *)
+(** A checker for recorded traces, and the proof that each accepted trace is a run of the system. An event has the
+    input of one handler, its messages, its journal entries and the resulting state. The checker compares it with the
+    proved handler, and verifies that every received message was sent. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
@@ -44,7 +44,7 @@ Definition same_refusal (a b : refusal) : bool :=
   | ReadOnly, ReadOnly | UnknownPast, UnknownPast | Overloaded, Overloaded => true
   | _, _ => false
   end.
-(** Of an answer the value is not compared: a trace has what the query made of it. *)
+(** The value of an answer is not compared, because a trace has only the result of the query. *)
 Definition same_out (a b : out) : bool :=
   match a, b with
   | OReply c t, OReply d u => ceqb c d && same_ts t u
@@ -65,7 +65,7 @@ Definition same_change (a b : change) : bool :=
 (** ** Events *)
 
 Inductive input :=
-| ISubmit (q : req)               (* a front end issues an update; no manager is involved *)
+| ISubmit (q : req)               (* a client issues an update; no replica is involved *)
 | IUpdate (q : req)
 | IQuery (c : cid) (prev : vec)
 | IGossip (g : gsp)
@@ -79,12 +79,12 @@ Record event := mkevent {
   e_sent : list out; e_jrnl : list change;
   e_rts : vec; e_vts : vec; e_gone : vec }.     (* the replica afterwards *)
 
-(** What the checker knows. *)
+(** The state of the checker. *)
 Record trace := mktrace {
   t_mgrs : list mgr;
-  t_asked : list req;               (* updates that front ends issued *)
+  t_asked : list req;               (* updates that clients issued *)
   t_sent : list gsp;
-  t_next : lows }.                  (* for each front end, the least serial that it may use *)
+  t_next : lows }.                  (* for each client, the least serial that it may use *)
 
 Definition fresh (i : nat) : mgr := mkmgr (rm0 i) [] [] 0.
 Definition t0 : trace := mktrace (map fresh (seq 0 nM)) [] [] [].
@@ -122,7 +122,7 @@ Definition matches (e : event) (w : work) : bool :=
   && same_ts (rts (core (now w))) (e_rts e) && same_ts (vts (core (now w))) (e_vts e)
   && same_ts (gone (core (now w))) (e_gone e).
 
-(** What the proved handler does with this input, if it can have arrived. *)
+(** The result of the proved handler for this input, if the input can have arrived. *)
 Definition answer_to (t : trace) (e : event) : option work :=
   let m := mgr_at t (e_at e) in
   let C := e_cfg e in
@@ -143,7 +143,7 @@ Definition answer_to (t : trace) (e : event) : option work :=
   | IStart => Some (start (on_start C (core m)))
   end.
 
-(** The runs are those in which nobody was replaced. *)
+(** The runs are those in which no replica was replaced. *)
 Definition nobody (l : list nat) : bool := match l with [] => true | _ => false end.
 
 Definition check1 (t : trace) (e : event) : option (trace * work) :=
@@ -173,9 +173,9 @@ Fixpoint check (t : trace) (l : list event) : option trace :=
   end.
 Definition accepted (l : list event) : Prop := check t0 l <> None.
 
-(** ** What it means: a run of the system in which the same happens *)
+(** ** The meaning of a trace: a run of the system with the same events *)
 
-(** The network of [s] holds the input, up to zeros, and [w] is what the handler does with it. *)
+(** The network of [s] holds the input, up to trailing zeros, and [w] is the handler's result for it. *)
 Definition handles (s : st) (m : mgr) (e : event) (w : work) : Prop :=
   match e_in e with
   | ISubmit _ => False
@@ -189,7 +189,7 @@ Definition handles (s : st) (m : mgr) (e : event) (w : work) : Prop :=
   | IStart => w = start (on_start (e_cfg e) (rms s (e_at e)))
   end.
 
-(** Between [s] and [s'] this happened, and nothing else at any manager. *)
+(** Between [s] and [s'] this happened, and nothing else at any replica. *)
 Inductive happened (s : st) (e : event) (s' : st) : Prop :=
 | H_submit q : e_in e = ISubmit q -> rms s' = rms s -> hist s' = hist s -> In (MReq q) (net s') ->
     happened s e s'
@@ -263,7 +263,7 @@ Proof.
   - intros f. rewrite (Z_fes _ _ _ _ _ Z). apply K1.
 Qed.
 
-(** A further message in the network is no harm. *)
+(** An additional message in the network is harmless. *)
 Lemma knows_send t s m : Knows t s -> step s (send s m) -> Knows t (send s m).
 Proof.
   intros K S. constructor; try apply K.
@@ -303,7 +303,7 @@ Proof.
   all: destruct (matches e x) eqn:M; [|discriminate]; inversion H; subst; clear H.
   all: unfold answer_to in A; rewrite E in A.
   all: destruct (K_mgr _ _ K _ Hi) as [Em Ea]; set (m := mgr_at t (e_at e)) in *.
-  (* The input comes to be in the network of [s1]; the handler leads on from there. *)
+  (* The network of [s1] contains the input, and the handler continues from there. *)
   all: assert (Go : forall s1, steps s s1 -> rms s1 = rms s -> hist s1 = hist s -> Knows t s1 ->
          handles s1 m e w -> (exists s', Sim steps (e_at e) s1 w s') ->
          exists s', steps s s' /\ happened s e s' /\ Knows (mktrace (put_mgr (e_at e) (now w) (t_mgrs t))
@@ -339,7 +339,7 @@ Proof.
     apply start_is_steps; auto.
 Qed.
 
-(** An accepted trace is a run, each of whose states can be reached; so all that is proved holds of it. *)
+(** An accepted trace is a run through reachable states, so all theorems apply to it. *)
 Theorem check_sound l : accepted l -> exists s, run init l s /\ reach s.
 Proof.
   assert (G : forall l t s, Knows t s -> check t l <> None -> exists s', run s l s' /\ reach s').
@@ -353,7 +353,7 @@ Qed.
 Lemma run_steps s l s' : run s l s' -> reach s -> reach s'.
 Proof. induction 1; intros R; auto. apply IHrun. eapply steps_reach; eauto. Qed.
 
-(** After each event of it, at every manager. *)
+(** This holds after each event of the trace, at every replica. *)
 Theorem accepted_is_correct l l' : accepted (l ++ l') ->
   exists s, run init l s /\ (forall i, i < nM -> Correct s i) /\ Answered s /\ Convergent s.
 Proof.

@@ -1,5 +1,5 @@
-(** What is assumed of runs of handlers ([undisturbed]) holds of one, so that what follows from it says something:
-    replica manager 0 takes an update and says so, 1 gives a receipt; from then on their timers go off in turn. *)
+(** A run of the handlers that satisfies [undisturbed], so the theorems that assume it are not vacuous. Replica 0
+    accepts an update and gossips it, and replica 1 acknowledges it. Then their timers fire in turn. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local System Reachable Theorems Simulation Rest Deployed ControlsRest.
@@ -66,7 +66,8 @@ Ltac sent_gossip x nets := match goal with |- forall o, In o ?l -> _ =>
   intros o [<-|[]]; cbn [shown]; rewrite nets; now left end.
 Ltac sent_so := intros o Ho; vm_compute in Ho; destruct Ho as [<-|Ho];
   [first [left; computed|eexists; left; computed]|destruct Ho].
-(** (What is computed is rewritten, not converted in a hypothesis: the kernel would do that again, and slowly.) *)
+(** Computed results are rewritten, not converted in a hypothesis, because the kernel would slowly repeat the
+    conversion. *)
 Ltac nothing_in l := let E := fresh in assert (E : l = []) by computed; rewrite E.
 Ltac sent_nothing := match goal with |- forall o, In o ?l -> _ => nothing_in l; intros o [] end.
 Ltac simulated H nets := constructor; [exact H|computed|intros [|[|k]] Hk; (congruence || computed)|computed|
@@ -119,7 +120,7 @@ Proof. apply one_step, (S_send s2 0 1 (tget (core a1) 1) true false); cbn; lia. 
 Lemma second_said : steps s4 s5.
 Proof. apply one_step, (S_send s4 1 0 (tget (core b1) 0) false false); cbn; lia. Qed.
 
-(** From then on, only timers go off, and nothing is said. *)
+(** From then on, only timers fire, and nothing is sent. *)
 Lemma later t : occurs C2 state managers events (6 + t).
 Proof.
   set (n := 6 + t). assert (L : turn n < 2) by (destruct (turns n); lia).

@@ -1,7 +1,6 @@
-(** What is assumed in [Claim] holds of something, so that what follows from it says something: of a world in which an
-    update was executed by two managers, gossip and a receipt arrived, both logs were discarded,
-    and a client read what
-    it had written at the other manager; and of a fair run that begins so. *)
+(** The assumptions of [Claim] can be satisfied, so the claim is not vacuous. In this world, two replicas applied an
+    update, gossip and an acknowledgement arrived, both logs were discarded, and a client read its write at the other
+    replica. A fair run begins with these steps. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers ControlsRest Witness Claim.
@@ -9,7 +8,8 @@ From Chinwag Require Import Vec Core Handlers ControlsRest Witness Claim.
 Local Existing Instance P2.
 Local Notation world2 := (@world nat (list nat)).
 
-(** Front end 0 issues [q]; 0 takes it, and tells 1; the client asks 1; 1 gives a receipt. *)
+(** Client 0 issues [q], replica 0 accepts and gossips it, the client queries replica 1, and replica 1
+    acknowledges. *)
 Definition w1 : world2 := mkworld (at_ empty) (history empty) [q] [] [].
 Definition w2 := after (C2 0) w1 0 (Update q).
 Definition w3 := after (C2 0) w2 0 (Timer 1).
@@ -18,7 +18,7 @@ Definition w5 : world2 := mkworld (at_ w4) (history w4) (issued w4) (((0, 1), [1
 Definition w6 := after (C2 1) w5 1 (Query (0, 1) [1; 0]).
 Definition w7 := after (C2 1) w6 1 (Timer 0).
 Definition w8 := after (C2 0) w7 0 (Gossip g').
-(** From then on, only timers go off, in turn, and nothing is said. *)
+(** From then on, only timers fire, in turn, and nothing is sent. *)
 Fixpoint from8 (n : nat) : world2 := match n with
   | 0 => w8
   | S n => after (C2 (turn n)) (from8 n) (turn n) (Timer (1 - turn n))
@@ -99,7 +99,7 @@ Qed.
 Lemma up_to t : possible (run t).
 Proof. induction t as [|t IH]; [apply begins_so|]. eapply goes_on_so; [exact IH|apply it_goes]. Qed.
 
-(** A client that wrote at 0, was told so, and asked 1. *)
+(** A client that wrote at replica 0, received the reply, and queried replica 1. *)
 Definition its_write : @deed nat (list nat) := Hears (0, 0) [1; 0].
 Definition its_read : @deed nat (list nat) := Reads (0, 1) [1; 0] [7] [1; 0].
 Theorem session_exists : possible w8 /\ history w8 0 = [r] /\ history w8 1 = [r] /\

@@ -1,5 +1,5 @@
-(** What [in_the_end], [recording] and [liveness] assume holds of runs in which something happens: with a read-only
-    manager; and with a member that was replaced, when it and another one held something. *)
+(** Non-trivial runs that satisfy the assumptions of [in_the_end], [recording] and [liveness]: one with a read-only
+    replica, and one in which a member is replaced while it and a peer hold an update. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced Reachable Theorems Progress
@@ -10,7 +10,7 @@ Context {P : Params nat (list nat)}.
 Notation st := (@st nat (list nat)).
 Notation gsp := (@gsp nat).
 
-(** Front end [f] sends its [n]th request; [i] takes it; [i] tells [j] all it may lack; [i] discards what it may. *)
+(** Client [f] sends its [n]th request; [i] accepts it; [i] gossips to [j]; [i] discards all discardable records. *)
 Definition sends (s : st) (f n op : nat) : st := submit s f n op 0 (fts (fes s f)) (fdep (fes s f)) false.
 Definition request (f n op : nat) : @req nat := mkreq (f, n) 0 [] op.
 Definition takes (s : st) (i : nat) (q : @req nat) : st :=
@@ -61,10 +61,10 @@ Proof. intros C R. now apply (calm_reach s s' C R). Qed.
 End Moves.
 
 Ltac computed := vm_compute; reflexivity.
-(** What is compared is computed. *)
+(** The comparisons are proved by computation. *)
 Ltac covered := apply vleb_spec; computed.
 
-(** ** One manager that takes updates, and a read-only one *)
+(** ** One writable and one read-only replica *)
 Section Reader.
 Local Instance P11 : Params nat (list nat) :=
   {| nR := 1; nX := 1; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
@@ -114,7 +114,8 @@ Proof.
 Qed.
 End Reader.
 
-(** ** A member is replaced: of two, 0 is lost, which had told 1 of an update; 2 comes, whose place was never used *)
+(** ** A replacement: replica 0 of two is lost after it sent an update to replica 1, and replica 2 joins at an unused
+    place *)
 Section Replaced.
 Local Instance P3 : Params nat (list nat) :=
   {| nR := 3; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
@@ -138,7 +139,7 @@ Proof.
   apply (calm_on t2); auto. apply tells_calm; [assumption|unfold nM; cbn; lia..].
 Qed.
 
-(** They come to have recorded it, and hold the update. *)
+(** The survivors record the replacement, and hold the update. *)
 Definition t4 := put t3 1 (with_tbl (rms t3 1) (tbl (starts lost new true (rms t3 1)))) [].
 Theorem replacement_exists : reach t3 /\ fits lost new t3 /\ (exists r, In r (acc t3) /\ r_org r = 0) /\
   exists S, sys S = t4 /\ leads_to lost new t3 S /\ may_copy lost S /\ stays lost t4 1.
@@ -160,7 +161,7 @@ Proof.
     + intros i (Hi & Hm & Hl). destruct (three i Hi) as [->|[->| ->]]; [discriminate|reflexivity|discriminate].
 Qed.
 
-(** It takes effect; then the newcomer takes an update, and both hear of each other. *)
+(** The replacement takes effect. Then the new replica accepts an update, and both members exchange gossip. *)
 Definition t5 := replaced t4 (fun _ => 1) new [].
 Definition t6 := sends t5 1 0 8.
 Definition t7 := takes t6 2 (request 1 0 8).

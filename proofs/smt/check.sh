@@ -46,7 +46,7 @@ if [[ ${#missing[@]} -gt 0 ]]; then
 fi
 say "$(z3 --version), $(cvc5 --version | head -n 1)"
 
-# The files.
+# Generate the files.
 rm -rf "$build"
 mkdir -p "$build/verdicts"
 build=$(cd "$build" && pwd)
@@ -58,25 +58,25 @@ diff -u "$index" "$build/obligations/index.md" >&2 ||
 cd "$build/obligations"
 files=(*.smt2)
 [[ ${#files[@]} -ge 100 ]] || fail "only ${#files[@]} obligations were found"
-# The README counts them.
+# The README states the number of files.
 for kind in start keeps honest follows happens control replace; do
   found=$(printf '%s\n' "${files[@]}" | grep -c "^$kind")
   grep -qE "^\| \`$kind[A-Z-]*\` \| $found \|" "$here/README.md" || fail "README.md: $kind: there are $found"
 done
 say "generated ${#files[@]} obligations"
 
-# A solver's whole output, in one line, and its seconds.
+# Prints the output of a solver in one line, and its time in seconds.
 ask() {
   local start=$EPOCHREALTIME said
   said=$(timeout "$LIMIT" "$@" 2>&1) || said="${said:+$said, }exit code $?"
   printf '%s %.2f' "${said//[$'\n ']/_}" "$(( (${EPOCHREALTIME/./} - ${start/./}) / 10000 ))e-2"
 }
-# One line of the table: file, what is expected, what z3 and cvc5 said and how long it took them.
+# Prints one table row: the file, the expected verdict, and the verdicts and times of z3 and cvc5.
 judge() {
   local name=${1%.smt2} how=--full-saturate-quant
   local expected=${name##*.}
   [[ $expected == unsat ]] || how=--finite-model-find
-  # The status in the file must not be what decides.
+  # The solvers must not see the expected status in the file.
   grep -v '^(set-info :status' "$1" >"$build/verdicts/$name.asked.smt2"
   printf '%s %s %s %s\n' "${name%.*}" "$expected" "$(ask z3 "$build/verdicts/$name.asked.smt2")" \
     "$(ask cvc5 "$how" "$build/verdicts/$name.asked.smt2")" >"$build/verdicts/$name"

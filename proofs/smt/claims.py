@@ -1,10 +1,10 @@
 """Consequences of the invariants in any one state, and the controls: seeded bugs that must be refuted."""
 
-# A smaller past weighs less.
+# A smaller dependency timestamp has a smaller weight.
 WEIGHTS = """(forall ((p Req) (q Req)) (=> (and (forall ((c Rm)) (<= (past p c) (past q c)))
     (exists ((c Rm)) (< (past p c) (past q c)))) (< (weight p) (weight q))))"""
 
-# name: words, constants, hypotheses (name, text), conclusion; and which further invariants are assumed.
+# name: description, constants, hypotheses (name, text), conclusion, and additional assumed invariants.
 FOLLOWS = {
     "session order": dict(
         words="causal order by the observations of clients, without timestamps: when a record has run, all that"
@@ -70,7 +70,7 @@ FOLLOWS = {
             ("received", "(and (waits i r) (forall ((c Rm)) (<= (prev r c) (replica_ts i c))))"),
             ("lightest", """(forall ((q Rec)) (=> (and (waits i q)
     (forall ((c Rm)) (<= (prev q c) (replica_ts i c)))) (<= (weight (req r)) (weight (req q)))))"""),
-            # Says nothing: it makes solvers think of this record.
+            # Adds no constraint. It only makes the solvers consider this record.
             ("the record that would be missing", "(named (numbered c (prev r c)))"),
         ],
         then="(<= (prev r c) (value_ts i c))",
@@ -90,8 +90,8 @@ FOLLOWS = {
 }
 
 
-# name: words, the step or what follows, the invariant it breaks (of a step), guards or hypotheses left out
-# or replaced, changes replaced by function.
+# name: description, the step or consequence, the violated invariant (for a step), omitted or replaced guards
+# and hypotheses, and replaced changes for each function.
 CONTROLS = {
     "naive order": dict(
         words="any stable record runs next, in order of arrival", step="execute", breaks="causal",

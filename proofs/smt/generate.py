@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the obligations: generate.py DIRECTORY. The same files at each call."""
+"""Writes the proof obligations: generate.py DIRECTORY. The output is deterministic."""
 
 import pathlib
 import re
@@ -53,13 +53,13 @@ def vocabulary(at_start=False, sorts=SORTS, fixed=FIXED, state=STATE, macros=MAC
 
 
 def afterwards(text, changed):
-    """The text with each changed function replaced by its new meaning, of the name `NAME.new`."""
+    """Replaces each changed function in the text by its new definition, `NAME.new`."""
     return re.sub(r"(?<=\()[a-z_]+(?= )|\b(came|most|last)\b",
                   lambda found: found[0] + ".new" * (found[0] in changed), text)
 
 
 def changes_of(step, state=STATE, macros=MACROS):
-    """The new meanings, and the names of all whose meaning changes, abbreviations too."""
+    """Returns the new definitions, and the names of all changed functions and abbreviations."""
     result_of = {name: result for name, _, result, _, _ in state}
     changed = {name for name, _, _ in step["changes"]}
     lines = [f"(define-fun {name}.new ({arguments}) {result_of[name]} {text})"
@@ -83,13 +83,13 @@ def names(invariants):
 
 
 def state_and(claims, also=()):
-    """Any state in which the invariants hold, further ones too, and the claims."""
+    """An arbitrary state that satisfies the invariants, the additional invariants and the claims."""
     held = [(name, TEXT[name]) for name in names(INVARIANTS) + list(also)]
     return vocabulary() + ["; ---- the invariants hold"] + named(held) + claims
 
 
 def a_step(step, also=()):
-    """A step from such a state, and the names of what it changes."""
+    """A step from a state that satisfies the invariants, and the names of the changed functions."""
     lines, changed = changes_of(step)
     claims = constants(step["consts"]) + ["; ---- " + step["words"]] + named(step["guards"])
     return state_and(claims + ["; ---- afterwards"] + lines, also), changed
@@ -101,13 +101,13 @@ def starts():
 
 
 def truthful(name, step):
-    """The step if no front end lies."""
+    """The step with honest clients."""
     more = [TRUTHFUL[name]] if name in TRUTHFUL else []
     return {**step, "guards": step["guards"] + more}
 
 
 def keeps(kind, name, step, invariants, also=()):
-    """An obligation for each of the invariants that the step could break: that speaks of what it changes."""
+    """One obligation for each invariant that mentions a function which the step changes."""
     lines, changed = a_step(step, also)
     for invariant in names(invariants):
         after = afterwards(TEXT[invariant], changed)
@@ -129,7 +129,7 @@ def conclusion(claim):
 
 
 def patched(claims, patches):
-    """The guards with those left out that are None, and those replaced that are not."""
+    """The guards after the replacements. A replacement of None removes the guard."""
     assert patches.keys() <= {name for name, _ in claims}, patches
     kept = [(name, patches.get(name, text)) for name, text in claims]
     return [(name, text) for name, text in kept if text is not None]
@@ -157,7 +157,7 @@ def control(name, bug):
 
 
 def replacements():
-    """The drawing in replacement.py: the same kinds of obligations, under names that begin with `replace-`."""
+    """The obligations of the model in replacement.py. Their names begin with `replace-`."""
     drawing = replacement
     tables = dict(state=drawing.STATE, macros=drawing.MACROS)
     words = dict((name, words) for name, words, _ in drawing.INVARIANTS)

@@ -1,4 +1,4 @@
-"""The obligations in words, as a page, and the names of the files."""
+"""Names the files of the obligations, and writes the page that describes them."""
 
 import replacement
 from claims import CONTROLS, FOLLOWS
@@ -7,7 +7,7 @@ from steps import STEPS
 
 
 def stem_of(kind, name, expected):
-    """The file's name but for `.smt2`: the expected verdict is its end."""
+    """The file name without `.smt2`. It ends with the expected verdict."""
     return f"{kind}-{name}".strip("-").replace(" ", "-").replace("'", "") + "." + expected
 
 

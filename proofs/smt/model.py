@@ -1,11 +1,11 @@
-"""The system in first-order logic: what a state is, what must hold of it, and how it may change.
+"""The system in first-order logic: its state and its invariants.
 
-Plain SMT-LIB text in tables; generate.py makes files of it. A step says what must be so before it, and the
-new meaning of each function that it changes. In an invariant that is to hold afterwards, the changed
-functions are replaced by their new meanings; so nothing here says "before" or "after".
+The tables contain SMT-LIB text, from which generate.py builds files. A step has guards, and a new definition
+for each function that it changes. To state an invariant after the step, the generator substitutes these
+definitions, so the text here needs no "before" and "after".
 
-It follows src/core/protocol/rules.rs. The sorts are uninterpreted, so there is any number of everything. A sort
-holds all that could ever be; predicates of the state say what is.
+The model follows src/core/protocol/rules.rs. The sorts are uninterpreted, so they can have any size. A sort
+contains all possible objects, and predicates of the state select the existing ones.
 """
 
 SORTS = [
@@ -18,7 +18,7 @@ SORTS = [
     ("Say", "what front ends are told: replies, answers, words of other clients"),
 ]
 
-# Never changes: name, arguments, result, meaning.
+# Fixed functions: name, arguments, result, meaning.
 FIXED = [
     ("updatable", "Rm", "Bool", "it takes updates; the others are read-only"),
     ("fe", "Id", "Fe", "who issued it"),
@@ -78,10 +78,10 @@ MACROS = [
     ("settled", "(i Rm)", "Bool", "(forall ((r Rec)) (not (and (waits i r) (stable i r))))"),
 ]
 
-# Given of the fixed functions.
+# Axioms about the fixed functions.
 GIVEN = [("prevs count", "(forall ((q Req) (c Rm)) (<= 0 (past q c)))")]
 
-# The invariants: name, words, text.
+# The invariants: name, description, text.
 INVARIANTS = [
     ("record", "a record is made of a request by a manager that takes updates; its timestamp is its past"
      " with one new update of that manager in it, which the manager has counted", """
@@ -150,8 +150,8 @@ INVARIANTS = [
   (and (made r) (forall ((c Rm)) (<= (ts r c) (tells_ts s c))))))"""),
 ]
 
-# What holds besides. Assumed only where a file says so, since examples are harder to find with it.
-# As long as no front end lies:
+# Additional invariants. Only some files assume them, because they make examples harder to find.
+# These hold while all clients are honest:
 HONEST = [
     ("real past", "no timestamp that a client sent, holds or was told counts updates that do not exist", """
 (and (forall ((q Req) (c Rm)) (=> (asked q) (<= (past q c) (replica_ts c c))))
@@ -165,7 +165,7 @@ HONEST = [
   (forall ((s Say)) (=> (and (said s) (= (tells_ts s (org r)) (seq r))) (<= (ts r c) (tells_ts s c))))
   (forall ((i Rm)) (=> (= (value_ts i (org r)) (seq r)) (<= (ts r c) (value_ts i c)))))))"""),
 ]
-# And always:
+# These always hold:
 NUMBERS = [
     ("every number", "every number that a manager has counted is that of a record", """
 (forall ((c Rm) (n Int)) (! (=> (and (< 0 n) (<= n (replica_ts c c)))

@@ -1,12 +1,12 @@
-"""A drawing of its own: one replica manager is replaced by a new one with an entry of its own.
+"""A separate model: one replica is replaced by a new replica, which has its own timestamp entry.
 
-Its directory is lost for good, or an old copy of it may still run somewhere: so the old one acts on, in every
-step, whatever was decided. The others each record the replacement durably ("freeze"): from then on they hear only
-whoever has recorded it too, ask the new one before they discard anything, and the old one no more. The
-new one takes a copy of one survivor's replica when all survivors have recorded it, and acts from then on.
+The old replica can take every step at any time, because a copy of its directory may still be running. Each
+survivor records the replacement durably ("freeze"). It then accepts gossip only from replicas that have also
+recorded it, and keeps log records for the new replica instead of the old one. When all survivors have
+recorded the replacement, the new replica copies the state of one of them and starts.
 
-Here are numbers only: which records were received (all up to the replica timestamp), discarded, and what the
-table says. That records run, and when, adds guards to "discard" and nothing else. Tables are not relayed.
+The model has only counts: received records, discarded records and the timestamp table. Modelling the
+application of records would only add guards to "discard". Tables are not relayed.
 """
 
 SORTS = [
@@ -102,7 +102,8 @@ INVARIANTS = [
 ]
 
 COUNTS = ("replica_ts", "(i Rm) (c Rm)", "(ite (and (= i me) (= c (org r))) (seq r) (replica_ts i c))")
-# What a manager knows of others when it starts: what it discarded, they held; but the new one had nothing.
+# At its start, a replica knows that its peers hold the records that it has discarded, except for the new
+# peer.
 RESTARTS = ("table", "(i Rm) (j Rm) (c Rm)", "(ite (= i me) (ite (= j new) 0 (discarded i c)) (table i j c))")
 
 STEPS = {
@@ -215,8 +216,8 @@ FOLLOWS = {
         then="(received i r)"),
 }
 
-# name: words, step, the invariant it breaks, guards left out or replaced, changes replaced, invariants that are
-# not assumed since the bug undoes them.
+# name: description, step, violated invariant, omitted or replaced guards, replaced changes, and the
+# invariants that are not assumed because the bug breaks them.
 CONTROLS = {
     "copies before all confirmed": dict(
         words="a survivor that has not recorded the replacement does not ask the new one", step="discard",

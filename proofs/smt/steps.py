@@ -1,8 +1,8 @@
-"""How a state may change: the steps of the protocol. Each handler of src/core/protocol is a sequence of them.
+"""The steps of the protocol. Each handler of src/core/protocol is a sequence of these steps.
 
-They are more generous than the handlers, which only adds states: records run one at a time and others act
-in between, messages reach anyone, gossip is cut at will, and as little as one likes of what may be discarded
-is discarded.
+The steps allow more than the handlers do, which only adds states: records are applied one at a time between
+other steps, messages reach any replica, gossip is split arbitrarily, and a replica may discard fewer records
+than it could.
 """
 
 WAITS = ("waits", "(i Rm) (r Rec)", "(or (waits i r) (and (= i me) (= r new)))")
@@ -10,8 +10,8 @@ COUNTS = ("replica_ts", "(i Rm) (c Rm)", "(ite (and (= i me) (= c (org new))) (s
 FINISHES = ("finished", "(i Rm) (f Fe)", """(ite (and (= i me) (= f (fe (rid new))))
     (max (finished i f) (ack (req new))) (finished i f))""")
 
-# name: words, constants, guards (name, text), changes (function, arguments, new meaning), and what makes an
-# occurrence of the step worth seeing (for the file that shows that it can happen).
+# name: description, constants, guards (name, text), changes (function, arguments, new definition), and a
+# condition for a non-trivial occurrence (for the file that shows that the step is possible).
 STEPS = {
     "accept": dict(
         words="a manager makes a record of a request",
@@ -182,7 +182,7 @@ STEPS = {
     ),
 }
 
-# Further guards if no front end lies. Replies are then as exact as the code's; nothing else needs them to be.
+# Additional guards for honest clients. Only this case needs replies that are as exact as those of the code.
 TRUTHFUL = {
     "ask": ("truth", "(forall ((c Rm)) (= (past q c) (session_ts f c)))"),
     "reply": ("merged", """(forall ((c Rm)) (or (= (tells_ts s c) 0)

@@ -1,8 +1,8 @@
-"""Checks the book that mdBook built: every chapter is there, every link leads somewhere, nothing is from elsewhere.
+"""Checks the book that mdBook built: all chapters and link targets exist, and no resource is external.
 
     scripts/book/built.py DIRECTORY
 
-Then it damages copies of the book, and each damage must be found.
+Then it damages copies of the book, to test that the check finds each defect.
 """
 
 import html.parser
@@ -22,7 +22,7 @@ LOADED = {"img": "src", "script": "src", "link": "href"}
 
 
 class Page(html.parser.HTMLParser):
-    """What a page links to, what it loads, what can be linked to, and what it says."""
+    """The links, loaded resources, anchors and text of a page."""
 
     def __init__(self, text):
         super().__init__()
@@ -46,13 +46,13 @@ class Page(html.parser.HTMLParser):
 
 
 def chapters():
-    """The pages that SUMMARY.md lists, as they are called when they are built."""
+    """Returns the HTML file names of the pages in SUMMARY.md."""
     summary = open(os.path.join(ROOT, "docs/SUMMARY.md")).read()
     return [re.sub(r"\.md$", ".html", path) for path in book.LINK.findall(summary)]
 
 
 def check(directory):
-    """What is wrong with the book that was built there."""
+    """Returns the problems of the built book in this directory."""
     wrong, pages = [], {}
     for where, _, names in os.walk(directory):
         for name in (name for name in names if name.endswith(".html")):
@@ -85,7 +85,7 @@ def replaced(directory, path, old, new):
     open(path, "w").write(text.replace(old, new))
 
 
-# A damage, and what must be said of it.
+# Deliberate defects, each with the expected error message.
 DAMAGES = [
     (lambda d: os.remove(os.path.join(d, "glossary.html")), "the chapter is not there"),
     (lambda d: os.remove(os.path.join(d, "pictures/live.png")), "no such file"),
@@ -95,7 +95,7 @@ DAMAGES = [
 
 
 def overlooked(directory):
-    """The damages that are not found."""
+    """Returns the deliberate defects that the check misses."""
     for damage, sign in DAMAGES:
         with tempfile.TemporaryDirectory() as copy:
             shutil.copytree(directory, copy, dirs_exist_ok=True)

@@ -1,4 +1,4 @@
-"""Reads the pages of the book: their commands, their links, and what they name."""
+"""Parses the pages of the book: their commands, links and file names."""
 
 import os
 import re
@@ -14,13 +14,13 @@ SHELLS = {"sh", "bash", "shell", "zsh"}
 
 @dataclass
 class Command:
-    """What stands after `$`, and the lines that are shown of its output."""
+    """A command after `$`, and its expected output."""
 
     page: str
     line: int
     text: str
     shown: list = field(default_factory=list)
-    note: tuple = (None, "")  # Of its block: what kind, and why.
+    note: tuple = (None, "")  # The note before its block: kind and reason.
 
     @property
     def place(self):
@@ -69,7 +69,7 @@ def outside_blocks(text):
 
 
 def anchors(text):
-    """What can stand after `#` in a link to this page."""
+    """Returns the anchors of the headings of a page."""
     titles = (line.lstrip("#") for _, line in outside_blocks(text) if line.startswith("#"))
     return {re.sub(r"[^\w\- ]", "", title.strip().lower()).replace(" ", "-") for title in titles}
 
@@ -92,7 +92,7 @@ def check_links(root, pages, complain):
 
 
 def check_names(root, pages, complain):
-    """What stands as `directory/file.rs` exists, from the root or from the page."""
+    """Checks that each `directory/file.rs` exists, relative to the root or to the page."""
     for page, text in pages.items():
         for number, line in outside_blocks(text):
             for name in CODE.findall(line):
@@ -111,7 +111,7 @@ def check_summary(pages, complain):
 
 
 def inline_commands(pages):
-    """What stands as `chinwag ..` and the like in a line: (place, words)."""
+    """Yields (place, words) for each inline command, such as `chinwag status`."""
     for page, text in pages.items():
         for number, line in outside_blocks(text):
             for code in CODE.findall(line):

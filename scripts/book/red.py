@@ -1,4 +1,4 @@
-"""Shows that scripts/book/run.py can fail: pages that are wrong, and the complaint that each must cause."""
+"""Tests that scripts/book/run.py can fail: each faulty page must cause its expected error."""
 
 import os
 import subprocess

@@ -1,24 +1,24 @@
-"""Runs every command of the book and of README.md, and compares with what the pages say.
+"""Runs every command of the book and of README.md, and compares its output with the page.
 
     scripts/book/run.py [--write | --list] [PAGE...]
 
-A block of code that is called `console` holds commands after `$` (and `>`, if they take further lines) and what
-they print. The commands of a page run in one shell, in an empty directory that shows the repository; the
+A `console` block contains commands after `$` (with continuation lines after `>`) and the output that
+they print. The commands of a page run in one shell, in an empty directory with links to the repository; the
 programs of target/release are on its PATH. Each must end with exit code 0, unless `$ echo $?` follows, which is
-compared like any output. Output that is shown must be what is printed, errors with it:
+compared like any output. The output on the page must match stdout and stderr:
 
 - a line `...` stands for any number of lines; where no output is shown, none is compared;
-- MASKS, below, says what counts as equal: identifiers, ports, times, and the like;
+- MASKS, below, hides values that vary, such as identifiers, ports and times;
 - a command that ends with `&` must still be there half a second later.
 
-Before the block may stand, as a comment of HTML:
+One of these HTML comments can precede a block:
 
     <!-- not run: WHY -->                 CI does not run it
     <!-- run by .ci/run: LINE; LINE -->   another part of the gate does: these words are in .ci/run
-    <!-- output varies: WHY -->           it runs, and what it prints is not compared
+    <!-- output varies: WHY -->           it runs, but its output is not compared
 
 Also: links lead somewhere, files that are named exist, SUMMARY.md is complete, and commands within a sentence
-name subcommands and options that there are. With --write, output that differs is written into the page. With --list, the
+name existing subcommands and options. With --write, output that differs is written into the page. With --list, the
 commands are listed, and nothing is run.
 """
 
@@ -40,14 +40,14 @@ RELEASE = os.path.join(TARGET, "release")
 # Seconds for all commands of a page.
 PATIENCE = 300
 
-# What differs from run to run, and what counts in its place.
+# Output that differs between runs, and its placeholder.
 MASKS = [
     (r"\b[0-9a-f]{6,16}\.\d+\.\d+\b", "ID"),                     # An update's identifier.
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
     (r"\b\d+(\.\d+)? (ns|us|ms|s|min|h)\b", "TIME"),
     (r"\b[\d,.]+ (MiB|GiB)\b", "SIZE"),
     (r"\b\d{4}-\d\d-\d\dT[\d:.]+Z", "DATE"),
-    (r"/\S*/target/book/[^/]+/", ""),                             # Where it is run.
+    (r"/\S*/target/book/[^/]+/", ""),                             # The working directory.
 ]
 
 
@@ -76,7 +76,7 @@ def script(commands):
 
 
 def scratch(name, root):
-    """An empty directory below the repository, which shows what is in the repository."""
+    """Creates a working directory with symbolic links to the content of the repository."""
     directory = os.path.join(TARGET, "book", name)
     shutil.rmtree(directory, ignore_errors=True)
     os.makedirs(os.path.join(directory, ".book"))
@@ -89,7 +89,7 @@ def scratch(name, root):
 
 
 def run_page(page, commands, complain, root=ROOT):
-    """Runs the commands of a page and says what each printed, as far as they came."""
+    """Runs the commands of a page, and returns the output of those that fail their check."""
     directory = scratch(page.replace("/", "-").removesuffix(".md"), root)
     inherited = {k: v for k, v in os.environ.items() if not k.startswith(("CHINWAG_", "COLUMNS", "RUST_LOG"))}
     shell = subprocess.Popen(
@@ -139,7 +139,7 @@ def judge(directory, number, commands, said, complain):
 
 
 def write(root, commands, printed):
-    """Puts what was printed in place of what was shown, where that differs and nothing is left out."""
+    """Replaces differing output in the page by the actual output, unless it contains `...`."""
     path = os.path.join(root, commands[0].page)
     lines = open(path).read().splitlines()
     for command, new in reversed(list(zip(commands, printed))):
@@ -164,7 +164,7 @@ def check_inline(texts, complain):
         for word in plain[:2]:  # Such as `chinwag keys list`.
             if help_of((*known, word)).returncode == 0:
                 known += (word,)
-        # `simulate` has no subcommands; docs/faults.md names its kinds of faults so.
+        # `simulate` has no subcommands; docs/faults.md uses this form for kinds of faults.
         if len(known) == 1 and plain[:1] == words[1:2] and words[0] != "simulate":
             complain(f"{place}: `{' '.join(words)}`: {words[0]} has no {words[1]}")
         text = help_of(known).stdout
@@ -182,7 +182,7 @@ def pages_of(root):
 
 
 def check(root, only=(), rewrite=False):
-    """Everything. Returns what is wrong, and what became of each command."""
+    """Runs all checks. Returns the problems and the commands."""
     wrong, became, texts = [], [], pages_of(root)
     book.check_links(root, texts, wrong.append)
     book.check_names(root, texts, wrong.append)
@@ -206,7 +206,7 @@ def check(root, only=(), rewrite=False):
 
 
 def list_them(commands):
-    """Each command with its place and who runs it, and how many there are."""
+    """Prints each command with its location and how it is run, and returns the totals."""
     verbs = {None: "run", "output varies": "run", "run by .ci/run": "by the gate", "not run": "NOT RUN"}
     for command in commands:
         kind, why = command.note

@@ -1,6 +1,6 @@
-"""Opens the explorer in a headless Chromium, clicks through it, and judges what it shows.
+"""Opens the explorer in a headless Chromium, clicks through it, and checks its content.
 
-Arguments: the directory of the programs, Chromium, and if wanted a directory for screenshots.
+Arguments: the directory of the programs, Chromium, and optionally a directory for screenshots.
 """
 
 import json
@@ -21,9 +21,9 @@ def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
     at(page, 0)
     page.press("f")
     page.wait("document.querySelector('#famous[open]')")
-    # Those that nobody can tell from the protocol have no counterexample, and so no link.
+    # Harmless seeded bugs have no counterexample, and so no link.
     heads = page.evaluate("[...document.querySelectorAll('#famous-list h3')].map((h) => h.textContent).join('; ')")
-    # How many there are is not the business of this test.
+    # The exact numbers do not matter here.
     assert re.search(r"their counterexamples \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
     equal(page.evaluate("document.querySelectorAll('#famous-list h3 + ul')[1].querySelectorAll('a').length"), 0)
     page.evaluate("""{ const search = document.getElementById('famous-search');
@@ -46,7 +46,7 @@ def what_each_step_changes_is_marked(page, _):
     for step, party in enumerate(["rm0", "fe1", "rm0", "rm0", "rm1"], 1):
         page.evaluate("document.getElementById('forward').click()")
         at(page, step)
-        # A manager that gossips changes nothing but what is under way.
+        # Sending gossip changes only the messages in flight.
         equal(page.evaluate(touched), "" if step == 4 else party)
     entries = "[...document.querySelectorAll('.entry.changed')].map((entry) => entry.textContent).join()"
     equal(page.evaluate(entries), "1,2,1,2")
@@ -150,7 +150,7 @@ def a_scenario_is_walked_through(page, explorer):
     equal(page.evaluate("document.querySelector('#news code').textContent"), "settle")
     order = "document.querySelector('[data-party=rm1] dd').innerText"
     equal(page.evaluate(order), "a b c")
-    # Each step back is there, down to the start and up again.
+    # Step back to the start, and forward again.
     for place in range(length - 1, -1, -1):
         page.press("ArrowLeft")
         page.wait(f"document.body.dataset.at === '{place}'")
@@ -173,7 +173,7 @@ def a_scenario_shows_a_seeded_bug(page, explorer):
     page.evaluate("document.querySelector('#famous-list a').click()")
     page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
     equal(page.evaluate("document.getElementById('bug').value"), "makes a single pass")
-    # Which values, and in the diagram too.
+    # The explanation and the diagram both name the values.
     said = page.evaluate("document.querySelector('.violated').innerText")
     assert "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]" in said, said
     assert "VIOLATED: rm1 still blocks" in page.evaluate("document.getElementById('diagram').textContent")
@@ -191,7 +191,7 @@ def a_scenario_says_whether_it_prints_what_its_text_says(page, explorer):
 
 
 def what_is_opened_from(page, program, what, wait):
-    """Opens a file or directory, and walks a little; how many steps there are."""
+    """Opens a file or directory, takes a few steps, and returns the length of the run."""
     explorer = Explorer(program, what)
     try:
         page.open(explorer.opening)
@@ -283,7 +283,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
             assert status == 400 and "already names a seeded bug" in why, (status, why)
         finally:
             again.close()
-    # Of a replacement too.
+    # A run with a replacement can be exported, too.
     file = explorer.post("/api/export", {"place": {"model": "replace", "path": [0]}, "format": "scenario.txt"})
     assert "\nreplaces\n" in file["text"], file
 

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 
-# Seconds that anything on the page may take: the machine may be busy.
+# Timeout in seconds. It is long because the machine may be busy.
 PATIENCE = 90
 
 
@@ -69,7 +69,7 @@ class Chromium:
         return json.loads(message)
 
     def note(self, event):
-        """Remembers what the page complains of."""
+        """Records the errors of the page."""
         params = event.get("params", {})
         if event.get("method") == "Runtime.exceptionThrown":
             details = params["exceptionDetails"]
@@ -97,7 +97,7 @@ class Chromium:
         raise TimeoutError(f"never true: {script} {why}; the page complained of {self.problems}")
 
     def open(self, address):
-        """Goes to an address; a mere change of its last part does not load the page again."""
+        """Opens a URL. A change of only the fragment does not reload the page."""
         self.call("Page.navigate", url=address)
 
     def look(self, width, height, dark=False):
@@ -115,13 +115,13 @@ class Chromium:
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key)
 
     def picture(self, path):
-        """Writes what is seen to a PNG file."""
+        """Writes a screenshot to a PNG file."""
         data = self.call("Page.captureScreenshot", format="png")["data"]
         with open(path, "wb") as file:
             file.write(base64.b64decode(data))
 
     def close(self):
-        """Ends it and removes what it left."""
+        """Stops the browser and removes its temporary files."""
         self.process.terminate()
         try:
             self.process.wait(20)

@@ -1,6 +1,6 @@
 """Edits the data of a running cluster on its page in a headless Chromium, and follows changes of others.
 
-Arguments: the program `chinwag`, Chromium, and if wanted a directory for screenshots.
+Arguments: the program `chinwag`, Chromium, and optionally a directory for screenshots.
 """
 
 import json
@@ -13,7 +13,7 @@ from chromium import PATIENCE, Chromium
 
 
 def says(where, words):
-    """That an element's text has these words."""
+    """An expression that tests whether an element contains these words."""
     return f"document.querySelector({json.dumps(where)})?.innerText.includes({json.dumps(words)})"
 
 
@@ -43,10 +43,10 @@ def main():
             for key, text in [("doors/front", "open"), ("doors/garage", "shut"), ("lamps/hall", "on <b>")]:
                 save(page, key, text)
             page.wait(says("[data-key='lamps/hall']", "on <b>"))
-            # Every replica gets what the page has shown.
+            # Every replica receives the updates that the page has shown.
             page.wait("document.querySelectorAll('#replicas .stable').length === 3")
 
-            # The change of somebody else appears by itself, and is marked.
+            # The change of another client appears without a reload, and is marked.
             page.wait("document.querySelectorAll('#entries .mark').length === 0")
             others("put", "doors/front", "ajar")
             page.wait(says("[data-key='doors/front']", "ajar"))

@@ -1,4 +1,4 @@
-"""The explorer under test, and what every test of a page needs."""
+"""Starts the explorer, and has helpers for all page tests."""
 
 import http.client
 import json
@@ -37,7 +37,7 @@ class Explorer:
         return answer.status, answer.read().decode()
 
     def post(self, path, body):
-        """One question as the page asks it."""
+        """Sends one API request, as the page does."""
         status, text = self.ask("POST", path, json.dumps(body), Content_Type="application/json")
         assert status == 200, (path, status, text)
         return json.loads(text)

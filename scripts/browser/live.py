@@ -1,6 +1,6 @@
-"""Watches a running cluster in a headless Chromium, stops some of it, and judges what the page shows.
+"""Watches a running cluster in a headless Chromium, stops some replicas, and checks the page.
 
-Arguments: the program `chinwag`, Chromium, and if wanted a directory for screenshots.
+Arguments: the program `chinwag`, Chromium, and optionally a directory for screenshots.
 """
 
 import json
@@ -13,7 +13,7 @@ import threading
 
 from chromium import PATIENCE, Chromium
 
-# The longest that a stopped process of a failed test is waited for.
+# How long to wait for a process, which a failed test may have left stopped.
 END_WITHIN = 20
 
 
@@ -45,14 +45,14 @@ class Cluster:
         os.kill(self.pids[replica], signal.SIGKILL)
 
     def start(self, replica):
-        """Starts one again that was killed."""
+        """Restarts a killed replica."""
         config = os.path.join(self.directory, f"rm{replica}.toml")
         process = subprocess.Popen([self.program, "serve", "--config", config], stderr=subprocess.DEVNULL)
         self.again.append(process)
         self.pids[replica] = process.pid
 
     def command(self, word, at, *words, of="ann"):
-        """A command of a session, begun."""
+        """Starts a client command in a session."""
         return subprocess.Popen(
             [self.program, word, "--config", os.path.join(self.directory, "cluster.toml"),
              "--session", os.path.join(self.directory, of), "--timeout-ms", "60000", "--replica", str(at), *words],
@@ -74,7 +74,7 @@ def text(page, where):
 
 
 def says(where, words):
-    """That an element's text has these words."""
+    """An expression that tests whether an element contains these words."""
     return f"document.querySelector({json.dumps(where)})?.innerText.includes({json.dumps(words)})"
 
 
@@ -84,7 +84,7 @@ def gossip_flows_and_all_become_equal(page, cluster):
     page.wait(says("#about", "3 of 3 replicas answer"))
     page.wait("/^local-\\w+ · set/.test(document.querySelector('#cluster')?.innerText)")
     page.wait("document.querySelectorAll('#links .tag.stable').length === 6")
-    # Gossip ceases when all know all, so what flows is seen for a moment only: this remembers it.
+    # Gossip is visible only until the replicas have converged, so record that it appeared.
     page.evaluate("""{ const seen = (where) => document.querySelector(where) !== null;
         new MutationObserver(() => {
           if (seen("[data-link='rm0-rm1'] .flows") && seen('#ring .flows')) document.body.dataset.flowed = 'yes';
@@ -105,7 +105,7 @@ def a_stopped_peers_lag_is_seen(page, cluster):
     page.wait(says("[data-link='rm0-rm1']", "lacks 2"))
     page.wait(says("[data-link='rm2-rm1']", "lacks 2"))
     page.wait(says("[data-link='rm0-rm2']", "is up to date"))
-    # The most behind come first, and the picture says the same.
+    # The links with the largest lag come first, and the picture agrees with the table.
     page.wait("document.querySelector('#links tbody tr').dataset.link.endsWith('-rm1')")
     page.wait("document.querySelectorAll('#ring .behind').length === 2")
     label = page.evaluate("document.querySelector('#ring svg').getAttribute('aria-label')")
@@ -140,8 +140,7 @@ def it_pauses(page):
 
 
 def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
-    # With something to see on it: rm1 holds back Ann's query for what only rm0 has, which is silent, while
-    # Bob's updates flow.
+    # Fill the page: rm1 blocks Ann's query on an update of the stopped rm0, while Bob's updates continue.
     cluster.kill(1)
     cluster.kill(2)
     cluster.add(0, "tea")
@@ -175,7 +174,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
 def it_says_so_when_nothing_is_heard(page, cluster):
     cluster.close()
     page.wait(says("#about", "The cluster does not answer"))
-    # What is left on the page is old, and looks so.
+    # The page marks its remaining data as out of date.
     page.wait(says("#about", "s old."))
     for shown in ["#gossip", "#parties"]:
         grey = page.evaluate(f"getComputedStyle(document.querySelector('{shown}')).filter")

@@ -1,6 +1,6 @@
 """Opens a report of `check` in a headless Chromium: one with a violation.
 
-Arguments: the program `check`, Chromium, and if wanted a directory for screenshots; then the whole catalogue is
+Arguments: the program `check`, Chromium, and optionally a directory for screenshots; then the whole catalogue is
 verified as well, for a picture of its report.
 """
 
@@ -15,7 +15,7 @@ BUG, MODEL = "answers too early", "pair"
 
 
 def run(program, directory, expected, *words):
-    """Runs it; the address of the page that it wrote."""
+    """Runs `check`, and returns the URL of its report."""
     command = [program, *words, "--quiet", "--no-color", "--report", directory]
     status = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode
     assert status == expected, f"{command} ended with {status}"
@@ -45,7 +45,7 @@ def a_violation_is_shown_with_how_it_comes_about(page, program, pictures):
         drawn = page.evaluate("document.querySelector('.wide > svg')?.textContent ?? ''")
         assert "before this query" in drawn, drawn
         assert page.evaluate("getComputedStyle(document.querySelector('.wide > svg rect')).fill") == "rgb(255, 255, 255)"
-        # And in the page's, if that is dark.
+        # In dark mode, it has the colours of the page.
         page.look(1180, 900, True)
         assert page.evaluate("getComputedStyle(document.querySelector('.wide > svg rect')).fill") == "rgb(29, 34, 40)"
         fits(page, "violated", pictures)
