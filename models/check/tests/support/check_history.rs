@@ -73,7 +73,11 @@ fn a_history_that_cannot_be_read_exits_2_and_names_the_line() {
     fs::write(&bad, b"\n\n\xff").expect("it can be written");
     let output = check(&["history", &bad.to_string_lossy(), "--format", "plume"]);
     assert_exit(&output, 2);
-    assert!(stderr(&output).contains("line 3: a history must be valid UTF-8"), "{}", stderr(&output));
+    assert!(
+        stderr(&output).contains("line 3: a history must be valid UTF-8"),
+        "{}",
+        stderr(&output)
+    );
 
     fs::write(&bad, "who knows").expect("it can be written");
     assert_exit(&check(&["history", &bad.to_string_lossy()]), 2);
