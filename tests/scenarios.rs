@@ -194,7 +194,7 @@ fn invalid_scenario_is_rejected_with_its_line() {
             "line 3: lose 1: the replica cannot take this step: not in this state",
         ),
         ("backup 0\nrestore 0\nsettle", "line 3: settle: rm0 has an old copy"),
-        ("client c at 0\nc tell 0", "line 2: c tell 0: \"0\" is no client"),
+        ("client c at 0\nc tell 0", "line 2: c tell 0: \"0\" is not a client"),
         ("client c at 0\nretry c#1", "line 2: retry c#1: there is no such unanswered request"),
         ("client c at 0\nretry c#x", "line 2: retry c#x: \"c#x\" is not a request like `c1#0`"),
         ("bug none", "line 1: bug none: there is no such seeded bug; `check --list` shows them"),

@@ -104,7 +104,7 @@ def a_stopped_peers_lag_is_seen(page, cluster):
     page.wait(says("[data-party=rm1]", "does not answer"))
     page.wait(says("[data-link='rm0-rm1']", "lacks 2"))
     page.wait(says("[data-link='rm2-rm1']", "lacks 2"))
-    page.wait(says("[data-link='rm0-rm2']", "is up to date"))
+    page.wait(says("[data-link='rm0-rm2']", "in sync"))
     # The links with the largest lag come first, and the picture agrees with the table.
     page.wait("document.querySelector('#links tbody tr').dataset.link.endsWith('-rm1')")
     page.wait("document.querySelectorAll('#ring .behind').length === 2")
@@ -152,7 +152,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
     for element in ["figs", "rice"]:
         cluster.add(2, element, of="bob")
     page.wait(says("[data-link='rm2-rm0']", "lacks 2"))
-    page.wait(says("[data-link='rm2-rm1']", "is up to date"))
+    page.wait(says("[data-link='rm2-rm1']", "in sync"))
     for name, width, height, dark in [("", 1280, 960, False), ("-dark", 1280, 960, True),
                                       ("-phone", 390, 844, False)]:
         page.look(width, height, dark)

@@ -98,7 +98,7 @@ fn an_empty_file_and_none_are_told_with_what_to_do() {
             ["scenario", "none.scenario.txt"],
             "there is no such file; `check mutants NAME --trace-dir DIR`",
         ),
-        (["conformance", "none"], "there is none; `chinwag cluster --record DIR` makes one"),
+        (["conformance", "none"], "no such directory; `chinwag cluster --record DIR` makes one"),
         (["history", "."], "it is a directory, and a history is a file"),
     ] {
         let (code, told) = said(&args);

@@ -67,7 +67,7 @@ async function look() {
   const { replicas } = await ask('replicas');
   $('replicas').replaceChildren(...replicas.map(({ replica, answers, has_session: has }) =>
     el('span', { class: has ? 'tag stable' : 'tag waits', 'data-replica': replica },
-      `rm${replica} ${has ? 'is up to date' : answers ? 'is behind' : 'does not answer'}`)));
+      `rm${replica} ${has ? 'in sync' : answers ? 'is behind' : 'does not answer'}`)));
 }
 
 async function lookNow() {

@@ -25,7 +25,7 @@ function row({ from, to, lag, sent, received, heard, flows }) {
   const unknown = el('span', { class: 'faint' }, '?');
   const last = heard === null ? 'never' : heard === undefined ? unknown : seconds(heard);
   const behind = lag === undefined ? unknown.cloneNode(true)
-    : lag === 0 ? el('b', { class: 'tag stable' }, 'is up to date') : el('b', { class: 'tag waits' }, `lacks ${lag}`);
+    : lag === 0 ? el('b', { class: 'tag stable' }, 'in sync') : el('b', { class: 'tag waits' }, `lacks ${lag}`);
   const now = flows ? el('b', { class: 'flows' }, '● flows') : '';
   const cells = [`${from} → ${to}`, behind, last, now, sent ?? '?', received ?? '?'];
   return el('tr', { 'data-link': `${from}-${to}` }, ...cells.map((content) => el('td', {}, content)));
