@@ -6,7 +6,7 @@ use crate::{
     application::Tag,
     consistency::{
         CausalConsistencyTester,
-        sessions::{self, Event, History},
+        sessions::{self, History, SessionEvent},
     },
     party::Happening,
     view::View,
@@ -28,17 +28,17 @@ pub fn history(view: &View<'_>) -> History<Tag, Word> {
     view.clients.iter().enumerate().map(|(me, client)| events(me, &client.history)).collect()
 }
 
-fn events(me: usize, happenings: &[Happening]) -> Vec<Event<Tag, Word>> {
+fn events(me: usize, happenings: &[Happening]) -> Vec<SessionEvent<Tag, Word>> {
     let mut told = BTreeSet::new();
     let mut events = Vec::new();
     for happening in happenings {
         match happening {
-            Happening::Updated(tag) => events.push(Event::Update(*tag)),
-            Happening::Read(order) => events.push(Event::Query(order.clone())),
+            Happening::Updated(tag) => events.push(SessionEvent::Update(*tag)),
+            Happening::Read(order) => events.push(SessionEvent::Query(order.clone())),
             Happening::Asked => {}
             Happening::Told(to) if !told.insert(*to) => {}
-            Happening::Told(to) => events.push(Event::Send((me, *to as usize))),
-            Happening::Heard(from) => events.push(Event::Receive((*from as usize, me))),
+            Happening::Told(to) => events.push(SessionEvent::Send((me, *to as usize))),
+            Happening::Heard(from) => events.push(SessionEvent::Receive((*from as usize, me))),
         }
     }
     events
@@ -57,12 +57,16 @@ pub fn is_explained(history: &History<Tag, Word>) -> bool {
     let mut tester = CausalConsistencyTester::new(Chat::default());
     for (client, events) in history.iter().enumerate() {
         for event in events {
-            let answer = if let Event::Query(answer) = event { answer.clone() } else { Vec::new() };
+            let answer =
+                if let SessionEvent::Query(answer) = event { answer.clone() } else { Vec::new() };
             // A client can receive only sent messages, so the receipt is a return value of the object.
             let ret = Said { answer, is_possible: true };
             // The answer of a query is its return value and not part of the question.
-            let op =
-                if let Event::Query(_) = event { Event::Query(Vec::new()) } else { event.clone() };
+            let op = if let SessionEvent::Query(_) = event {
+                SessionEvent::Query(Vec::new())
+            } else {
+                event.clone()
+            };
             tester.on_invret(client, op, ret).expect("a client does one thing after the other");
         }
     }
@@ -86,16 +90,16 @@ pub struct Said {
 }
 
 impl SequentialSpec for Chat {
-    type Op = Event<Tag, Word>;
+    type Op = SessionEvent<Tag, Word>;
     type Ret = Said;
 
     fn invoke(&mut self, op: &Self::Op) -> Said {
         let mut said = Said { answer: Vec::new(), is_possible: true };
         match op {
-            Event::Update(tag) => self.order.push(*tag),
-            Event::Query(_) => said.answer = self.order.clone(),
-            Event::Send(word) => drop(self.sent.insert(*word)),
-            Event::Receive(word) => said.is_possible = self.sent.contains(word),
+            SessionEvent::Update(tag) => self.order.push(*tag),
+            SessionEvent::Query(_) => said.answer = self.order.clone(),
+            SessionEvent::Send(word) => drop(self.sent.insert(*word)),
+            SessionEvent::Receive(word) => said.is_possible = self.sent.contains(word),
         }
         said
     }

@@ -4,7 +4,7 @@
 //! protocol.
 
 use crate::{
-    render::{Lane, Outcome, Run, Step},
+    render::{Ending, Lane, Run, RunStep},
     story,
 };
 use serde_json::Value;
@@ -105,7 +105,7 @@ impl Recording {
     }
 
     /// Adds a step. Steps beyond [`STEPS_MAX`] are left out.
-    pub fn push(&mut self, step: Step, moment: Moment) {
+    pub fn push(&mut self, step: RunStep, moment: Moment) {
         if self.moments.len() < STEPS_MAX {
             self.run.steps.push(step);
             self.moments.push(moment);
@@ -128,7 +128,7 @@ impl Recording {
             return;
         }
         let first = promises.first().cloned().unwrap_or_default();
-        self.run.outcome = Outcome::Violated;
+        self.run.outcome = Ending::Violated;
         self.run.claim = story::capitalised(&first);
         self.run.verdict = format!("violated at step {}", self.moments.len());
         if let Some(step) = self.run.steps.last_mut() {
@@ -153,7 +153,7 @@ impl Recording {
         let at = at.min(self.run.steps.len());
         let steps = self.run.steps[at.saturating_sub(DRAWN_MAX)..at].to_vec();
         let whole = at == self.run.steps.len();
-        let outcome = if whole { self.run.outcome } else { Outcome::Recorded };
+        let outcome = if whole { self.run.outcome } else { Ending::Recorded };
         Run { steps, outcome, ..self.run.without_steps() }
     }
 }
@@ -175,7 +175,7 @@ mod tests {
             recording.join(Lane { name, kind, start: Value::Null }, json!(0));
         }
         for count in 1..=steps {
-            let step = Step { lane: 1, ..Step::default() };
+            let step = RunStep { lane: 1, ..RunStep::default() };
             recording.push(step, Moment { portrait: json!(count), ..Moment::default() });
         }
         recording
@@ -184,13 +184,13 @@ mod tests {
     #[test]
     fn parties_look_as_they_did_after_their_last_step() {
         let mut recording = counting(3);
-        recording.push(Step::default(), Moment::default());
+        recording.push(RunStep::default(), Moment::default());
         assert_eq!(recording.parties(0), [&json!(0), &json!(0)]);
         assert_eq!(recording.parties(2), [&json!(0), &json!(2)]);
         assert_eq!(recording.parties(usize::MAX), [&json!(0), &json!(3)]);
         recording.broken(vec!["it counts".to_owned()], Vec::new());
         assert_eq!((recording.part(3).outcome, recording.part(4).outcome), {
-            (Outcome::Recorded, Outcome::Violated)
+            (Ending::Recorded, Ending::Violated)
         });
     }
 
@@ -202,6 +202,6 @@ mod tests {
         assert_eq!(recording.part(STEPS_MAX).steps.len(), DRAWN_MAX);
         recording.broken(vec!["it counts".to_owned()], Vec::new());
         assert_eq!(recording.notes[1], "Violated later: it counts");
-        assert_eq!((recording.violated, recording.run.outcome), (vec![], Outcome::Recorded));
+        assert_eq!((recording.violated, recording.run.outcome), (vec![], Ending::Recorded));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     application::Application,
-    engine::{self, Expectation, Outcome, PropertyInfo, Receivers, Verdict},
+    engine::{self, Evaluation, Expectation, PropertyInfo, Receivers, Transition},
     model::{Model, Net},
     party::{ClientLocal, Disk, Life, Local, Manager, ManagerLocal, Party, Sent, Turn},
     properties::{Kind, PROPERTIES, Scope},
@@ -88,7 +88,7 @@ impl System {
         }
     }
 
-    fn outcome(&self, node: usize, (local, mut sends): (Local, Vec<Sent>)) -> Outcome<Self> {
+    fn outcome(&self, node: usize, (local, mut sends): (Local, Vec<Sent>)) -> Transition<Self> {
         for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
         {
             sends.retain(|sent| sent.0 != chinwag::Destination::Replica(ReplicaId(*to)));
@@ -101,12 +101,12 @@ impl System {
                 Receivers::Any { first: 0, end: self.model.writable.into() }
             }
         };
-        Outcome { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
+        Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }
 
-    fn judge(&self, scope: &[Scope], nodes: &[(usize, &Local)]) -> Verdict {
+    fn judge(&self, scope: &[Scope], nodes: &[(usize, &Local)]) -> Evaluation {
         let view = View::of(&self.setting, nodes.iter().copied());
-        let mut verdict = Verdict::NOTHING;
+        let mut verdict = Evaluation::NOTHING;
         if !self.setting.whole && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
             return verdict;
         }
@@ -123,7 +123,7 @@ impl System {
     }
 
     /// Judges a whole state in one view. The memoised judgement must give the same result.
-    pub fn judge_whole(&self, locals: &[&Local]) -> Verdict {
+    pub fn judge_whole(&self, locals: &[&Local]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::Node, Scope::Pair], &nodes)
     }
@@ -138,7 +138,7 @@ impl engine::System for System {
         self.parties.len()
     }
 
-    fn start(&self, node: usize) -> Outcome<Self> {
+    fn start(&self, node: usize) -> Transition<Self> {
         self.outcome(node, self.parties[node].start())
     }
 
@@ -148,7 +148,7 @@ impl engine::System for System {
         local: &Local,
         src: usize,
         message: &Self::Message,
-    ) -> Option<Outcome<Self>> {
+    ) -> Option<Transition<Self>> {
         let input = Input::Message(self.sender(src), message.clone());
         let (next, sends) = self.parties[node].step(local, input);
         // A request for updates and a question are consumed even without a result, unless the receiver is
@@ -185,10 +185,10 @@ impl engine::System for System {
         }
     }
 
-    fn fire(&self, node: usize, local: &Local, event: &Happens) -> Outcome<Self> {
+    fn fire(&self, node: usize, local: &Local, event: &Happens) -> Transition<Self> {
         match (event, &self.parties[node], local) {
             (Happens::Crash, Party::Manager(party), Local::Manager(local)) => {
-                Outcome::quiet(Local::Manager(party.crash(local)))
+                Transition::quiet(Local::Manager(party.crash(local)))
             }
             (Happens::Crash, Party::Client(party), Local::Client(local)) => {
                 let (next, sends) = party.restart(local);
@@ -274,20 +274,20 @@ impl engine::System for System {
         }
     }
 
-    fn judge_node(&self, node: usize, local: &Local) -> Verdict {
+    fn judge_node(&self, node: usize, local: &Local) -> Evaluation {
         self.judge(&[Scope::Node], &[(node, local)])
     }
 
-    fn judge_pair(&self, a: usize, la: &Local, b: usize, lb: &Local) -> Verdict {
+    fn judge_pair(&self, a: usize, la: &Local, b: usize, lb: &Local) -> Evaluation {
         self.judge(&[Scope::Pair], &[(a, la), (b, lb)])
     }
 
-    fn judge_idle(&self, locals: &[&Local]) -> Verdict {
+    fn judge_idle(&self, locals: &[&Local]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::Idle], &nodes)
     }
 
-    fn judge_end(&self, locals: &[&Local]) -> Verdict {
+    fn judge_end(&self, locals: &[&Local]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::End], &nodes)
     }

@@ -238,7 +238,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
         });
     });
     let expected = [
-        ("chinwag_dropped_total{reason=\"the_disk_is_full\"}", 1.0),
+        ("chinwag_dropped_total{reason=\"disk_full\"}", 1.0),
         ("chinwag_replica_state{state=\"full\"}", 1.0),
         ("chinwag_replica_state{state=\"ready\"}", -1.0),
     ];
@@ -419,8 +419,8 @@ fn dropped_datagrams_are_counted_by_reason() {
     }
     let figures = openmetrics::read(&metrics.text());
     let expected = [
-        ("chinwag_dropped_total{reason=\"no_sealed_datagram_s_length\"}".to_string(), 1.0),
-        ("chinwag_dropped_total{reason=\"not_sealed\"}".to_string(), 2.0),
+        ("chinwag_dropped_total{reason=\"invalid_length\"}".to_string(), 1.0),
+        ("chinwag_dropped_total{reason=\"not_encrypted\"}".to_string(), 2.0),
     ];
     let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped"));
     assert_eq!(dropped.collect::<Vec<_>>(), expected);

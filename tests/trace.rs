@@ -12,7 +12,7 @@ use chinwag::{
     },
     services::{Counter, OrSet, OrSetOp},
 };
-use chinwag_models::trace::{self, Boot, End, Summary, Trace, Verdict, Witnessed};
+use chinwag_models::trace::{self, Boot, Conformance, End, Summary, Trace, Witnessed};
 use std::{
     collections::BTreeMap,
     fs,
@@ -149,10 +149,10 @@ impl Drop for Cluster {
     }
 }
 
-fn accepted(verdict: Verdict) -> Summary {
+fn accepted(verdict: Conformance) -> Summary {
     match verdict {
-        Verdict::Accepted(summary) => summary,
-        Verdict::Refused(refused) => panic!("{refused}"),
+        Conformance::Accepted(summary) => summary,
+        Conformance::Refused(refused) => panic!("{refused}"),
     }
 }
 
@@ -185,7 +185,7 @@ fn recording_of_killed_processes_is_an_execution_of_the_model() {
 
     // The explorer omits timers that caused no message.
     let shown = trace::record_directory::<ReadyMade>(&path).unwrap();
-    let speaks = |step: &&chinwag_models::render::Step| step.action.starts_with("gossips to");
+    let speaks = |step: &&chinwag_models::render::RunStep| step.action.starts_with("gossips to");
     let mut spoken = shown.run.steps.iter().filter(speaks);
     assert!(spoken.all(|step| !step.sent.is_empty() || !step.changes.is_empty()));
     let note =

@@ -131,8 +131,8 @@ pub enum Command {
     #[command(allow_negative_numbers = true)]
     History(HistoryArgs),
     /// Check that a recorded cluster behaved like the model
-    #[command(allow_negative_numbers = true, name = "conformance")]
-    Trace {
+    #[command(allow_negative_numbers = true)]
+    Conformance {
         /// The directory of `chinwag cluster --record DIR`
         #[arg(value_name = "DIR")]
         directory: PathBuf,
@@ -148,8 +148,8 @@ pub enum Command {
         files: Vec<PathBuf>,
     },
     /// Walk through a model at random and judge each state
-    #[command(allow_negative_numbers = true, name = "random", alias = "walk")]
-    Walk(WalkArgs),
+    #[command(allow_negative_numbers = true, alias = "walk")]
+    Random(WalkArgs),
     /// Click through the states of a model or a run in a browser
     #[command(allow_negative_numbers = true)]
     Explore(ExploreArgs),
@@ -162,10 +162,10 @@ impl Command {
             Command::Mutants { .. } => "mutants",
             Command::Show { .. } => "show",
             Command::History(_) => "history",
-            Command::Trace { .. } => "conformance",
+            Command::Conformance { .. } => "conformance",
             Command::Scenario(_) => "scenario",
             Command::Merge { .. } => "merge",
-            Command::Walk(_) => "random",
+            Command::Random(_) => "random",
             Command::Explore(_) => "explore",
         }
     }

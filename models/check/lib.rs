@@ -137,10 +137,10 @@ fn command(cli: &Cli, console: &Console) -> Ended {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)
         }
         Some(Command::History(args)) => history::history(args, common, console),
-        Some(Command::Trace { directory }) => trace::trace(directory, common, console),
+        Some(Command::Conformance { directory }) => trace::trace(directory, common, console),
         Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
         Some(Command::Merge { files }) => merge::merge(files, common, console),
-        Some(Command::Walk(walk)) => walk::walk(walk, common, console),
+        Some(Command::Random(walk)) => walk::walk(walk, common, console),
         Some(Command::Explore(args)) => explore::explore(args, common, console),
     }
 }

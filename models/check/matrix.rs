@@ -5,7 +5,7 @@ use crate::{
     console::{Console, Ink, count, plural, seconds},
     lab::Lab,
     studied::Studied,
-    summary::Verdict,
+    summary::Conclusion,
 };
 use chinwag_models::properties;
 
@@ -82,7 +82,7 @@ pub fn verdict(
     lab: &Lab,
     all: &[Studied],
     kills: &[(&'static str, Vec<&'static str>)],
-) -> (Exit, Verdict) {
+) -> (Exit, Conclusion) {
     let bad = all.iter().filter(|one| one.problem.is_some()).count();
     let cut = all.iter().filter(|one| one.cut).count();
     let idle = kills.iter().filter(|(_, killed)| killed.is_empty()).count();
@@ -106,7 +106,7 @@ pub fn verdict(
         );
         (Exit::AsExpected, Ink::Good, "AS EXPECTED.", words)
     };
-    (exit, Verdict { ink, head, paragraphs: vec![words] })
+    (exit, Conclusion { ink, head, paragraphs: vec![words] })
 }
 
 fn some(names: &[&str]) -> String {

@@ -6,7 +6,7 @@ use chinwag_models::{
     catalogue::CATALOGUE,
     model::Model,
     recording::Recording,
-    trace::{self, TraceError, Verdict},
+    trace::{self, Conformance, TraceError},
     user,
 };
 use std::{path::Path, sync::OnceLock};
@@ -20,7 +20,7 @@ pub struct Subject {
     /// Whether they are those of a user's service.
     pub is_users: bool,
     /// Checks the traces in a directory.
-    pub check_traces: fn(&Path) -> Result<Verdict, TraceError>,
+    pub check_traces: fn(&Path) -> Result<Conformance, TraceError>,
     /// Reads the traces in a directory, to show them.
     pub read_traces: fn(&Path) -> Result<Recording, TraceError>,
 }

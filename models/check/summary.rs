@@ -76,7 +76,7 @@ pub fn summary(
     all: &[Verified],
     vacuous: &Vacuous,
     cli: &Cli,
-    verdict: &Verdict,
+    verdict: &Conclusion,
 ) {
     console.say("");
     witnesses(console, all, &vacuous.unseen, cli);
@@ -169,7 +169,7 @@ fn numbers(console: &Console, lab: &Lab, all: &[Verified]) {
 
 /// The verdict for a run.
 #[derive(Debug)]
-pub struct Verdict {
+pub struct Conclusion {
     /// How the head is meant.
     pub ink: Ink,
     /// Two or three words.
@@ -178,7 +178,7 @@ pub struct Verdict {
     pub paragraphs: Vec<String>,
 }
 
-impl Verdict {
+impl Conclusion {
     /// Says it on the terminal.
     pub fn print(&self, console: &Console) {
         console.say(&console.ink(self.ink, self.head));
@@ -192,15 +192,15 @@ pub fn verdict(
     vacuous: &Vacuous,
     mutant: Option<&Mutant>,
     exit: Exit,
-) -> Verdict {
+) -> Conclusion {
     let mut verdict = match exit {
         Exit::AsExpected => {
-            Verdict { ink: Ink::Good, head: "AS EXPECTED.", paragraphs: vec![as_expected(all)] }
+            Conclusion { ink: Ink::Good, head: "AS EXPECTED.", paragraphs: vec![as_expected(all)] }
         }
         Exit::CutOff => {
-            Verdict { ink: Ink::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
+            Conclusion { ink: Ink::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
         }
-        Exit::Violation | Exit::Internal | Exit::Usage => Verdict {
+        Exit::Violation | Exit::Internal | Exit::Usage => Conclusion {
             ink: Ink::Bad,
             head: "NOT AS EXPECTED.",
             paragraphs: not_as_expected(all, vacuous),

@@ -7,7 +7,7 @@ use crate::{
     json,
     subject::subject,
 };
-use chinwag_models::trace::{Refused, Summary, Verdict};
+use chinwag_models::trace::{Conformance, Refused, Summary};
 use serde_json::{Value, json};
 use std::{path::Path, time::Instant};
 
@@ -19,11 +19,11 @@ pub fn trace(directory: &Path, common: &Common, console: &Console) -> Ended {
     let verdict = verdict.map_err(|error| Complaint(error.to_string()))?;
     let elapsed = started.elapsed().as_secs_f64();
     let exit = match &verdict {
-        Verdict::Refused(refused) => {
+        Conformance::Refused(refused) => {
             say_refused(refused, console);
             Exit::Violation
         }
-        Verdict::Accepted(summary) => {
+        Conformance::Accepted(summary) => {
             say_accepted(summary, elapsed, console);
             if summary.missing.is_empty() { Exit::AsExpected } else { Exit::CutOff }
         }
@@ -85,20 +85,20 @@ fn say_refused(refused: &Refused, console: &Console) {
     console.say(&console.ink(Ink::Bad, "REFUSED: not an execution of the model."));
 }
 
-fn told(verdict: &Verdict, seconds: f64, exit: Exit) -> Value {
+fn told(verdict: &Conformance, seconds: f64, exit: Exit) -> Value {
     let mut told = json!({
         "format": json::FORMAT,
-        "command": "trace",
+        "command": "conformance",
         "exit": exit as u8,
         "seconds": seconds,
     });
     told["trace"] = match verdict {
-        Verdict::Accepted(s) => json!({
+        Conformance::Accepted(s) => json!({
             "starts": s.boots, "killed": s.killed, "steps": s.steps, "lost": s.lost,
             "received": s.received, "repeated": s.repeated, "updates": s.updates, "lies": s.lies,
             "all_properties": s.all_properties, "quiescent": s.quiescent, "missing": s.missing,
         }),
-        Verdict::Refused(r) => json!({
+        Conformance::Refused(r) => json!({
             "refused": {
                 "file": r.file, "line": r.line, "step": r.step, "why": r.why,
                 "because": r.because,

@@ -13,7 +13,7 @@ use crate::{
     table,
 };
 use chinwag_models::{
-    engine::{self, Expectation, Interned, PropertyInfo, Tables, Verdict},
+    engine::{self, Evaluation, Expectation, Interned, PropertyInfo, Tables},
     mutants::Mutant,
     story::Action,
     system::System,
@@ -31,7 +31,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
     ));
     let (lab, tables) = (Lab::open(common), lab::tables(model, mutant));
     let properties = names::properties(tables.system());
-    let (mut seen, mut steps, mut last) = (Verdict::NOTHING, 0, Vec::new());
+    let (mut seen, mut steps, mut last) = (Evaluation::NOTHING, 0, Vec::new());
     for number in 0..args.walks {
         if lab.is_over() {
             let cut = format!("CUT OFF after {number} walks ({}).", table::why_over());
@@ -97,13 +97,13 @@ fn present(
     let (run, written) = shown.write(common)?;
     show::present(console, &run, &written);
     let exit = if property.is_some() { Exit::Violation } else { Exit::AsExpected };
-    json::write(common, || json::shown("walk", &run, exit))
+    json::write(common, || json::shown("random", &run, exit))
 }
 
 /// A random walk: the chosen steps and the findings.
 struct Walked {
     actions: Vec<Action>,
-    verdict: Verdict,
+    verdict: Evaluation,
 }
 
 fn one_walk(

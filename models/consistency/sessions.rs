@@ -15,7 +15,7 @@ use std::{
 
 /// Something that one client saw. `U` names updates, each of which is invoked once; `M` names messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Event<U, M = u8> {
+pub enum SessionEvent<U, M = u8> {
     /// The client sent an update, whether or not it was acknowledged.
     Update(U),
     /// The client got an answer that reflects these updates, executed in this order.
@@ -27,7 +27,7 @@ pub enum Event<U, M = u8> {
 }
 
 /// The events of each client in order.
-pub type History<U, M = u8> = Vec<Vec<Event<U, M>>>;
+pub type History<U, M = u8> = Vec<Vec<SessionEvent<U, M>>>;
 
 /// A guarantee that a history does not keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
     let mut causes = Vec::new();
     for events in history {
         for (k, event) in events.iter().enumerate() {
-            let Event::Update(update) = event else { continue };
+            let SessionEvent::Update(update) = event else { continue };
             let shown = events[..k].iter().filter_map(as_answer).flatten();
             // A client that was shown its own update before it asked for it is `causal`'s to report.
             causes.extend(shown.filter(|s| *s != update).map(|before| (*before, *update)));
@@ -145,7 +145,7 @@ struct Query<'a, U, M> {
 }
 
 impl<U, M> Query<'_, U, M> {
-    fn before(&self) -> impl Iterator<Item = &Event<U, M>> {
+    fn before(&self) -> impl Iterator<Item = &SessionEvent<U, M>> {
         self.history[self.at.0][..self.at.1].iter()
     }
 
@@ -154,7 +154,7 @@ impl<U, M> Query<'_, U, M> {
     }
 }
 
-fn events<U, M>(history: &History<U, M>) -> impl Iterator<Item = (Position, &Event<U, M>)> {
+fn events<U, M>(history: &History<U, M>) -> impl Iterator<Item = (Position, &SessionEvent<U, M>)> {
     history.iter().enumerate().flat_map(|(client, events)| {
         events.iter().enumerate().map(move |(k, event)| ((client, k), event))
     })
@@ -165,22 +165,22 @@ fn queries<U, M>(history: &History<U, M>) -> impl Iterator<Item = Query<'_, U, M
         .filter_map(move |(at, event)| as_answer(event).map(|answer| Query { history, at, answer }))
 }
 
-fn as_update<U: Copy, M>(event: &Event<U, M>) -> Option<U> {
-    if let Event::Update(update) = event { Some(*update) } else { None }
+fn as_update<U: Copy, M>(event: &SessionEvent<U, M>) -> Option<U> {
+    if let SessionEvent::Update(update) = event { Some(*update) } else { None }
 }
 
-fn as_answer<U, M>(event: &Event<U, M>) -> Option<&[U]> {
-    if let Event::Query(answer) = event { Some(answer) } else { None }
+fn as_answer<U, M>(event: &SessionEvent<U, M>) -> Option<&[U]> {
+    if let SessionEvent::Query(answer) = event { Some(answer) } else { None }
 }
 
-fn as_sent<U, M: Copy>(event: &Event<U, M>) -> Option<M> {
-    if let Event::Send(message) = event { Some(*message) } else { None }
+fn as_sent<U, M: Copy>(event: &SessionEvent<U, M>) -> Option<M> {
+    if let SessionEvent::Send(message) = event { Some(*message) } else { None }
 }
 
 /// Where each name was given. Panics if it was given twice: these histories are our own.
 fn positions<U: Name, M: Name, N: Name>(
     history: &History<U, M>,
-    name: impl Fn(&Event<U, M>) -> Option<N>,
+    name: impl Fn(&SessionEvent<U, M>) -> Option<N>,
 ) -> BTreeMap<N, Position> {
     let mut positions = BTreeMap::new();
     for (at, event) in events(history) {
@@ -243,9 +243,11 @@ impl CausalOrder {
         let direct = |(client, k): Position| -> Vec<Position> {
             let previous = k.checked_sub(1).map(|k| (client, k)).into_iter();
             let others = match &history[client][k] {
-                Event::Update(_) | Event::Send(_) => Vec::new(),
-                Event::Query(answer) => answer.iter().map(|update| updates[update]).collect(),
-                Event::Receive(message) => {
+                SessionEvent::Update(_) | SessionEvent::Send(_) => Vec::new(),
+                SessionEvent::Query(answer) => {
+                    answer.iter().map(|update| updates[update]).collect()
+                }
+                SessionEvent::Receive(message) => {
                     vec![*sent.get(message).expect("only what was sent is received")]
                 }
             };

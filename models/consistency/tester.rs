@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt::Debug, hash::Hash};
 
 /// The verdict for a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Consistency {
     /// A causal order explains it.
     Consistent,
     /// No causal order does, or a thread did two things at once.
@@ -93,9 +93,9 @@ where
 {
     /// Judges the history so far. Exponential in its length: of three random sessions, a tenth of a
     /// millisecond for 10 operations and 3 for 16 (at worst 5 and 200), in a release build.
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> Consistency {
         if !self.is_valid {
-            return Verdict::Inconsistent;
+            return Consistency::Inconsistent;
         }
         let mut operations = Vec::new();
         for (number, session) in self.sessions.values().enumerate() {
@@ -104,9 +104,9 @@ where
             operations.extend(all.map(|(op, ret)| Operation { session: number, op, ret }));
         }
         match Search::new(&self.init, operations, self.level).and_then(Search::decide) {
-            Ok(true) => Verdict::Consistent,
-            Ok(false) => Verdict::Inconsistent,
-            Err(_) => Verdict::Undecided,
+            Ok(true) => Consistency::Consistent,
+            Ok(false) => Consistency::Inconsistent,
+            Err(_) => Consistency::Undecided,
         }
     }
 }
@@ -147,9 +147,9 @@ where
     /// [`CausalConsistencyTester::verdict`].
     fn is_consistent(&self) -> bool {
         match self.verdict() {
-            Verdict::Consistent => true,
-            Verdict::Inconsistent => false,
-            Verdict::Undecided => panic!("a history of {} operations is too large", self.len()),
+            Consistency::Consistent => true,
+            Consistency::Inconsistent => false,
+            Consistency::Undecided => panic!("a history of {} operations is too large", self.len()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A check of `is_dead` against every local step that a search took.
 
-use super::system::{Outcome, System};
+use super::system::{System, Transition};
 use super::tables::Tables;
 
 /// How much was checked.
@@ -31,7 +31,7 @@ pub struct DeadFlaw<S: System> {
 #[derive(Debug)]
 pub enum DeadReason<S: System> {
     /// Delivering it does this.
-    HasEffect(Outcome<S>),
+    HasEffect(Transition<S>),
     /// A step of the node leads to this state, in which it is not called dead.
     Revives(S::Local),
 }

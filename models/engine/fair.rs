@@ -5,7 +5,7 @@
 
 use super::flat::Flat;
 use super::reader::{Jump, Reader, bits};
-use super::system::{SILENCE, System, Verdict};
+use super::system::{Evaluation, SILENCE, System};
 use super::tables::{Fired, Tables};
 use super::visited::Visited;
 
@@ -38,18 +38,18 @@ impl Walker {
         reader: &mut Reader<'_, S>,
         from: &Flat,
         known: &Visited,
-    ) -> Verdict {
+    ) -> Evaluation {
         self.state.copy_from(from);
         self.passed.clear();
         // Brent's cycle detection: compare with one earlier state, renewed at each power of two.
         let mut landmark = None;
         let verdict = loop {
             if known.contains(self.state.fingerprint) {
-                break Verdict::NOTHING;
+                break Evaluation::NOTHING;
             }
             let is_cycle = landmark == Some(self.state.fingerprint);
             if is_cycle || self.passed.len() > FAIR_STEPS_MAX {
-                break Verdict { violated: 1 << SILENCE, seen: 0 };
+                break Evaluation { violated: 1 << SILENCE, seen: 0 };
             }
             self.passed.push(self.state.fingerprint);
             if self.passed.len().is_power_of_two() {
@@ -76,9 +76,9 @@ impl Walker {
         reader: &mut Reader<'_, S>,
         from: &Flat,
         known: &Visited,
-    ) -> Verdict {
+    ) -> Evaluation {
         if from.net.is_empty() {
-            return Verdict::NOTHING; // The same state.
+            return Evaluation::NOTHING; // The same state.
         }
         let mut silenced = from.clone();
         lose_all(reader, &mut silenced);

@@ -21,22 +21,22 @@ impl System for Fan {
         3
     }
 
-    fn start(&self, _: usize) -> Outcome<Self> {
-        Outcome::quiet(0)
+    fn start(&self, _: usize) -> Transition<Self> {
+        Transition::quiet(0)
     }
 
-    fn deliver(&self, _: usize, heard: &u8, _: usize, number: &u8) -> Option<Outcome<Self>> {
-        (*heard == 0).then_some(Outcome::quiet(*number))
+    fn deliver(&self, _: usize, heard: &u8, _: usize, number: &u8) -> Option<Transition<Self>> {
+        (*heard == 0).then_some(Transition::quiet(*number))
     }
 
     fn events(&self, node: usize, heard: &u8) -> Vec<()> {
         if node == 0 && *heard == 0 { vec![()] } else { Vec::new() }
     }
 
-    fn fire(&self, _: usize, _: &u8, _: &()) -> Outcome<Self> {
+    fn fire(&self, _: usize, _: &u8, _: &()) -> Transition<Self> {
         let [first, second] = self.told.map(Receivers::Node);
         let sends = vec![(first, 1), (second, 2)];
-        Outcome { local: 1, sends }
+        Transition { local: 1, sends }
     }
 
     fn is_dead(&self, _: usize, heard: &u8, _: usize, _: &u8) -> bool {
@@ -51,20 +51,20 @@ impl System for Fan {
         self.events(node, heard)
     }
 
-    fn judge_node(&self, _: usize, _: &u8) -> Verdict {
-        Verdict::NOTHING
+    fn judge_node(&self, _: usize, _: &u8) -> Evaluation {
+        Evaluation::NOTHING
     }
 
-    fn judge_pair(&self, a: usize, la: &u8, _: usize, lb: &u8) -> Verdict {
-        Verdict::NOTHING.sometimes(HEARD_ALONE, a == 1 && (*la == 0) != (*lb == 0))
+    fn judge_pair(&self, a: usize, la: &u8, _: usize, lb: &u8) -> Evaluation {
+        Evaluation::NOTHING.sometimes(HEARD_ALONE, a == 1 && (*la == 0) != (*lb == 0))
     }
 
-    fn judge_idle(&self, _: &[&u8]) -> Verdict {
-        Verdict::NOTHING
+    fn judge_idle(&self, _: &[&u8]) -> Evaluation {
+        Evaluation::NOTHING
     }
 
-    fn judge_end(&self, _: &[&u8]) -> Verdict {
-        Verdict::NOTHING
+    fn judge_end(&self, _: &[&u8]) -> Evaluation {
+        Evaluation::NOTHING
     }
 
     fn properties(&self) -> &[PropertyInfo] {

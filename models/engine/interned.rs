@@ -8,7 +8,7 @@
 use super::flat::Flat;
 use super::options::ModelOptions;
 use super::reader::{Jump, Reader, Touched};
-use super::system::{Expectation, System, Verdict};
+use super::system::{Evaluation, Expectation, System};
 use super::tables::Tables;
 use super::trace::{Action, Snapshot, action_of, snapshot};
 use super::worker::Examiner;
@@ -45,7 +45,7 @@ impl<S: System> Interned<S> {
     }
 
     /// Judges a state, including idle states, but without fair continuations.
-    pub fn judge(&self, state: &InternedState<S>) -> Verdict {
+    pub fn judge(&self, state: &InternedState<S>) -> Evaluation {
         let examine = || Examiner::new(Reader::brief(&self.tables)).examine(&state.flat, ALL, None);
         *state.verdict.get_or_init(|| examine().verdict)
     }
@@ -63,7 +63,7 @@ pub struct InternedState<S: System> {
     flat: Flat,
     tables: Arc<Tables<S>>,
     /// Computed when first asked for: stateright asks once for each property.
-    verdict: OnceLock<Verdict>,
+    verdict: OnceLock<Evaluation>,
 }
 
 impl<S: System> InternedState<S> {

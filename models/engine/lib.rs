@@ -58,9 +58,10 @@ pub use report::{End, Finding, Progress, Report};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{
-    Envelope, Expectation, NODES_MAX, Outcome, PropertyInfo, Receivers, SILENCE, System, Verdict,
+    Envelope, Evaluation, Expectation, NODES_MAX, PropertyInfo, Receivers, SILENCE, System,
+    Transition,
 };
 pub use tables::Tables;
 pub use taken::{Cause, Taken};
 pub use teller::{replay, replay_to};
-pub use trace::{Action, ReplayError, Snapshot, Stage, Step, Target, Trace};
+pub use trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace};

@@ -1,6 +1,6 @@
 //! A breadth-first search that shares nothing with the engine: real states in a hash set. For tests only.
 
-use super::{Envelope, ModelOptions, Network, Receivers, System, Verdict};
+use super::{Envelope, Evaluation, ModelOptions, Network, Receivers, System};
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -133,7 +133,7 @@ fn note<S: System>(
     depth: usize,
 ) {
     let locals: Vec<_> = world.locals.iter().collect();
-    let mut verdict = Verdict::NOTHING;
+    let mut verdict = Evaluation::NOTHING;
     for (b, local) in locals.iter().enumerate() {
         verdict = verdict.and(system.judge_node(b, local));
         for (a, other) in locals[..b].iter().enumerate() {

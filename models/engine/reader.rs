@@ -2,7 +2,7 @@
 
 use super::flat::Flat;
 use super::options::Network;
-use super::system::{System, Verdict};
+use super::system::{Evaluation, System};
 use super::tables::{Fact, KeyHasher, Post, Tables, fact_key};
 
 /// log2 of the entries of a thread's cache of facts (16 MiB).
@@ -20,7 +20,7 @@ pub(super) struct Reader<'t, S: System> {
     /// How often two eager messages waited for the same node.
     pub eager_conflicts: u64,
     facts: Cache<Fact>,
-    pairs: Cache<Verdict>,
+    pairs: Cache<Evaluation>,
 }
 
 /// A step of a whole state.
@@ -60,7 +60,7 @@ impl<'t, S: System> Reader<'t, S> {
 
     fn with_caches(tables: &'t Tables<S>, fact_bits: u32, pair_bits: u32) -> Self {
         let facts = Cache::new(fact_bits, Fact::NONE);
-        let pairs = Cache::new(pair_bits, Verdict::NOTHING);
+        let pairs = Cache::new(pair_bits, Evaluation::NOTHING);
         Reader { tables, eager_conflicts: 0, facts, pairs }
     }
 
@@ -228,8 +228,8 @@ impl<'t, S: System> Reader<'t, S> {
     }
 
     /// The judgement of the changed nodes and of all pairs with a changed node.
-    pub fn judge(&mut self, state: &Flat, changed: u32) -> Verdict {
-        let mut verdict = Verdict::NOTHING;
+    pub fn judge(&mut self, state: &Flat, changed: u32) -> Evaluation {
+        let mut verdict = Evaluation::NOTHING;
         for b in 0..state.nodes.len() {
             let is_changed = changed >> b & 1 == 1;
             if is_changed {
@@ -244,7 +244,7 @@ impl<'t, S: System> Reader<'t, S> {
         verdict
     }
 
-    fn judge_pair(&mut self, a: u32, b: u32) -> Verdict {
+    fn judge_pair(&mut self, a: u32, b: u32) -> Evaluation {
         let tables = self.tables;
         self.pairs.get(fact_key(a, b), |_| {
             let (a, b) = (tables.places.get(a), tables.places.get(b));

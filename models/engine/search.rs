@@ -4,7 +4,7 @@ use super::level::Shared;
 use super::options::Options;
 use super::reader::Reader;
 use super::report::{End, Finding, Progress, Report, collision_probability, peak_resident_bytes};
-use super::system::{Expectation, PropertyInfo, System, Verdict};
+use super::system::{Evaluation, Expectation, PropertyInfo, System};
 use super::tables::Tables;
 use super::visited::Visited;
 use super::watch::Watch;
@@ -158,7 +158,7 @@ impl<'a, S: System> Run<'a, S> {
     /// Records the findings that occurred first at this depth.
     fn note_findings(&mut self, workers: &[Worker<'a, S>], depth: usize) {
         let verdict =
-            workers.iter().fold(Verdict::NOTHING, |sum, worker| sum.and(worker.counts.verdict));
+            workers.iter().fold(Evaluation::NOTHING, |sum, worker| sum.and(worker.counts.verdict));
         for finding in &mut self.findings {
             if finding.property.is_found_by(verdict) {
                 finding.depth.get_or_insert(depth);

@@ -4,7 +4,7 @@ use super::flat::Flat;
 use super::options::Options;
 use super::reader::{Reader, Touched};
 use super::report::End;
-use super::system::{System, Verdict};
+use super::system::{Evaluation, System};
 use super::tables::Tables;
 use super::teller::tell;
 use super::trace::{Target, Trace};
@@ -99,7 +99,7 @@ impl<S: System> Finder<'_, S> {
     }
 
     /// Whether this state, or one on the way to it from its parent, is the target.
-    fn is_hit(&mut self, state: &Flat, changed: u32, between: Verdict) -> bool {
+    fn is_hit(&mut self, state: &Flat, changed: u32, between: Evaluation) -> bool {
         if self.target.is_met_by(between) {
             return true;
         }

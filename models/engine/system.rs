@@ -7,7 +7,7 @@ use std::ops::Range;
 /// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are judged.
 pub const NODES_MAX: usize = 16;
 
-/// The bit of [`Verdict::violated`] that is the engine's own: "gossip terminates".
+/// The bit of [`Evaluation::violated`] that is the engine's own: "gossip terminates".
 pub const SILENCE: u32 = 127;
 
 /// A system of communicating nodes: their behaviour and their properties.
@@ -26,7 +26,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     fn nodes(&self) -> usize;
 
     /// The initial state of a node and the first messages it sends.
-    fn start(&self, node: usize) -> Outcome<Self>;
+    fn start(&self, node: usize) -> Transition<Self>;
 
     /// Delivers a message to a node. `None` means that the node ignores the message, which then stays in
     /// the network.
@@ -36,13 +36,13 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         local: &Self::Local,
         src: usize,
         message: &Self::Message,
-    ) -> Option<Outcome<Self>>;
+    ) -> Option<Transition<Self>>;
 
     /// The internal steps a node may take now.
     fn events(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
 
     /// Runs one of these internal steps.
-    fn fire(&self, node: usize, local: &Self::Local, event: &Self::Event) -> Outcome<Self>;
+    fn fire(&self, node: usize, local: &Self::Local, event: &Self::Event) -> Transition<Self>;
 
     /// Whether the node ignores this message in this state and in all its later ones.
     ///
@@ -103,18 +103,18 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     fn fair(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
 
     /// Judges one node.
-    fn judge_node(&self, node: usize, local: &Self::Local) -> Verdict;
+    fn judge_node(&self, node: usize, local: &Self::Local) -> Evaluation;
 
     /// Judges two nodes, `a < b`.
-    fn judge_pair(&self, a: usize, la: &Self::Local, b: usize, lb: &Self::Local) -> Verdict;
+    fn judge_pair(&self, a: usize, la: &Self::Local, b: usize, lb: &Self::Local) -> Evaluation;
 
     /// Judges an idle state: no message in flight changes anything, and `fair` is empty for every node.
-    fn judge_idle(&self, locals: &[&Self::Local]) -> Verdict;
+    fn judge_idle(&self, locals: &[&Self::Local]) -> Evaluation;
 
     /// Judges the state in which a fair continuation ends.
-    fn judge_end(&self, locals: &[&Self::Local]) -> Verdict;
+    fn judge_end(&self, locals: &[&Self::Local]) -> Evaluation;
 
-    /// The properties and the bits of [`Verdict`] they use. Constant.
+    /// The properties and the bits of [`Evaluation`] they use. Constant.
     fn properties(&self) -> &[PropertyInfo];
 
     /// The kind of a message, for counts: at most a few dozen different ones.
@@ -135,17 +135,17 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
 
 /// The result of a step.
 #[derive(Debug)]
-pub struct Outcome<S: System> {
+pub struct Transition<S: System> {
     /// The node's next state.
     pub local: S::Local,
     /// The sent messages. Their order has no effect.
     pub sends: Vec<(Receivers, S::Message)>,
 }
 
-impl<S: System> Outcome<S> {
+impl<S: System> Transition<S> {
     /// A step that sends nothing.
     pub fn quiet(local: S::Local) -> Self {
-        Outcome { local, sends: Vec::new() }
+        Transition { local, sends: Vec::new() }
     }
 }
 
@@ -186,16 +186,16 @@ pub struct Envelope<M> {
 
 /// The result of a judgement.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Verdict {
+pub struct Evaluation {
     /// Bit i is set when the always-property with bit i is false. Bit [`SILENCE`] is the engine's own.
     pub violated: u128,
     /// Bit i is set when the witness with bit i is true.
     pub seen: u64,
 }
 
-impl Verdict {
+impl Evaluation {
     /// Nothing violated, nothing seen.
-    pub const NOTHING: Verdict = Verdict { violated: 0, seen: 0 };
+    pub const NOTHING: Evaluation = Evaluation { violated: 0, seen: 0 };
 
     /// This verdict, with a property violated unless `holds`.
     pub fn always(mut self, bit: u32, holds: bool) -> Self {
@@ -210,8 +210,8 @@ impl Verdict {
     }
 
     /// Combines two results.
-    pub fn and(self, other: Verdict) -> Self {
-        Verdict { violated: self.violated | other.violated, seen: self.seen | other.seen }
+    pub fn and(self, other: Evaluation) -> Self {
+        Evaluation { violated: self.violated | other.violated, seen: self.seen | other.seen }
     }
 }
 
@@ -229,7 +229,7 @@ pub struct PropertyInfo {
 
 impl PropertyInfo {
     /// Whether the verdict violates the property, or for a witness, shows it.
-    pub fn is_found_by(&self, verdict: Verdict) -> bool {
+    pub fn is_found_by(&self, verdict: Evaluation) -> bool {
         let bits = match self.expectation {
             Expectation::Always | Expectation::Finally => verdict.violated,
             Expectation::Sometimes => verdict.seen.into(),

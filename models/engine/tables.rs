@@ -5,7 +5,7 @@
 use super::arena::{Arena, Interner, Stamped};
 use super::options::{ModelOptions, Network};
 use super::system::{
-    Envelope, Expectation, NODES_MAX, Outcome, Receivers, SILENCE, System, Verdict,
+    Envelope, Evaluation, Expectation, NODES_MAX, Receivers, SILENCE, System, Transition,
 };
 use ahash::RandomState;
 use std::collections::HashMap;
@@ -40,7 +40,7 @@ pub(super) struct Place<S: System> {
     pub stamp: u64,
     pub events: OnceLock<Box<[Fired<S>]>>,
     pub fair: OnceLock<Box<[Fired<S>]>>,
-    verdict: OnceLock<Verdict>,
+    verdict: OnceLock<Evaluation>,
 }
 
 impl<S: System> Stamped for Place<S> {
@@ -240,12 +240,12 @@ impl<S: System> Tables<S> {
     }
 
     /// The judgement of one node.
-    pub(super) fn verdict(&self, place: u32) -> Verdict {
+    pub(super) fn verdict(&self, place: u32) -> Evaluation {
         let place = self.places.get(place);
         *place.verdict.get_or_init(|| self.system.judge_node(place.node, &place.local))
     }
 
-    fn intern(&self, node: usize, outcome: Outcome<S>) -> LocalStep {
+    fn intern(&self, node: usize, outcome: Transition<S>) -> LocalStep {
         let next = self.place(node, outcome.local);
         let sends = outcome.sends.into_iter().map(|(to, message)| self.post(node, to, message));
         LocalStep { next, sends: sends.collect() }

@@ -3,10 +3,10 @@
 use super::fair::{FAIR_STEPS_MAX, FairStep, Walker, fair_steps, lose_all, take_fair_step};
 use super::flat::Flat;
 use super::reader::{Jump, Reader, Touched};
-use super::system::{SILENCE, System, Verdict};
+use super::system::{Evaluation, SILENCE, System};
 use super::tables::Tables;
 use super::trace::{
-    Action, ReplayError, Snapshot, Stage, Step, Target, Trace, action_in, snapshot,
+    Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace, action_in, snapshot,
 };
 use super::visited::Visited;
 use super::worker::Examiner;
@@ -61,8 +61,8 @@ struct Teller<'t, S: System> {
     jumps: Vec<Jump>,
     start: Arc<Snapshot<S>>,
     here: Arc<Snapshot<S>>,
-    steps: Vec<Step<S>>,
-    verdict: Verdict,
+    steps: Vec<PathStep<S>>,
+    verdict: Evaluation,
     is_endless: bool,
 }
 
@@ -79,7 +79,7 @@ impl<'t, S: System> Teller<'t, S> {
             here: start.clone(),
             start,
             steps: Vec::new(),
-            verdict: Verdict::NOTHING,
+            verdict: Evaluation::NOTHING,
             is_endless: false,
         };
         teller.settle();
@@ -155,7 +155,7 @@ impl<'t, S: System> Teller<'t, S> {
     fn tell(&mut self, action: Action<S::Message, S::Event>, stage: Stage) {
         let after = Arc::new(snapshot(self.tables, &self.state));
         let before = std::mem::replace(&mut self.here, after.clone());
-        self.steps.push(Step { action, stage, before, after });
+        self.steps.push(PathStep { action, stage, before, after });
     }
 
     fn finish(self) -> Trace<S> {

@@ -1,6 +1,6 @@
 //! A toy system for the tests: clients ask servers to remember numbers, servers tell each other.
 
-use super::{Expectation, Outcome, PropertyInfo, Receivers, System, Verdict};
+use super::{Evaluation, Expectation, PropertyInfo, Receivers, System, Transition};
 
 /// Numbers of a client: bit `NUMBERS * client + number` of a set stands for one.
 const NUMBERS: u32 = 4;
@@ -107,11 +107,11 @@ impl System for Toy {
         self.servers + self.clients.len()
     }
 
-    fn start(&self, node: usize) -> Outcome<Self> {
+    fn start(&self, node: usize) -> Transition<Self> {
         if node < self.servers {
-            return Outcome::quiet(Local::Server { known: 0, peers: [0; 3], crashes: 0 });
+            return Transition::quiet(Local::Server { known: 0, peers: [0; 3], crashes: 0 });
         }
-        Outcome { local: Local::Client { acked: 0 }, sends: self.request(node, 0) }
+        Transition { local: Local::Client { acked: 0 }, sends: self.request(node, 0) }
     }
 
     fn deliver(
@@ -120,12 +120,12 @@ impl System for Toy {
         local: &Local,
         src: usize,
         message: &Message,
-    ) -> Option<Outcome<Self>> {
+    ) -> Option<Transition<Self>> {
         match (*local, *message) {
             (Local::Server { known, peers, crashes }, Message::Remember { number }) => {
                 let known = known | self.bit(src, number);
                 let answer = (Receivers::Node(src), Message::Remembered { number });
-                Some(Outcome {
+                Some(Transition {
                     local: Local::Server { known, peers, crashes },
                     sends: vec![answer],
                 })
@@ -139,16 +139,19 @@ impl System for Toy {
                 let answer = (Receivers::Node(src), Message::Heard { known: all });
                 let next = Local::Server { known: all, peers, crashes };
                 let sends: Vec<_> = self.answers.then_some(answer).into_iter().collect();
-                (next != *local || !sends.is_empty()).then_some(Outcome { local: next, sends })
+                (next != *local || !sends.is_empty()).then_some(Transition { local: next, sends })
             }
             (Local::Server { known, mut peers, crashes }, Message::Heard { known: heard }) => {
                 peers[src] |= heard;
                 let next = Local::Server { known, peers, crashes };
-                (next != *local).then_some(Outcome::quiet(next))
+                (next != *local).then_some(Transition::quiet(next))
             }
             (Local::Client { acked }, Message::Remembered { number }) if number == acked => {
                 let acked = acked + 1;
-                Some(Outcome { local: Local::Client { acked }, sends: self.request(node, acked) })
+                Some(Transition {
+                    local: Local::Client { acked },
+                    sends: self.request(node, acked),
+                })
             }
             _ => None,
         }
@@ -169,7 +172,7 @@ impl System for Toy {
         events
     }
 
-    fn fire(&self, node: usize, local: &Local, event: &Event) -> Outcome<Self> {
+    fn fire(&self, node: usize, local: &Local, event: &Event) -> Transition<Self> {
         match (*local, event) {
             (Local::Server { known, mut peers, crashes }, Event::Gossip) => {
                 let mut sends = Vec::new();
@@ -179,13 +182,13 @@ impl System for Toy {
                         peers[peer] |= if self.answers { 0 } else { known };
                     }
                 }
-                Outcome { local: Local::Server { known, peers, crashes }, sends }
+                Transition { local: Local::Server { known, peers, crashes }, sends }
             }
             (Local::Server { known, crashes, .. }, Event::Crash) => {
-                Outcome::quiet(Local::Server { known, peers: [0; 3], crashes: crashes + 1 })
+                Transition::quiet(Local::Server { known, peers: [0; 3], crashes: crashes + 1 })
             }
             (Local::Client { acked }, Event::Retry) => {
-                Outcome { local: *local, sends: self.request(node, acked) }
+                Transition { local: *local, sends: self.request(node, acked) }
             }
             _ => unreachable!("{event:?} is not an event of node {node}"),
         }
@@ -220,42 +223,42 @@ impl System for Toy {
         }
     }
 
-    fn judge_node(&self, _: usize, local: &Local) -> Verdict {
+    fn judge_node(&self, _: usize, local: &Local) -> Evaluation {
         let crashed = matches!(local, Local::Server { crashes: 1.., .. });
-        Verdict::NOTHING.sometimes(CRASHED, crashed)
+        Evaluation::NOTHING.sometimes(CRASHED, crashed)
     }
 
-    fn judge_pair(&self, _: usize, la: &Local, b: usize, lb: &Local) -> Verdict {
+    fn judge_pair(&self, _: usize, la: &Local, b: usize, lb: &Local) -> Evaluation {
         match (la, lb) {
             (Local::Server { known, .. }, Local::Client { acked }) => {
                 let count = (*acked + 1).min(self.clients[b - self.servers]);
                 let asked = (0..count).fold(0, |set, number| set | self.bit(b, number));
                 let all = (0..NUMBERS as u8).fold(0, |set, number| set | self.bit(b, number));
-                Verdict::NOTHING.always(INVENTED, known & all & !asked == 0)
+                Evaluation::NOTHING.always(INVENTED, known & all & !asked == 0)
             }
             (Local::Server { known: a, .. }, Local::Server { known: b, .. }) => {
-                Verdict::NOTHING.sometimes(BEHIND, a != b && a & b == *a)
+                Evaluation::NOTHING.sometimes(BEHIND, a != b && a & b == *a)
             }
-            _ => Verdict::NOTHING,
+            _ => Evaluation::NOTHING,
         }
     }
 
-    fn judge_idle(&self, locals: &[&Local]) -> Verdict {
+    fn judge_idle(&self, locals: &[&Local]) -> Evaluation {
         let known = |local: &&Local| match local {
             Local::Server { known, .. } => Some(*known),
             Local::Client { .. } => None,
         };
         let mut sets: Vec<_> = locals.iter().filter_map(known).collect();
         sets.dedup();
-        Verdict::NOTHING.always(AGREE, sets.len() == 1).sometimes(IDLE, true)
+        Evaluation::NOTHING.always(AGREE, sets.len() == 1).sometimes(IDLE, true)
     }
 
-    fn judge_end(&self, locals: &[&Local]) -> Verdict {
+    fn judge_end(&self, locals: &[&Local]) -> Evaluation {
         let clients = locals[self.servers..].iter().zip(&self.clients);
         let done = clients
             .into_iter()
             .all(|(local, all)| matches!(local, Local::Client { acked } if acked == all));
-        Verdict::NOTHING.always(DONE, done)
+        Evaluation::NOTHING.always(DONE, done)
     }
 
     fn properties(&self) -> &[PropertyInfo] {

@@ -2,7 +2,7 @@
 
 use super::flat::Flat;
 use super::reader::Jump;
-use super::system::{Envelope, Expectation, PropertyInfo, System, Verdict};
+use super::system::{Envelope, Evaluation, Expectation, PropertyInfo, System};
 use super::tables::Tables;
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Target {
         }
     }
 
-    pub(super) fn is_met_by(self, verdict: Verdict) -> bool {
+    pub(super) fn is_met_by(self, verdict: Evaluation) -> bool {
         match self {
             Target::Violation(bit) => verdict.violated >> bit & 1 == 1,
             Target::Witness(bit) => verdict.seen >> bit & 1 == 1,
@@ -86,7 +86,7 @@ impl<S: System> Eq for Snapshot<S> {}
 
 /// A step of a trace.
 #[derive(Debug)]
-pub struct Step<S: System> {
+pub struct PathStep<S: System> {
     /// The action.
     pub action: Action<S::Message, S::Event>,
     /// Why.
@@ -103,9 +103,9 @@ pub struct Trace<S: System> {
     /// The initial state.
     pub start: Arc<Snapshot<S>>,
     /// The steps, in order.
-    pub steps: Vec<Step<S>>,
+    pub steps: Vec<PathStep<S>>,
     /// The violations and situations in the states of the trace and at the end of its fair continuation.
-    pub verdict: Verdict,
+    pub verdict: Evaluation,
     /// Whether the fair continuation comes back to a state it has passed (or is longer than its limit); the
     /// steps show it once round.
     pub is_endless: bool,

@@ -4,7 +4,7 @@ use super::fair::Walker;
 use super::flat::Flat;
 use super::level::{Block, Shared};
 use super::reader::{Jump, Reader, Touched};
-use super::system::{System, Verdict};
+use super::system::{Evaluation, System};
 use super::visited::Visited;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,7 +24,7 @@ pub(super) struct Examiner<'t, S: System> {
 
 /// The result of an examination.
 pub(super) struct Examined {
-    pub verdict: Verdict,
+    pub verdict: Evaluation,
     pub is_idle: bool,
 }
 
@@ -35,7 +35,12 @@ impl<'t, S: System> Examiner<'t, S> {
     }
 
     /// Takes a step and all eager deliveries after it. Returns the verdict on the intermediate states.
-    pub fn step(&mut self, state: &mut Flat, jump: Jump, mut count: impl FnMut(Jump)) -> Verdict {
+    pub fn step(
+        &mut self,
+        state: &mut Flat,
+        jump: Jump,
+        mut count: impl FnMut(Jump),
+    ) -> Evaluation {
         count(jump);
         let touched = self.reader.take(state, jump);
         self.settle(state, touched, count)
@@ -49,8 +54,8 @@ impl<'t, S: System> Examiner<'t, S> {
         state: &mut Flat,
         mut touched: Touched,
         mut count: impl FnMut(Jump),
-    ) -> Verdict {
-        let (mut verdict, mut suspects) = (Verdict::NOTHING, touched);
+    ) -> Evaluation {
+        let (mut verdict, mut suspects) = (Evaluation::NOTHING, touched);
         for _ in 0..EAGER_STEPS_MAX {
             let Some(eager) = self.reader.eager(state, suspects) else { return verdict };
             verdict = verdict.and(self.reader.judge(state, touched.nodes));
@@ -94,7 +99,7 @@ pub(super) struct Worker<'t, S: System> {
 /// The counters of a thread.
 #[derive(Default)]
 pub(super) struct Counts {
-    pub verdict: Verdict,
+    pub verdict: Evaluation,
     pub idle: u64,
     pub terminal: u64,
     /// By number of kind.

@@ -6,7 +6,7 @@ use super::{
     reads::{Fault, Read},
     record::{History, NONE, Op},
     violation::{Link, Operation, Pattern, Reason, Violation, Why},
-    walk::{Ground, Hop, Must, Step, Walk},
+    walk::{Edge, Ground, Hop, Must, Walk},
 };
 
 /// Operations of one transaction that are named; of the rest only their number.
@@ -34,9 +34,9 @@ pub struct Derived<'a> {
 /// A read that is older than it may be.
 pub struct Stale {
     /// From the write that was read to the newer one; nothing if the initial value was read.
-    pub source: Vec<Step>,
+    pub source: Vec<Edge>,
     /// From the newer one to the read.
-    pub past: Vec<Step>,
+    pub past: Vec<Edge>,
     pub read: Read,
 }
 
@@ -70,7 +70,7 @@ impl<'a> Explainer<'a> {
     }
 
     /// A cycle of sessions and reads alone.
-    pub fn plain_cycle(mut self, steps: &[Step], is_shortest: bool) -> Violation {
+    pub fn plain_cycle(mut self, steps: &[Edge], is_shortest: bool) -> Violation {
         self.cycle = steps.iter().map(|step| self.plain(step)).collect();
         self.finish(Pattern::CyclicCO, None, is_shortest)
     }
@@ -80,7 +80,7 @@ impl<'a> Explainer<'a> {
         mut self,
         pattern: Pattern,
         order: &Order<'_>,
-        steps: &[Step],
+        steps: &[Edge],
         derived: Derived<'_>,
         is_shortest: bool,
     ) -> Violation {
@@ -116,7 +116,7 @@ impl<'a> Explainer<'a> {
         self.finish(pattern, Some(&order.rank), is_shortest)
     }
 
-    fn link(&mut self, order: &Order<'_>, step: &Step, derived: Derived<'_>) -> Link {
+    fn link(&mut self, order: &Order<'_>, step: &Edge, derived: Derived<'_>) -> Link {
         let Hop::Must(run) = step.hop else { return self.plain(step) };
         let key = order.writes.run(run as usize).key;
         self.mention_writes(step.from, key);
@@ -135,7 +135,7 @@ impl<'a> Explainer<'a> {
         Link { from, to, why: Why::Must(self.reasons.len() - 1) }
     }
 
-    fn plain(&mut self, step: &Step) -> Link {
+    fn plain(&mut self, step: &Edge) -> Link {
         let why = match step.hop {
             Hop::Reads(place) if self.is_session_order(place) => Why::Session,
             Hop::Reads(place) => {
@@ -244,7 +244,7 @@ impl<'a> Explainer<'a> {
 }
 
 /// The musts that were known when this one was derived.
-fn earlier<'a>(derived: Derived<'a>, step: &Step, run: u32, order: &Order<'_>) -> Derived<'a> {
+fn earlier<'a>(derived: Derived<'a>, step: &Edge, run: u32, order: &Order<'_>) -> Derived<'a> {
     let is_it =
         |must: &Must| (must.run, must.second) == (run, step.to) && must.pos >= order.pos(step.from);
     let known = derived.musts.iter().position(is_it).unwrap_or(0);
@@ -254,10 +254,10 @@ fn earlier<'a>(derived: Derived<'a>, step: &Step, run: u32, order: &Order<'_>) -
 /// Explains how the first event of a contradiction became a dependency of the reader.
 fn way_to_reader(
     order: &Order<'_>,
-    must: &Step,
+    must: &Edge,
     key: u32,
     earlier: Derived<'_>,
-) -> (Vec<Step>, Read) {
+) -> (Vec<Edge>, Read) {
     let mut musts = earlier.musts.to_vec();
     musts.sort_unstable();
     let mut walk = Walk::on(Ground {

@@ -23,7 +23,7 @@ use super::{
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    walk::{Ground, Hop, Step, Walk},
+    walk::{Edge, Ground, Hop, Walk},
 };
 use hashbrown::HashMap;
 
@@ -146,11 +146,11 @@ impl Asked<'_> {
         self.read.source == NONE || self.order.is_before(self.read.source, write)
     }
 
-    fn session_step(&self, from: u32, to: u32) -> Option<Step> {
-        (from != to).then_some(Step { from, to, hop: Hop::Session })
+    fn session_step(&self, from: u32, to: u32) -> Option<Edge> {
+        (from != to).then_some(Edge { from, to, hop: Hop::Session })
     }
 
-    fn own_write(&self) -> Option<Vec<Step>> {
+    fn own_write(&self) -> Option<Vec<Edge>> {
         let (order, reader) = (self.order, self.read.txn);
         let column = order.column(reader);
         let mut runs = order.writes.of_key(self.read.key).map(|number| order.writes.run(number));
@@ -168,7 +168,7 @@ impl Asked<'_> {
         })
     }
 
-    fn own_read(&self, steps: &mut u64) -> Option<Vec<Step>> {
+    fn own_read(&self, steps: &mut u64) -> Option<Vec<Edge>> {
         let start = self.order.links.session(self.order.history, self.read.txn).start;
         let reads = self.reads_of_key(start, self.read.txn).inspect(|_| *steps += 1);
         let mut earlier = reads.take_while(|place| self.order.reads[*place].op < self.read.op);
@@ -177,14 +177,14 @@ impl Asked<'_> {
     }
 
     /// An edge from the read transaction to the reader's later read of another one.
-    fn handed_over(&self, place: usize) -> Vec<Step> {
+    fn handed_over(&self, place: usize) -> Vec<Edge> {
         let read = self.order.reads[place];
         let hop = Hop::Reads(place as u32);
-        let first = Step { from: read.source, to: read.txn, hop };
+        let first = Edge { from: read.source, to: read.txn, hop };
         [Some(first), self.session_step(read.txn, self.read.txn)].into_iter().flatten().collect()
     }
 
-    fn write_before_write(&self) -> Option<Vec<Step>> {
+    fn write_before_write(&self) -> Option<Vec<Edge>> {
         let order = self.order;
         order.writes.of_key(self.read.key).find_map(|number| {
             let run = order.writes.run(number);
@@ -199,7 +199,7 @@ impl Asked<'_> {
         })
     }
 
-    fn read_before_write(&self, steps: &mut u64) -> Option<Vec<Step>> {
+    fn read_before_write(&self, steps: &mut u64) -> Option<Vec<Edge>> {
         let mut seen: Vec<Seen> = self.observed.seen.values().copied().collect();
         seen.sort_unstable_by_key(|seen| seen.place);
         seen.into_iter().find_map(|Seen { until: (until, _), place }| {
@@ -208,13 +208,13 @@ impl Asked<'_> {
             let mut reads = self.reads_of_key(start, until).inspect(|_| *steps += 1);
             let newer = reads.find(|place| self.is_older_than(self.order.reads[*place].source))?;
             let read = self.order.reads[newer];
-            let first = Step { from: read.source, to: read.txn, hop: Hop::Reads(newer as u32) };
+            let first = Edge { from: read.source, to: read.txn, hop: Hop::Reads(newer as u32) };
             let then = self.session_step(read.txn, written);
             Some([first].into_iter().chain(then).chain(self.handed_over(place)).collect())
         })
     }
 
-    fn violation(&self, past: Vec<Step>) -> Violation {
+    fn violation(&self, past: Vec<Edge>) -> Violation {
         let Order { history, reads, links, .. } = self.order;
         let newer = past[0].from;
         let (source, pattern) = match self.read.source {

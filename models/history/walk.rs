@@ -35,7 +35,7 @@ pub enum Hop {
 
 /// One step of a way.
 #[derive(Clone, Copy, Debug)]
-pub struct Step {
+pub struct Edge {
     pub from: u32,
     pub to: u32,
     pub hop: Hop,
@@ -55,7 +55,7 @@ pub struct Ground<'a> {
 pub struct Walk<'a> {
     ground: Ground<'a>,
     /// The step by which a transaction was reached, in the round of that number.
-    reached: Vec<(u32, Step)>,
+    reached: Vec<(u32, Edge)>,
     round: u32,
     queue: Vec<(u32, u32)>,
     /// From which place on all of a session has been reached; and all musts of a run, by index.
@@ -67,7 +67,7 @@ pub struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     pub fn on(ground: Ground<'a>) -> Self {
-        let nowhere = Step { from: NONE, to: NONE, hop: Hop::Session };
+        let nowhere = Edge { from: NONE, to: NONE, hop: Hop::Session };
         let runs = ground.musts.map_or(0, |(order, _)| order.writes.runs());
         Self {
             ground,
@@ -119,7 +119,7 @@ impl<'a> Walk<'a> {
         start: u32,
         far: u32,
         is_sought: impl Fn(u32) -> bool,
-    ) -> Option<Vec<Step>> {
+    ) -> Option<Vec<Edge>> {
         let mut found = None;
         self.explore(start, far, |txn, _| {
             if is_sought(txn) {
@@ -132,7 +132,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The way by which the last exploration came to something.
-    pub fn way(&self, start: u32, end: u32) -> Vec<Step> {
+    pub fn way(&self, start: u32, end: u32) -> Vec<Edge> {
         let mut way = vec![self.reached[end as usize].1];
         while let Some(first) = way.last().filter(|step| step.from != start) {
             way.push(self.reached[first.from as usize].1);
@@ -148,7 +148,7 @@ impl<'a> Walk<'a> {
         self.touched.1.drain(..).for_each(|run| self.runs[run as usize] = NONE);
     }
 
-    fn reach(&mut self, step: Step, distance: u32) {
+    fn reach(&mut self, step: Edge, distance: u32) {
         let reached = &mut self.reached[step.to as usize];
         if reached.0 != self.round {
             *reached = (self.round, step);
@@ -161,7 +161,7 @@ impl<'a> Walk<'a> {
         let session = history.txns[from as usize].session;
         let end = links.session(history, from).end.min(self.sessions[session as usize]);
         for to in from + 1..end {
-            self.reach(Step { from, to, hop: Hop::Session }, distance);
+            self.reach(Edge { from, to, hop: Hop::Session }, distance);
         }
         if from + 1 < end {
             self.sessions[session as usize] = from + 1;
@@ -169,7 +169,7 @@ impl<'a> Walk<'a> {
         }
         for place in links.readers_of(from) {
             let to = reads[*place as usize].txn;
-            self.reach(Step { from, to, hop: Hop::Reads(*place) }, distance);
+            self.reach(Edge { from, to, hop: Hop::Reads(*place) }, distance);
         }
         if let Some((order, musts)) = musts {
             for run in order.writes.of_txn(from) {
@@ -197,7 +197,7 @@ impl<'a> Walk<'a> {
             if to == from || order.is_before(from, to) {
                 all = false;
             } else {
-                self.reach(Step { from, to, hop: Hop::Must(run) }, distance);
+                self.reach(Edge { from, to, hop: Hop::Must(run) }, distance);
             }
         }
         if first < known && all {
@@ -209,8 +209,8 @@ impl<'a> Walk<'a> {
 
 /// The shortest cycle that takes a must, and whether it is certainly the shortest. Causality has no
 /// cycles of its own here.
-pub fn shortest_cycle(walk: &mut Walk<'_>, starts: &[u32]) -> Option<(Vec<Step>, bool)> {
-    let mut best: Option<Vec<Step>> = None;
+pub fn shortest_cycle(walk: &mut Walk<'_>, starts: &[u32]) -> Option<(Vec<Edge>, bool)> {
+    let mut best: Option<Vec<Edge>> = None;
     for start in starts {
         if !walk.has_breath() {
             return best.map(|cycle| (cycle, false));

@@ -48,14 +48,14 @@ pub struct Run {
     /// The result in a few words: "violated at step 7".
     pub verdict: String,
     /// The kind of result.
-    pub outcome: Outcome,
+    pub outcome: Ending,
     /// Why, a sentence each, such as the two operations that conflict.
     pub explain: Vec<String>,
     /// The participants, from left to right.
     pub lanes: Vec<Lane>,
     /// The steps, in their order. Step 1 of the pictures is the first one that is not a
     /// [`StepKind::Start`].
-    pub steps: Vec<Step>,
+    pub steps: Vec<RunStep>,
     /// The steps from this index on repeat forever (the lasso of a liveness counterexample).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeats_from: Option<usize>,
@@ -69,7 +69,7 @@ pub struct Run {
 /// The kind of result. It only affects the emphasis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum Ending {
     /// A counterexample: the claim does not hold.
     Violated,
     /// A witness: the claim says that this can happen, and it did.
@@ -105,7 +105,7 @@ pub enum LaneKind {
 
 /// One thing that happened, at one participant.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Step {
+pub struct RunStep {
     /// Index of the participant. For [`StepKind::Loss`], of the one that will not get the message.
     pub lane: usize,
     /// The action, with the participant as the subject: "receives update fe0#1 from fe0".
@@ -197,7 +197,7 @@ impl Change {
 impl Run {
     /// Whether the run refutes its claim.
     pub fn is_counterexample(&self) -> bool {
-        self.outcome == Outcome::Violated || self.steps.iter().any(|step| step.violates.is_some())
+        self.outcome == Ending::Violated || self.steps.iter().any(|step| step.violates.is_some())
     }
 
     /// Returns a copy that has no steps.

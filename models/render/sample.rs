@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Lane, LaneKind, MessageRef, Outcome, Run, SentMessage, Step, StepKind, diff};
+use super::{Ending, Lane, LaneKind, MessageRef, Run, RunStep, SentMessage, StepKind, diff};
 
 const FE0: usize = 0;
 const RM0: usize = 1;
@@ -37,7 +37,7 @@ pub fn stale_read() -> Run {
         claim: "A query's answer reflects every update that its client knows to be done."
             .to_owned(),
         verdict: "violated at step 10".to_owned(),
-        outcome: Outcome::Violated,
+        outcome: Ending::Violated,
         explain: explain.map(str::to_owned).to_vec(),
         steps: with_changes(&lanes, steps()),
         lanes,
@@ -48,7 +48,7 @@ pub fn stale_read() -> Run {
     }
 }
 
-fn steps() -> Vec<Step> {
+fn steps() -> Vec<RunStep> {
     vec![
         act(FE0, "posts \"hello\"", json!({ "outstanding": "fe0#1" })).sends(
             1,
@@ -82,16 +82,19 @@ fn steps() -> Vec<Step> {
             RM1,
             "query fe0#2 since [1,0]",
         ),
-        Step { kind: StepKind::Loss, ..act(RM1, "The network loses the gossip to rm1", json!({})) }
-            .takes(4, "gossip [0,0]..[1,0] +1"),
-        Step {
+        RunStep {
+            kind: StepKind::Loss,
+            ..act(RM1, "The network loses the gossip to rm1", json!({}))
+        }
+        .takes(4, "gossip [0,0]..[1,0] +1"),
+        RunStep {
             kind: StepKind::Fault,
             ..act(RM1, "crashes and recovers from its journal", json!({}))
         },
         act(RM1, "takes query fe0#2 from fe0", json!({ "answered": 1 }))
             .takes(5, "query fe0#2 since [1,0]")
             .sends(6, FE0, "answer fe0#2 [] at [0,0]"),
-        Step {
+        RunStep {
             violates: Some("fe0 had posted \"hello\" and reads an empty board".to_owned()),
             ..act(FE0, "takes the answer to fe0#2", json!({ "outstanding": null }))
         }
@@ -100,24 +103,24 @@ fn steps() -> Vec<Step> {
 }
 
 /// A step whose `state` holds, for now, only the fields that get a new value.
-fn act(lane: usize, action: &str, state: Value) -> Step {
-    Step { lane, action: action.to_owned(), state, ..Step::default() }
+fn act(lane: usize, action: &str, state: Value) -> RunStep {
+    RunStep { lane, action: action.to_owned(), state, ..RunStep::default() }
 }
 
-impl Step {
-    fn sends(mut self, id: u64, to: usize, label: &str) -> Step {
+impl RunStep {
+    fn sends(mut self, id: u64, to: usize, label: &str) -> RunStep {
         self.sent.push(SentMessage { id, to: Some(to), label: label.to_owned() });
         self
     }
 
-    fn takes(mut self, id: u64, label: &str) -> Step {
+    fn takes(mut self, id: u64, label: &str) -> RunStep {
         self.received = Some(MessageRef { id, label: label.to_owned(), from: None });
         self
     }
 }
 
 /// Completes the states from the previous ones, and lists the changes.
-fn with_changes(lanes: &[Lane], mut steps: Vec<Step>) -> Vec<Step> {
+fn with_changes(lanes: &[Lane], mut steps: Vec<RunStep>) -> Vec<RunStep> {
     let mut states: Vec<Value> = lanes.iter().map(|lane| lane.start.clone()).collect();
     for step in &mut steps {
         let before = states[step.lane].clone();
@@ -168,7 +171,7 @@ pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
         title: "A manager never learns what the others know".to_owned(),
         claim: "In the end every manager has executed every update.".to_owned(),
         verdict: "violated by a run that goes on for ever".to_owned(),
-        outcome: Outcome::Violated,
+        outcome: Ending::Violated,
         repeats_from: Some(steps * 2 / 3),
         ..Run::default()
     };
@@ -182,14 +185,15 @@ pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
     }
     let mut under_way: Vec<(u64, usize, String)> = Vec::new();
     for index in 0..steps {
-        let mut step = Step { fair: index >= steps / 2, ..act(below(lanes), "gossips", json!({})) };
+        let mut step =
+            RunStep { fair: index >= steps / 2, ..act(below(lanes), "gossips", json!({})) };
         if !under_way.is_empty() && below(3) > 0 {
             let (id, to, label) = under_way.remove(below(under_way.len()));
             let (kind, verb) = match below(6) {
                 0 => (StepKind::Loss, "The network loses"),
                 _ => (StepKind::Action, "takes"),
             };
-            step = Step { lane: to, kind, action: format!("{verb} {label}"), ..step }
+            step = RunStep { lane: to, kind, action: format!("{verb} {label}"), ..step }
                 .takes(id, &label);
             if below(5) == 0 {
                 under_way.push((id, to, label)); // Duplicated by the network.

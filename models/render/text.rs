@@ -3,7 +3,7 @@
 
 use super::canvas::{Canvas, Ink, Span};
 use super::words::{one_line, shorten, width, wrap};
-use super::{Change, Outcome, Run, Step, StepKind};
+use super::{Change, Ending, Run, RunStep, StepKind};
 
 /// How a run is drawn for a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,9 +107,9 @@ fn preamble(page: &mut Page, run: &Run) {
     page.field("Model", Ink::Plain, "", &run.model);
     page.field("Property", Ink::Plain, "", &run.claim);
     let (mark, ink) = match run.outcome {
-        Outcome::Violated => (page.symbol("✖ ", "! "), Ink::Bad),
-        Outcome::Witnessed => (page.symbol("✔ ", ""), Ink::Good),
-        Outcome::Recorded => ("", Ink::Plain),
+        Ending::Violated => (page.symbol("✖ ", "! "), Ink::Bad),
+        Ending::Witnessed => (page.symbol("✔ ", ""), Ink::Good),
+        Ending::Recorded => ("", Ink::Plain),
     };
     page.field("Verdict", ink, mark, &run.verdict);
     let bullet = page.symbol("• ", "- ");
@@ -181,7 +181,7 @@ fn notes_of(
     run: &Run,
     canvas: &Canvas,
     index: usize,
-    step: &Step,
+    step: &RunStep,
     columns: usize,
 ) -> Vec<Vec<Span>> {
     let mut notes = action(run, canvas, index, step, columns);
@@ -200,7 +200,13 @@ fn notes_of(
     notes
 }
 
-fn action(run: &Run, canvas: &Canvas, index: usize, step: &Step, columns: usize) -> Vec<Vec<Span>> {
+fn action(
+    run: &Run,
+    canvas: &Canvas,
+    index: usize,
+    step: &RunStep,
+    columns: usize,
+) -> Vec<Vec<Span>> {
     let ink = match step.kind {
         StepKind::Action | StepKind::Start => Ink::Bold,
         StepKind::Fault => Ink::Warn,

@@ -8,7 +8,7 @@ use crate::{
     model::{Links, Model},
     party::Local,
     recording::{Flying, Moment},
-    render::{Lane, LaneKind, MessageRef, SentMessage, Step, StepKind},
+    render::{Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
     story::{self, label},
     system::Happens,
 };
@@ -51,7 +51,7 @@ impl<F: Follower> Stage<F> {
     }
 
     /// A party did something, and these are its states before and after.
-    pub(super) fn happened(&mut self, step: Step, before: &Local, sent: &[Packet]) {
+    pub(super) fn happened(&mut self, step: RunStep, before: &Local, sent: &[Packet]) {
         if self.chronicle.is_none() {
             return;
         }
@@ -71,17 +71,20 @@ impl<F: Follower> Stage<F> {
     pub(super) fn lost(&mut self, packet: &Packet) {
         let action = format!("The network loses {}", label(&packet.message));
         let (lane, kind, received) = (packet.to, StepKind::Loss, Some(arrives(packet)));
-        let step = Step { lane, action, kind, received, ..Step::default() };
+        let step = RunStep { lane, action, kind, received, ..RunStep::default() };
         self.note(step, serde_json::Value::Null);
     }
 
     /// A replica stops, which changes nothing of it.
     pub(super) fn stops(&mut self, node: usize) {
         let (action, kind) = ("stops".to_owned(), StepKind::Fault);
-        self.note(Step { lane: node, action, kind, ..Step::default() }, serde_json::Value::Null);
+        self.note(
+            RunStep { lane: node, action, kind, ..RunStep::default() },
+            serde_json::Value::Null,
+        );
     }
 
-    fn note(&mut self, step: Step, portrait: serde_json::Value) {
+    fn note(&mut self, step: RunStep, portrait: serde_json::Value) {
         let flying = |packet: &Packet| Flying {
             id: packet.id,
             kind: packet.message.kind().to_owned(),
@@ -100,8 +103,8 @@ impl<F: Follower> Stage<F> {
 }
 
 /// Describes an event of a replica.
-pub(super) fn befalls(node: usize, what: &Happens) -> Step {
-    Step { lane: node, action: story::does(what), kind: StepKind::Fault, ..Step::default() }
+pub(super) fn befalls(node: usize, what: &Happens) -> RunStep {
+    RunStep { lane: node, action: story::does(what), kind: StepKind::Fault, ..RunStep::default() }
 }
 
 /// A message as its receiver sees it.

@@ -187,7 +187,7 @@ impl Writer<'_> {
     }
 
     /// A step of the path.
-    fn take(&mut self, step: &engine::Step<System>) -> Result<(), String> {
+    fn take(&mut self, step: &engine::PathStep<System>) -> Result<(), String> {
         if let Some(line) = self.command(step)? {
             self.say(vec![line])?;
         }
@@ -195,7 +195,7 @@ impl Writer<'_> {
     }
 
     /// Returns the command for this step, or nothing if its message is no longer in flight.
-    fn command(&self, step: &engine::Step<System>) -> Result<Option<String>, String> {
+    fn command(&self, step: &engine::PathStep<System>) -> Result<Option<String>, String> {
         let node_name = |node: usize| self.run.stage.node_name(node);
         Ok(Some(match &step.action {
             Action::Deliver { envelope, node } => {

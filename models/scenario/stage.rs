@@ -8,7 +8,7 @@ use crate::{
     party::{Client, FOREVER, Life, Local, ManagerLocal, Party, Sent},
     properties::{Kind as Meant, PROPERTIES, Scope, is_of_a_step},
     recording::Recording,
-    render::{MessageRef, Step},
+    render::{MessageRef, RunStep},
     story,
     system::Happens,
     view::{Setting, View},
@@ -234,7 +234,7 @@ impl<F: Follower> Stage<F> {
             same.map_err(Stop::Differs)?;
             self.halted[node] |= manager.life == Life::Lost;
         }
-        self.settled(Step { lane: node, action, received, ..Step::default() }, local, sends)
+        self.settled(RunStep { lane: node, action, received, ..RunStep::default() }, local, sends)
     }
 
     /// Lets a client act.
@@ -248,12 +248,16 @@ impl<F: Follower> Stage<F> {
             return Err(Stop::Unusable("that is not a client".into()));
         };
         let (local, sends) = act(client, &self.locals[node]);
-        self.settled(Step { lane: node, action: action.into(), ..Step::default() }, local, sends)
+        self.settled(
+            RunStep { lane: node, action: action.into(), ..RunStep::default() },
+            local,
+            sends,
+        )
     }
 
     pub(super) fn settled(
         &mut self,
-        told: Step,
+        told: RunStep,
         local: Local,
         sends: Vec<Sent>,
     ) -> Result<Vec<Packet>, Stop> {

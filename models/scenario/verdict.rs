@@ -4,7 +4,7 @@
 use super::{By, Follower, Mismatch, Run, Script, Stop, run::NOTHING};
 use crate::{
     recording::{Beside, Judged, Recording},
-    render::Outcome,
+    render::Ending,
     story,
     view::View,
 };
@@ -84,7 +84,7 @@ impl Recording {
         let lines = format!("line{} {}", if lines.len() == 1 { "" } else { "s" }, lines.join(", "));
         self.judged = Judged::Bad;
         self.headline = format!("Unexpected output: {lines}");
-        self.run.outcome = Outcome::Violated;
+        self.run.outcome = Ending::Violated;
         self.run.claim = "The output is as expected".into();
         self.run.verdict = format!("{lines} printed something else; no property is violated");
     }
@@ -92,7 +92,7 @@ impl Recording {
     fn is_good(&mut self, expects: bool) {
         let steps = self.moments.len();
         self.judged = Judged::Good;
-        self.run.outcome = Outcome::Witnessed;
+        self.run.outcome = Ending::Witnessed;
         (self.headline, self.run.claim) = match expects {
             true => (
                 "Output as expected, and no property is violated".into(),

@@ -23,7 +23,7 @@ use crate::{
     mutants::Mutant,
     party::{FOREVER, Line, Local},
     properties::{PROPERTIES, Scope},
-    render::{Lane, LaneKind, Outcome, Run, Step},
+    render::{Ending, Lane, LaneKind, Run, RunStep},
     system::{Happens, System},
     view::View,
 };
@@ -91,11 +91,11 @@ fn judge(
     let at = hit.checked_sub(1).map_or(0, |index| run.number(index));
     let fair = trace.steps.last().is_some_and(|step| step.stage == Stage::Fair);
     if property.expectation == Expectation::Sometimes {
-        run.outcome = Outcome::Witnessed;
+        run.outcome = Ending::Witnessed;
         run.verdict = format!("seen at step {at}");
         return;
     }
-    run.outcome = Outcome::Violated;
+    run.outcome = Ending::Violated;
     run.verdict = match (trace.is_endless, fair) {
         (true, _) => "violated: the messages never end".to_owned(),
         (_, true) => format!("violated at step {at}, after all faults have ended"),
@@ -302,7 +302,7 @@ pub fn describe_script(lines: &[Line]) -> String {
 }
 
 /// Adds the changes of a step.
-pub(crate) fn with_change(mut step: Step, before: &Local, after: &Local) -> Step {
+pub(crate) fn with_change(mut step: RunStep, before: &Local, after: &Local) -> RunStep {
     if before != after {
         step.state = describe(after);
         step.changes = named(crate::render::diff(&describe(before), &step.state));

@@ -10,7 +10,7 @@ use crate::{
     application::Application,
     engine::{self, Envelope, Receivers, Stage, System as _},
     party::{Local, Party, Turn},
-    render::{MessageRef, SentMessage, Step, StepKind},
+    render::{MessageRef, RunStep, SentMessage, StepKind},
     system::{Happens, System},
 };
 use chinwag::{Message, ReplicaId, Sequencing, Timer};
@@ -24,7 +24,7 @@ pub(super) struct Telling<'a> {
     /// The first state of every node.
     pub starts: Vec<&'a Local>,
     /// The steps so far.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RunStep>,
     /// For each step of the trace, with which step of the story it begins.
     pub begins: Vec<usize>,
     /// The number of the copy that is in flight.
@@ -43,15 +43,16 @@ impl<'a> Telling<'a> {
             let sends = system.start(node).sends;
             let Party::Client(client) = &system.parties[node] else { continue };
             let script = describe_script(&scripts[client.node.id.0 as usize]);
-            let step = Step { lane: node, action: format!("begins: {script}"), ..Step::default() };
-            let step = Step { kind: StepKind::Start, ..step };
+            let step =
+                RunStep { lane: node, action: format!("begins: {script}"), ..RunStep::default() };
+            let step = RunStep { kind: StepKind::Start, ..step };
             telling.push(step, node, sends);
         }
         telling
     }
 
     /// Describes one step of the trace.
-    pub fn step(&mut self, step: &engine::Step<System>) {
+    pub fn step(&mut self, step: &engine::PathStep<System>) {
         self.begins.push(self.steps.len());
         match &step.action {
             Action::Deliver { .. } | Action::Fire { .. } => self.act(step),
@@ -64,9 +65,9 @@ impl<'a> Telling<'a> {
         }
     }
 
-    fn act(&mut self, step: &engine::Step<System>) {
+    fn act(&mut self, step: &engine::PathStep<System>) {
         let (node, action, sends) = happening(self.system, &step.action, &step.before);
-        let mut told = Step { lane: node, action, ..Step::default() };
+        let mut told = RunStep { lane: node, action, ..RunStep::default() };
         told.fair = step.stage == Stage::Fair;
         match &step.action {
             Action::Deliver { envelope, .. } => told.received = Some(self.received(envelope)),
@@ -81,13 +82,13 @@ impl<'a> Telling<'a> {
 
     fn lose(&mut self, letter: &Letter, stage: Stage) {
         let received = Some(self.received(letter));
-        self.steps.push(Step {
+        self.steps.push(RunStep {
             lane: letter.to.receivers().start,
             action: format!("The network loses {}", label(&letter.message)),
             kind: StepKind::Loss,
             received,
             fair: stage == Stage::Fair,
-            ..Step::default()
+            ..RunStep::default()
         });
     }
 
@@ -96,7 +97,12 @@ impl<'a> Telling<'a> {
         MessageRef { id, label: label(&letter.message), from: Some(letter.src) }
     }
 
-    fn push(&mut self, mut step: Step, node: usize, sends: Vec<(Receivers, Message<Application>)>) {
+    fn push(
+        &mut self,
+        mut step: RunStep,
+        node: usize,
+        sends: Vec<(Receivers, Message<Application>)>,
+    ) {
         for (to, message) in sends {
             let sent = SentMessage { id: self.next_id, to: only(to), label: label(&message) };
             self.ids.insert(Letter { src: node, to, message }, self.next_id);

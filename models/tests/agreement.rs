@@ -5,7 +5,7 @@ use chinwag::law::history::{Move, World};
 use chinwag::services::Transcript;
 use chinwag_models::consistency::{
     CausalConsistencyTester, Level, ServiceSpec,
-    sessions::{self, Event, History, Violation},
+    sessions::{self, History, SessionEvent, Violation},
 };
 use quickcheck::QuickCheck;
 use stateright::semantics::{
@@ -63,7 +63,8 @@ fn they_agree_on_all_small_histories_with_a_message() {
             let mut tester = CausalConsistencyTester::new(Chat::default());
             for (client, events) in history.iter().enumerate() {
                 for event in events {
-                    let ret = if let Event::Query(answer) = event { answer } else { &vec![] };
+                    let ret =
+                        if let SessionEvent::Query(answer) = event { answer } else { &vec![] };
                     tester.on_invret(client, event.clone(), ret.clone()).expect("in sequence");
                 }
             }
@@ -82,16 +83,18 @@ struct Chat {
 }
 
 impl SequentialSpec for Chat {
-    type Op = Event<u8>;
+    type Op = SessionEvent<u8>;
     type Ret = Vec<u8>;
 
-    fn invoke(&mut self, op: &Event<u8>) -> Vec<u8> {
+    fn invoke(&mut self, op: &SessionEvent<u8>) -> Vec<u8> {
         match op {
-            Event::Update(update) => self.executed.push(*update),
-            Event::Query(_) => return self.executed.clone(),
-            Event::Send(message) => self.sent.push(*message),
-            Event::Receive(message) if !self.sent.contains(message) => return vec![*message],
-            Event::Receive(_) => {}
+            SessionEvent::Update(update) => self.executed.push(*update),
+            SessionEvent::Query(_) => return self.executed.clone(),
+            SessionEvent::Send(message) => self.sent.push(*message),
+            SessionEvent::Receive(message) if !self.sent.contains(message) => {
+                return vec![*message];
+            }
+            SessionEvent::Receive(_) => {}
         }
         vec![]
     }
@@ -105,8 +108,8 @@ fn with_a_message(history: &History<u8>) -> Vec<History<u8>> {
     for (from, to) in all.iter().flat_map(|from| all.iter().map(move |to| (from, to))) {
         if from.0 != to.0 {
             let mut history = history.clone();
-            history[from.0].insert(from.1, Event::Send(0));
-            history[to.0].insert(to.1, Event::Receive(0));
+            history[from.0].insert(from.1, SessionEvent::Send(0));
+            history[to.0].insert(to.1, SessionEvent::Receive(0));
             histories.push(history);
         }
     }
@@ -127,8 +130,8 @@ fn random_histories_of_a_correct_cluster_are_causal() {
             }
             let shown = world.step(&step);
             if let Some(session) = asked {
-                history[session].extend(shown.map(|Transcript(shown)| Event::Query(shown)));
-                history[session].push(Event::Update(number));
+                history[session].extend(shown.map(|Transcript(shown)| SessionEvent::Query(shown)));
+                history[session].push(SessionEvent::Update(number));
             }
         }
         sessions::all(&history) == Ok(()) && exact(&history, Level::Causal)
@@ -157,11 +160,11 @@ fn histories(lengths: [usize; 3]) -> impl Iterator<Item = History<u8>> {
                     event += 1;
                     if kinds & 1 << (event - 1) != 0 {
                         updates += 1;
-                        return Event::Update(updates - 1);
+                        return SessionEvent::Update(updates - 1);
                     }
                     let answer = &answers[choice % answers.len()];
                     choice /= answers.len();
-                    Event::Query(answer.clone())
+                    SessionEvent::Query(answer.clone())
                 };
                 (0..length).map(next).collect()
             });

@@ -3,8 +3,9 @@
 use super::support;
 use chinwag::{Service, services::*};
 use chinwag_models::consistency::{
-    CausalConsistencyTester, Level, OPERATIONS_MAX, ServiceOp, ServiceRet, ServiceSpec, Verdict,
-    sessions::{self, Event, History},
+    CausalConsistencyTester, Consistency, Level, OPERATIONS_MAX, ServiceOp, ServiceRet,
+    ServiceSpec,
+    sessions::{self, History, SessionEvent},
 };
 use stateright::semantics::{
     ConsistencyTester, SequentialConsistencyTester, SequentialSpec,
@@ -12,12 +13,12 @@ use stateright::semantics::{
 };
 use support::{exact, id, record, verdict};
 
-fn u(update: u8) -> Event<u8> {
-    Event::Update(update)
+fn u(update: u8) -> SessionEvent<u8> {
+    SessionEvent::Update(update)
 }
 
-fn q<const N: usize>(answer: [u8; N]) -> Event<u8> {
-    Event::Query(answer.to_vec())
+fn q<const N: usize>(answer: [u8; N]) -> SessionEvent<u8> {
+    SessionEvent::Query(answer.to_vec())
 }
 
 /// Which of the four guarantees a history breaks; it must be causal if and only if that is none.
@@ -86,8 +87,9 @@ fn a_session_may_change_its_mind_about_an_order_only_below_causal_memory() {
 
 #[test]
 fn messages_between_clients_carry_causality() {
-    let told =
-        |answer: Event<u8>| vec![vec![u(1), Event::Send(0)], vec![Event::Receive(0), answer]];
+    let told = |answer: SessionEvent<u8>| {
+        vec![vec![u(1), SessionEvent::Send(0)], vec![SessionEvent::Receive(0), answer]]
+    };
 
     assert_eq!(sessions::all(&told(q([1]))), Ok(()));
     let violation = sessions::all(&told(q([]))).unwrap_err();
@@ -96,9 +98,9 @@ fn messages_between_clients_carry_causality() {
 
 #[test]
 fn a_message_orders_the_updates_around_it() {
-    let history = |answer: Event<u8>| {
-        let sender = vec![u(1), Event::Send(0)];
-        vec![sender, vec![Event::Receive(0), u(2)], vec![answer]]
+    let history = |answer: SessionEvent<u8>| {
+        let sender = vec![u(1), SessionEvent::Send(0)];
+        vec![sender, vec![SessionEvent::Receive(0), u(2)], vec![answer]]
     };
 
     assert_eq!(sessions::all(&history(q([1, 2]))), Ok(()));
@@ -204,7 +206,7 @@ fn a_thread_that_does_two_things_at_once_is_an_error() {
     let mut tester = CausalConsistencyTester::new(Register('0'));
     tester.on_invoke(0, Read).unwrap();
     assert!(tester.on_invoke(0, Read).is_err());
-    assert_eq!(tester.verdict(), Verdict::Inconsistent);
+    assert_eq!(tester.verdict(), Consistency::Inconsistent);
 
     let mut tester = CausalConsistencyTester::new(Register('0'));
     assert!(tester.on_return(0, ReadOk('0')).is_err());
@@ -218,14 +220,14 @@ fn a_history_that_is_too_large_is_undecided() -> Result<(), String> {
     for _ in 0..OPERATIONS_MAX {
         tester.on_invret(0, Read, ReadOk('0'))?;
     }
-    assert_eq!(tester.verdict(), Verdict::Consistent);
+    assert_eq!(tester.verdict(), Consistency::Consistent);
     tester.on_invret(0, Read, ReadOk('0'))?;
-    assert_eq!(tester.verdict(), Verdict::Undecided);
+    assert_eq!(tester.verdict(), Consistency::Undecided);
 
     // Ten concurrent updates in an order that none of 10! shows: the other limit.
     let mut history: History<u8> = (0..10).map(|update| vec![u(update)]).collect();
     history.push(vec![q([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9])]);
-    assert_ne!(verdict(&history, Level::Causal), Verdict::Consistent);
+    assert_ne!(verdict(&history, Level::Causal), Consistency::Consistent);
     Ok(())
 }
 

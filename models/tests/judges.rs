@@ -2,7 +2,7 @@
 
 use super::small;
 use chinwag_models::{
-    engine::{System as _, Verdict},
+    engine::{Evaluation, System as _},
     plain::Plain,
     system::System,
 };
@@ -21,7 +21,7 @@ fn judging_nodes_and_pairs_is_judging_the_whole() {
             let plain = Plain::new(model, rules, disk);
             explore(&plain, |state| {
                 let locals = plain.locals(state);
-                let mut parts = Verdict::NOTHING;
+                let mut parts = Evaluation::NOTHING;
                 for (b, local) in locals.iter().enumerate() {
                     parts = parts.and(system.judge_node(b, local));
                     for (a, other) in locals[..b].iter().enumerate() {

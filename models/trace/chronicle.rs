@@ -3,7 +3,7 @@
 use super::{Difference, Refused, Summary, Trace, witnessed::Witnessed};
 use crate::{
     recording::{Beside, Judged, Moment, Recording},
-    render::{self, Lane, LaneKind, MessageRef, Outcome, SentMessage, Step, StepKind},
+    render::{self, Ending, Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
     story,
 };
 use chinwag::{
@@ -87,7 +87,8 @@ impl Chronicle {
         self.lines[node] = lines;
         let sends = if lost { &[] } else { step.sends.as_slice() };
         let sent = sends.iter().map(|(to, message)| self.sent(node, *to, message)).collect();
-        let told = Step { lane: node, action, kind, received, sent, changes, ..Step::default() };
+        let told =
+            RunStep { lane: node, action, kind, received, sent, changes, ..RunStep::default() };
         self.recording.push(told, Moment { said, portrait, flight: None });
     }
 
@@ -97,7 +98,8 @@ impl Chronicle {
             TraceInput::Message { from, message } => Some(self.received(*from, node, message)),
             _ => None,
         };
-        let told = Step { lane: node, action: action(&step.input), received, ..Step::default() };
+        let told =
+            RunStep { lane: node, action: action(&step.input), received, ..RunStep::default() };
         self.recording.push(told, Moment { said, ..Moment::default() });
     }
 
@@ -177,7 +179,7 @@ impl Recording {
         self.run.verdict = format!("accepted, in {} steps", summary.steps);
         self.headline = "Accepted: an execution of the model".to_owned();
         match summary.missing.is_empty() {
-            true => (self.judged, self.run.outcome) = (Judged::Good, Outcome::Witnessed),
+            true => (self.judged, self.run.outcome) = (Judged::Good, Ending::Witnessed),
             false => {
                 self.headline += ", but the trace is incomplete";
                 self.why = summary.missing;

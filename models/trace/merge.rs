@@ -5,7 +5,7 @@
 //! cycle.
 
 use super::{
-    Boot, End, Refused, Summary, Trace, Verdict, Ways, Witnessed,
+    Boot, Conformance, End, Refused, Summary, Trace, Ways, Witnessed,
     chronicle::Chronicle,
     judge::Judge,
     play::{Objection, Player},
@@ -63,11 +63,11 @@ enum Turn {
 }
 
 /// Merges, replays and judges a trace that [`Trace::validate`] let through.
-pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Verdict {
+pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Conformance {
     let mut merge = Merge::new(trace, ways);
     match merge.run() {
-        Ok(()) => Verdict::Accepted(merge.summary),
-        Err(refused) => Verdict::Refused(Box::new(refused)),
+        Ok(()) => Conformance::Accepted(merge.summary),
+        Err(refused) => Conformance::Refused(Box::new(refused)),
     }
 }
 

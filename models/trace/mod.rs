@@ -107,14 +107,14 @@ impl fmt::Display for Refused {
 
 /// The verdict for a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Conformance {
     /// The trace is an execution of the model, as far as it goes.
     Accepted(Summary),
     /// The trace is not an execution of the model.
     Refused(Box<Refused>),
 }
 
-impl Verdict {
+impl Conformance {
     /// Is it an execution, and whole?
     pub fn is_whole(&self) -> bool {
         matches!(self, Self::Accepted(summary) if summary.missing.is_empty())
@@ -131,7 +131,7 @@ impl Verdict {
 /// # Errors
 ///
 /// The files are no traces of one cluster.
-pub fn check_directory<P: Services>(directory: &Path) -> Result<Verdict, TraceError> {
+pub fn check_directory<P: Services>(directory: &Path) -> Result<Conformance, TraceError> {
     match read_directory::<P>(directory, false)? {
         Read::Checked(verdict) => Ok(verdict),
         Read::Recorded(_) => unreachable!("nothing was to be recorded"),
@@ -169,7 +169,7 @@ impl<S: Service> Ways<S> {
 }
 
 enum Read {
-    Checked(Verdict),
+    Checked(Conformance),
     Recorded(Box<Recording>),
 }
 
@@ -206,7 +206,7 @@ fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, 
 /// # Errors
 ///
 /// The files are not the trace of one cluster.
-pub fn check<S: Service>(trace: &Trace<Witnessed<S>>) -> Result<Verdict, TraceError> {
+pub fn check<S: Service>(trace: &Trace<Witnessed<S>>) -> Result<Conformance, TraceError> {
     trace.validate()?;
     Ok(merge::merge(trace, Ways::of()))
 }

@@ -178,7 +178,7 @@ impl Oracle {
             return Ok((after, fx));
         };
         let proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
-        let step = Step { manager, names: &names, before, input };
+        let step = ComparedStep { manager, names: &names, before, input };
         step.same(&after, names.manager(step.me(), &after), &fx, proved)?;
         Ok((after, fx))
     }
@@ -249,14 +249,14 @@ fn note(program: &mut Program, what: u64) -> Result<TermId, Error> {
 }
 
 /// The step, as far as the comparison of answers needs it.
-pub(crate) struct Step<'a, S: Hashable> {
+pub(crate) struct ComparedStep<'a, S: Hashable> {
     pub manager: &'a ReplicaManager,
     pub names: &'a Names<S>,
     pub before: &'a ManagerState<S>,
     pub input: &'a Input<S>,
 }
 
-impl<S: Hashable> Step<'_, S> {
+impl<S: Hashable> ComparedStep<'_, S> {
     pub fn me(&self) -> u64 {
         self.manager.id.0.into()
     }

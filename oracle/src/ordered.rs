@@ -2,7 +2,7 @@
 
 use crate::{
     error::{Error, Mismatch},
-    oracle::{Oracle, Step, same, same_state},
+    oracle::{ComparedStep, Oracle, same, same_state},
     reference::{Manager, Record, Ts},
     reference_ordered::{
         Ballot, Given, Note, OrderedWork, Orderer, Promise, Proposal, Role, Seat, View, Wanted,
@@ -92,7 +92,7 @@ impl Oracle {
         }
         same("messages of the vote", &notes, &proved.notes)?;
         same("promises in the journal", &promises, &proved.promises)?;
-        let step = Step { manager, names: &names, before, input };
+        let step = ComparedStep { manager, names: &names, before, input };
         step.same(&after, rust.causal, &causal, proved.base)?;
         Ok((after, fx))
     }

@@ -1,6 +1,6 @@
 //! Translates the recording of a host over UDP into events for the proved checker.
 
-use crate::trace::{Event, Happened};
+use crate::trace::{Happened, TraceEvent};
 use chinwag::{
     Effects, Hashable, Input, Message,
     runtime::{TraceInput, TraceStep},
@@ -13,7 +13,7 @@ use chinwag::{
 /// omitted too: the host recorded it before writing the journal, and sent nothing of it.
 pub fn events<'a, S: Hashable>(
     boots: impl IntoIterator<Item = &'a [TraceStep<S>]>,
-) -> Vec<Event<S>> {
+) -> Vec<TraceEvent<S>> {
     let boots: Vec<_> = boots.into_iter().collect();
     let nexts = boots.iter().skip(1).map(|next| next.first()).chain([None]);
     let all = boots.iter().zip(nexts).flat_map(|(boot, next)| kept(boot, next));
@@ -34,7 +34,7 @@ fn kept<'a, S: Hashable>(
     }
 }
 
-fn event<S: Hashable>(step: &TraceStep<S>) -> Option<Event<S>> {
+fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
     let mut sends = step.sends.clone();
     let happened = match &step.input {
         TraceInput::Start { .. } => {
@@ -53,5 +53,5 @@ fn event<S: Hashable>(step: &TraceStep<S>) -> Option<Event<S>> {
     let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };
     let after = &step.after;
     let after = [&after.replica_ts, &after.value_ts, &after.discarded].map(Clone::clone);
-    Some(Event { happened, effects, after })
+    Some(TraceEvent { happened, effects, after })
 }

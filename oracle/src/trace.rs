@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, fmt};
 
 /// An event of one replica.
 #[derive(Debug)]
-pub struct Event<S: Hashable> {
+pub struct TraceEvent<S: Hashable> {
     /// The cause of the event.
     pub happened: Happened<S>,
     /// The requested effects. The checker compares the journal, messages and events, but not the timers.
@@ -95,7 +95,7 @@ impl Oracle {
     pub fn accepts<S: Hashable>(
         &self,
         group: Group,
-        trace: &[(ReplicaManager, Vec<Event<S>>)],
+        trace: &[(ReplicaManager, Vec<TraceEvent<S>>)],
     ) -> Result<usize, Refused> {
         let mut checker = Checker::new(self, group, trace)?;
         let mut next = vec![0; trace.len()];
@@ -134,7 +134,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
     fn new(
         oracle: &'a Oracle,
         group: Group,
-        trace: &'a [(ReplicaManager, Vec<Event<S>>)],
+        trace: &'a [(ReplicaManager, Vec<TraceEvent<S>>)],
     ) -> Result<Self, Error> {
         let inputs = || {
             trace.iter().flat_map(|(_, events)| events).filter_map(|e| match &e.happened {
@@ -197,7 +197,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         &mut self,
         manager: &ReplicaManager,
         number: usize,
-        event: &Event<S>,
+        event: &TraceEvent<S>,
     ) -> Result<bool, Refused> {
         let me = manager.id.0;
         let impossible = Refused::Impossible(me, number);

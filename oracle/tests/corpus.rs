@@ -13,7 +13,7 @@ use chinwag::{
     services::Transcript,
 };
 use chinwag_models::mutants::{Fate, MUTANTS, rules_of};
-use chinwag_oracle::{Event, Happened, Mismatch, Oracle, Refused};
+use chinwag_oracle::{Happened, Mismatch, Oracle, Refused, TraceEvent};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.
@@ -281,14 +281,14 @@ fn gossip_that_nobody_sent_is_rejected() {
         let replica = &rm.1.replica;
         let after: [&Timestamp; 3] =
             [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        Event { happened: Happened::Input(input), effects, after: after.map(Clone::clone) }
+        TraceEvent { happened: Happened::Input(input), effects, after: after.map(Clone::clone) }
     };
     let made = takes(&mut rm0, update(CLIENT, 1, 0, [0; 3]));
     let mut sender = rm0.clone();
     let gossip = sender.tells(1);
     let said = takes(&mut rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
     let came = takes(&mut rm1, heard(0, gossip));
-    let run = |first: Vec<Event<Transcript>>, second: Vec<_>| {
+    let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
         let node = |id| ReplicaManager::new(ReplicaId(id), Group::of(3));
         let (trace, oracle) = ([(node(0), first), (node(1), second)], oracle());
         let accepted = oracle.accepts(Group::of(3), &trace);

@@ -5,10 +5,10 @@ use super::alterations;
 use super::world;
 use alterations::ALTERATIONS;
 use chinwag::{Group, ReplicaManager, rules::STANDARD, services::Store};
-use chinwag_oracle::{Event, Oracle, Refused};
+use chinwag_oracle::{Oracle, Refused, TraceEvent};
 use world::{Setting, Step, World, node};
 
-type Trace = Vec<(ReplicaManager, Vec<Event<Store>>)>;
+type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
 const GROUP: Group = Group::of(3).and_read_only(1);
 
@@ -59,7 +59,7 @@ fn recorded(oracle: &Oracle) -> Trace {
 /// Returns the places of some events that wrote to the journal. The last event of a replica is never among
 /// them.
 fn journalling(trace: &Trace) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<Event<Store>>))| {
+    let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let found = early.filter(|(_, event)| !event.effects.journal.is_empty());
         found.map(|(n, _)| (m, n)).collect::<Vec<_>>()

@@ -12,7 +12,7 @@ use chinwag::{
     services::{Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use chinwag_models::trace::{Trace, check};
-use chinwag_oracle::{Event, Guard, Happened, Oracle, Refused, events};
+use chinwag_oracle::{Guard, Happened, Oracle, Refused, TraceEvent, events};
 use std::{
     env, fs,
     path::Path,
@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-type Events = Vec<(ReplicaManager, Vec<Event<Store>>)>;
+type Events = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
 const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
@@ -246,7 +246,7 @@ fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
 /// Returns three events of each replica that recorded an update, but never its last event. An event that only
 /// discards records may be missing from a valid run, because the next receipt has the same effect.
 fn journalling(trace: &Events) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<Event<Store>>))| {
+    let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let records = |change: &Change<_>| matches!(change, Change::Log { .. });
         let found = early.filter(|(_, event)| event.effects.journal.iter().any(records));

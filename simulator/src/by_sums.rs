@@ -2,7 +2,7 @@
 
 use crate::{
     driver::Driver,
-    judge::{Judge, Moment, ReadBack, Step},
+    judge::{HostStep, Judge, Moment, ReadBack},
     ledger::{Entry, Ledger, SHOWN, Tags, entry, fingerprint},
     node::Common,
     plan::{Plan, Task},
@@ -96,7 +96,7 @@ impl Judge for BySums {
         }
     }
 
-    fn note(&mut self, step: Step<'_, Ledger>) {
+    fn note(&mut self, step: HostStep<'_, Ledger>) {
         if step.stopped {
             return;
         }
@@ -206,7 +206,7 @@ impl BySums {
         self.must(within, "the value contains only received updates");
     }
 
-    fn judge_sends(&mut self, step: &Step<'_, Ledger>) {
+    fn judge_sends(&mut self, step: &HostStep<'_, Ledger>) {
         let durable = self.known[step.me.index()].told.clone();
         let fsync = self.common.durability == Durability::Fsync;
         let holds = step.notes.sent.iter().all(|(_, message)| match message {

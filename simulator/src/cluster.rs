@@ -5,7 +5,7 @@ use crate::{
     disk::SimDisk,
     driver::Driver,
     fault::{Fault, Kind},
-    judge::{Caller, Judge, Moment, ReadBack, Step},
+    judge::{Caller, HostStep, Judge, Moment, ReadBack},
     network::{Network, Place},
     node::{Common, INBOX_MAX, Node, Suspect},
     outcome::{Counts, End},
@@ -31,7 +31,7 @@ pub mod power;
 pub mod replacing;
 
 /// A future event.
-enum Event {
+enum Scheduled {
     /// A datagram arrives at an address.
     Datagram { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
     /// A replica handles the datagrams that have arrived, and checks its timers.
@@ -58,7 +58,7 @@ pub struct Cluster<J: Judge> {
     pub common: Common,
     /// Microseconds since the start.
     pub now: u64,
-    queue: BTreeMap<(u64, u64), Event>,
+    queue: BTreeMap<(u64, u64), Scheduled>,
     next: u64,
     /// The replicas, by number.
     pub nodes: Vec<Node<J::Service>>,
@@ -148,14 +148,14 @@ impl<J: Judge> Cluster<J> {
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }
         let times = self.plan.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
-        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Fault(i)));
+        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Scheduled::Fault(i)));
         let times = self.plan.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
-        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Event::Errand(i)));
+        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Scheduled::Errand(i)));
     }
 
-    fn at(&mut self, moment: u64, event: Event) {
+    fn at(&mut self, moment: u64, event: Scheduled) {
         self.next += 1;
-        self.under_way += u64::from(matches!(event, Event::Datagram { .. }));
+        self.under_way += u64::from(matches!(event, Scheduled::Datagram { .. }));
         self.queue.insert((moment.max(self.now), self.next), event);
     }
 
@@ -175,14 +175,14 @@ impl<J: Judge> Cluster<J> {
         self.counts.events += 1;
         self.mix(&at.to_le_bytes());
         match event {
-            Event::Datagram { to, from, bytes } => self.arrive(to, from, bytes),
-            Event::Step(id) => self.step(id),
-            Event::Start(id) => self.restart(id),
-            Event::Fault(number) => self.fault(self.plan.faults[number]),
-            Event::Over(id, kind) => self.over(id, kind),
-            Event::Errand(number) => self.errand(number),
-            Event::Changed(who) => self.changed(who),
-            Event::Wake(client) => self.wake(client),
+            Scheduled::Datagram { to, from, bytes } => self.arrive(to, from, bytes),
+            Scheduled::Step(id) => self.step(id),
+            Scheduled::Start(id) => self.restart(id),
+            Scheduled::Fault(number) => self.fault(self.plan.faults[number]),
+            Scheduled::Over(id, kind) => self.over(id, kind),
+            Scheduled::Errand(number) => self.errand(number),
+            Scheduled::Changed(who) => self.changed(who),
+            Scheduled::Wake(client) => self.wake(client),
         }
         true
     }
@@ -238,7 +238,7 @@ impl<J: Judge> Cluster<J> {
         let (Some(source), Some(target)) = (self.place(from), self.place(to)) else { return };
         let link = (source, target);
         for (at, bytes) in self.network.send::<J::Service>(self.now, link, &codec, bytes) {
-            self.at(at, Event::Datagram { to, from, bytes });
+            self.at(at, Scheduled::Datagram { to, from, bytes });
         }
     }
 
@@ -269,7 +269,7 @@ impl<J: Judge> Cluster<J> {
         let at = at.max(node.idle_until).max(self.now);
         if node.due.is_none_or(|due| at < due) {
             node.due = Some(at);
-            self.at(at, Event::Step(id));
+            self.at(at, Scheduled::Step(id));
         }
     }
 

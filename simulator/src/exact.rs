@@ -3,7 +3,7 @@
 
 use crate::{
     driver::Driver,
-    judge::{Judge, Moment, ReadBack, Step},
+    judge::{HostStep, Judge, Moment, ReadBack},
     node::Common,
     plan::Plan,
     slips::Slip,
@@ -99,7 +99,7 @@ impl Judge for Exact {
         operation(self.plan.serves).get(0)
     }
 
-    fn note(&mut self, step: Step<'_, Application>) {
+    fn note(&mut self, step: HostStep<'_, Application>) {
         let wide = self.is_wide.then(|| Wide::of(&step, self.setting.group));
         let step = match &wide {
             Some(wide) => wide.step(&step),
@@ -304,7 +304,7 @@ impl Exact {
     fn judge_step(
         &self,
         before: &ManagerLocal,
-        step: &Step<'_, Application>,
+        step: &HostStep<'_, Application>,
         durable: &Timestamp,
     ) -> u32 {
         let mut found = 0;
@@ -352,7 +352,7 @@ impl Exact {
 /// Returns whether the replica has answered the message, if it could do so without its peers.
 fn serves(
     before: &ManagerLocal,
-    step: &Step<'_, Application>,
+    step: &HostStep<'_, Application>,
     message: &Message<Application>,
 ) -> bool {
     let sent = |what: &dyn Fn(&Message<Application>) -> bool| {

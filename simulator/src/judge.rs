@@ -39,7 +39,7 @@ pub trait Caller<S: Service> {
 }
 
 /// The step of a host for a batch of inputs.
-pub struct Step<'a, S: Service> {
+pub struct HostStep<'a, S: Service> {
     /// The replica.
     pub me: ReplicaId,
     /// The replica's state after the step.
@@ -96,7 +96,7 @@ pub trait Judge {
     fn boast(&self) -> <Self::Service as Service>::Op;
 
     /// Processes a step of a host.
-    fn note(&mut self, _step: Step<'_, Self::Service>) {}
+    fn note(&mut self, _step: HostStep<'_, Self::Service>) {}
 
     /// Compares the state with which a host was started with the states that it could have had.
     fn read_back(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> ReadBack {

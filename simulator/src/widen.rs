@@ -1,7 +1,7 @@
 //! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the judge
 //! sees one cluster, in which the new replica's entry always existed and was zero.
 
-use crate::{judge::Step, node::Notes};
+use crate::{judge::HostStep, node::Notes};
 use chinwag::{Change, Gossip, Group, ManagerState, Message, Sequencing, Service};
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub struct Wide<S: Service> {
 
 impl<S: Service> Wide<S> {
     /// Translates this step.
-    pub fn of(step: &Step<'_, S>, group: Group) -> Self {
+    pub fn of(step: &HostStep<'_, S>, group: Group) -> Self {
         let entries = usize::from(group.writable);
         let received =
             step.notes.received.iter().map(|(from, m)| (*from, message(m, entries))).collect();
@@ -29,10 +29,10 @@ impl<S: Service> Wide<S> {
     }
 
     /// Returns the translated step.
-    pub fn step(&self, step: &Step<'_, S>) -> Step<'_, S> {
-        let Step { me, synced, truly_synced, stopped, .. } = *step;
+    pub fn step(&self, step: &HostStep<'_, S>) -> HostStep<'_, S> {
+        let HostStep { me, synced, truly_synced, stopped, .. } = *step;
         let (state, notes, written) = (&self.state, &self.notes, &self.written[..]);
-        Step { me, state, notes, written, synced, truly_synced, stopped }
+        HostStep { me, state, notes, written, synced, truly_synced, stopped }
     }
 }
 

@@ -304,7 +304,7 @@ fn traces_of_two_runs_are_reported() {
     let again = first.replacen("\"boot\":0", &format!("\"boot\":{next}"), 1);
     std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
     let verdict = trace::check_directory::<ReadyMade>(&directory).expect("it is a trace");
-    let trace::Verdict::Refused(refused) = verdict else { panic!("{verdict:?}") };
+    let trace::Conformance::Refused(refused) = verdict else { panic!("{verdict:?}") };
     assert!(refused.why.starts_with("the replica starts empty"), "{refused}");
 }
 

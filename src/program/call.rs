@@ -41,8 +41,8 @@ pub struct CallArgs {
     #[arg(long)]
     session: Option<PathBuf>,
     /// Continue after the session with this token, which --json prints.
-    #[arg(long = "token")]
-    seen: Option<String>,
+    #[arg(long)]
+    token: Option<String>,
     /// Send the request to this replica only.
     #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
     at: Option<u16>,
@@ -120,7 +120,7 @@ impl WithService for Call<'_> {
                 client.synchronize().map_err(|error| failed(&error))?;
             }
             // Otherwise, a query directly after an update could miss it.
-            else if args.session.is_none() && args.seen.is_none() && args.at.is_none() {
+            else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
                 client.catch_up().map_err(|error| failed(&error))?;
             }
             result = result.and_then(|()| match kind {
@@ -254,7 +254,7 @@ fn session<S: Syntax>(
     };
     let give_up = Duration::from_millis(args.timeout_ms);
     let mut client = udp::connect(config, name, seen, give_up).map_err(Failure::operator)?;
-    if let Some(token) = &args.seen {
+    if let Some(token) = &args.token {
         let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
         joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
     }

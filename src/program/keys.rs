@@ -51,8 +51,8 @@ enum Action {
         used_by: Use,
     },
     /// Use this key for sending.
-    #[command(name = "activate", alias = "primary")]
-    Primary {
+    #[command(alias = "primary")]
+    Activate {
         /// The key ring.
         ring: PathBuf,
         /// The key's number.
@@ -129,7 +129,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
 pub fn run(args: &KeysArgs) -> Result<(), Failure> {
     let (Action::List { ring: path }
     | Action::Add { ring: path, .. }
-    | Action::Primary { ring: path, .. }
+    | Action::Activate { ring: path, .. }
     | Action::Remove { ring: path, .. }
     | Action::Issue { ring: path, .. }
     | Action::Revoke { ring: path, .. }
@@ -173,7 +173,7 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
             };
             added = Some(ring.add(used_by).map_err(problem)?);
         }
-        Action::Primary { id, .. } => ring.make_primary(*id).map_err(problem)?,
+        Action::Activate { id, .. } => ring.make_primary(*id).map_err(problem)?,
         Action::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
     }
     written(&ring, path, args.json, added)

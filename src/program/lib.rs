@@ -148,8 +148,8 @@ enum Do {
     Explore(Words),
     /// Check that a recorded cluster behaved like the model.
     #[cfg(feature = "check")]
-    #[command(disable_help_flag = true)]
-    Trace(Words),
+    #[command(disable_help_flag = true, visible_alias = "trace")]
+    Conformance(Words),
     /// Simulate replicas of the service with faults of the network, disks and clocks.
     #[cfg(feature = "check")]
     #[command(disable_help_flag = true)]
@@ -244,7 +244,7 @@ fn run<P: Services>() -> ExitCode {
         Do::Keys(args) => keys::run(&args),
         Do::Maelstrom(args) => maelstrom::run(&args),
         #[cfg(feature = "check")]
-        Do::Check(_) | Do::Explore(_) | Do::Trace(_) | Do::Simulate(_) => {
+        Do::Check(_) | Do::Explore(_) | Do::Conformance(_) | Do::Simulate(_) => {
             unreachable!("`check` runs these")
         }
     };
@@ -268,7 +268,7 @@ fn check<P: Services>(command: &Do) -> Option<ExitCode> {
     let (first, words) = match command {
         Do::Check(Words { words }) => (None, words),
         Do::Explore(Words { words }) => (Some("explore"), words),
-        Do::Trace(Words { words }) => (Some("conformance"), words),
+        Do::Conformance(Words { words }) => (Some("conformance"), words),
         Do::Simulate(Words { words }) => {
             return Some(chinwag_simulator::program::simulate::<P>(
                 output::program_name(),

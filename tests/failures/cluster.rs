@@ -10,7 +10,7 @@ use chinwag::{
     },
     services::OrSet,
 };
-use chinwag_models::trace::{self, Summary, Verdict};
+use chinwag_models::trace::{self, Conformance, Summary};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -240,12 +240,14 @@ impl Cluster {
 /// Checks that the recording in this directory is a complete execution of the model.
 pub fn accepted(trace: &Path) -> Summary {
     match trace::check_directory::<ReadyMade>(trace).unwrap() {
-        Verdict::Accepted(summary) => {
+        Conformance::Accepted(summary) => {
             assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
             assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
             summary
         }
-        Verdict::Refused(refused) => panic!("the trace is no execution of the model: {refused}"),
+        Conformance::Refused(refused) => {
+            panic!("the trace is no execution of the model: {refused}")
+        }
     }
 }
 

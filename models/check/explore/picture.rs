@@ -97,7 +97,7 @@ fn last_steps(scene: &Scene) -> usize {
 fn happened(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
-    let line = |step: &chinwag_models::engine::Step<System>| {
+    let line = |step: &chinwag_models::engine::PathStep<System>| {
         let (node, words, _) = story::happening(system, &step.action, &step.before);
         match step.action {
             Action::LoseAll => words,

@@ -104,7 +104,7 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     let at = at.unwrap_or(length).min(length);
     let is_end = at == length;
     let lane = |lane: usize| run.lanes.get(lane).map_or("?", |lane| lane.name.as_str());
-    let text = |step: &render::Step| format!("{} {}", lane(step.lane), step.action);
+    let text = |step: &render::RunStep| format!("{} {}", lane(step.lane), step.action);
     let (before, after) = (recording.parties(at.saturating_sub(1)), recording.parties(at));
     let last = at.checked_sub(1).and_then(|last| run.steps.get(last));
     let parties = run.lanes.iter().zip(before.iter().zip(&after)).enumerate();

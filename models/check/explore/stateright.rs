@@ -2,7 +2,7 @@
 
 use crate::{lab, steps};
 use chinwag_models::{
-    engine::{Interned, InternedState, Move, Stage, Step, System as _, Trace},
+    engine::{Interned, InternedState, Move, PathStep, Stage, System as _, Trace},
     model::Model,
     mutants::Mutant,
     render,
@@ -80,7 +80,7 @@ impl Chinwag {
         let path = path.into_vec();
         let shots: Vec<_> = path.iter().map(|(s, _)| Arc::new(s.state.snapshot())).collect();
         let actions = path.iter().filter_map(|(_, action)| action.as_ref().map(Move::action));
-        let step = |(action, pair): (Action, &[Arc<story::Snapshot>])| Step {
+        let step = |(action, pair): (Action, &[Arc<story::Snapshot>])| PathStep {
             action,
             stage: Stage::Chosen,
             before: Arc::clone(&pair[0]),

@@ -12,7 +12,7 @@ use crate::{
     lab::Lab,
     matrix,
     studied::Studied,
-    summary::{self, Vacuous, Verdict},
+    summary::{self, Conclusion, Vacuous},
     table, vacuity,
     verified::Verified,
 };
@@ -62,7 +62,7 @@ pub fn verified(
     all: &[Verified],
     vacuous: &Vacuous,
     counterexamples: &[Run],
-    verdict: &Verdict,
+    verdict: &Conclusion,
 ) -> String {
     let reports = || all.iter().filter_map(|one| one.report.as_ref());
     let subtitle = format!(
@@ -228,7 +228,7 @@ fn witnesses(all: &[Verified], vacuous: &Vacuous) -> String {
 }
 
 /// The page of the mutants.
-pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Verdict) -> String {
+pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Conclusion) -> String {
     let cut = all.iter().any(|one| one.cut);
     let row = |(sentence, killed): &(&str, Vec<&str>)| {
         let names = match (killed.len(), cut) {

@@ -1,6 +1,6 @@
 //! The frame of a page, tables, and how text is kept from being markup.
 
-use crate::{console::Ink, summary::Verdict};
+use crate::{console::Ink, summary::Conclusion};
 
 /// Text as HTML.
 pub fn escape(text: &str) -> String {
@@ -8,7 +8,7 @@ pub fn escape(text: &str) -> String {
 }
 
 /// A whole page: the verdict, and then the rest.
-pub fn page(title: &str, subtitle: &str, verdict: &Verdict, body: &str) -> String {
+pub fn page(title: &str, subtitle: &str, verdict: &Conclusion, body: &str) -> String {
     let (title, subtitle, class) = (escape(title), escape(subtitle), class(verdict.ink));
     let words = verdict.paragraphs.iter().map(|words| format!("<p>{}</p>", escape(words)));
     let (head, words) = (escape(verdict.head), words.collect::<String>());

@@ -12,7 +12,7 @@ struct File {
 
 #[derive(Deserialize)]
 struct Transaction {
-    events: Vec<Event>,
+    events: Vec<DbcopEvent>,
     #[serde(alias = "success")]
     committed: bool,
 }
@@ -24,7 +24,7 @@ struct Transaction {
     expecting = "an event must be {\"Read\": {\"variable\": .., \"version\": ..}}, {\"Write\": ..}, \
                  [\"r\", variable, version] or [\"w\", ..]"
 )]
-enum Event {
+enum DbcopEvent {
     Read {
         #[serde(rename = "Read")]
         read: Content,
@@ -80,13 +80,14 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
 fn record(
     recorder: &mut Recorder,
     session: usize,
-    events: Vec<Event>,
+    events: Vec<DbcopEvent>,
     committed: bool,
     line: usize,
 ) -> Result<(), Mistake> {
     let session = format!("session {session}");
-    let (took_place, failed): (Vec<_>, Vec<_>) =
-        events.into_iter().partition(|event| !matches!(event, Event::Flat { success: false, .. }));
+    let (took_place, failed): (Vec<_>, Vec<_>) = events
+        .into_iter()
+        .partition(|event| !matches!(event, DbcopEvent::Flat { success: false, .. }));
     let outcome = if committed { Outcome::Committed } else { Outcome::Failed };
     for (outcome, events) in [(outcome, took_place), (Outcome::Failed, failed)] {
         if events.is_empty() {
@@ -95,10 +96,10 @@ fn record(
         recorder.begin(&session, outcome, line);
         for event in events {
             let (is_write, key, value) = match event {
-                Event::Read { read } => (false, read.variable, read.version),
-                Event::Write { write } => (true, write.variable, write.version),
-                Event::Flat { write, variable, value, .. } => (write, variable, Some(value)),
-                Event::Compact(letter, variable, version) => {
+                DbcopEvent::Read { read } => (false, read.variable, read.version),
+                DbcopEvent::Write { write } => (true, write.variable, write.version),
+                DbcopEvent::Flat { write, variable, value, .. } => (write, variable, Some(value)),
+                DbcopEvent::Compact(letter, variable, version) => {
                     (letter == Letter::W, variable, version)
                 }
             };
@@ -138,7 +139,7 @@ fn read_text(text: &str) -> Result<Recorder, Mistake> {
                     None => (Letter::R, word.split_once("==")?),
                 };
                 let value = if value == "?" { None } else { Some(name(value)?) };
-                Some(Event::Compact(letter, name(key)?, value))
+                Some(DbcopEvent::Compact(letter, name(key)?, value))
             };
             let events: Option<Vec<_>> = inside.split_whitespace().map(event).collect();
             let failed = after.strip_prefix('!');

@@ -8,7 +8,7 @@ use chinwag_history::{
     formats::{self, Format},
     judge,
 };
-use chinwag_models::consistency::{CausalConsistencyTester, Level, Verdict as Exact};
+use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
 use stateright::semantics::ConsistencyTester;
 use std::time::Instant;
 use stores::*;

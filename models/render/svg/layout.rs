@@ -6,7 +6,7 @@
 
 use super::super::flights::{Flight, flights};
 use super::super::words::{one_line, shorten, wrap_at_most};
-use super::super::{Change, Run, Step};
+use super::super::{Change, Run, RunStep};
 
 /// Space around the picture.
 pub const MARGIN: f64 = 32.0;
@@ -150,7 +150,7 @@ impl Layout {
     fn place<'f>(
         &self,
         run: &Run,
-        step: &Step,
+        step: &RunStep,
         top: f64,
         sent: impl Iterator<Item = &'f Flight>,
     ) -> StepBox {

@@ -20,7 +20,7 @@ use pen::{
 };
 
 use super::words::{one_line, shorten, width, wrap};
-use super::{LaneKind, Outcome, Run, Step, StepKind};
+use super::{Ending, LaneKind, Run, RunStep, StepKind};
 
 /// The run as a self-contained SVG file, 860 or more pixels wide and as high as the run is long.
 pub fn svg(run: &Run) -> String {
@@ -63,9 +63,9 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
     let mut y = y + 6.0;
     if !run.verdict.is_empty() {
         let colour = match run.outcome {
-            Outcome::Violated => VIOLATION,
-            Outcome::Witnessed => FRONT_END,
-            Outcome::Recorded => OTHER,
+            Ending::Violated => VIOLATION,
+            Ending::Witnessed => FRONT_END,
+            Ending::Recorded => OTHER,
         };
         let verdict = shorten(&one_line(&run.verdict), columns(14.0) - 4);
         let pill = 24.0 + width(&verdict) as f64 * 14.0 * 0.62;
@@ -140,7 +140,7 @@ fn step_box(
     layout: &Layout,
     index: usize,
     placed: &StepBox,
-    step: &Step,
+    step: &RunStep,
 ) {
     let colour = run.lanes.get(step.lane).map_or(OTHER, |lane| lane_look(lane.kind).0);
     let (left, wide) = (placed.x - layout.box_width / 2.0, layout.box_width);

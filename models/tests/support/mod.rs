@@ -2,20 +2,20 @@
 
 use chinwag::{FrontEndId, RequestId, Serial, services::Transcript};
 use chinwag_models::consistency::{
-    CausalConsistencyTester, Level, ServiceOp, ServiceRet, ServiceSpec, Verdict,
-    sessions::{Event, History},
+    CausalConsistencyTester, Consistency, Level, ServiceOp, ServiceRet, ServiceSpec,
+    sessions::{History, SessionEvent},
 };
 use stateright::semantics::ConsistencyTester;
 
 /// The exact verdict on a history of transcripts.
 pub fn exact(history: &History<u8>, level: Level) -> bool {
     let verdict = verdict(history, level);
-    assert_ne!(verdict, Verdict::Undecided);
-    verdict == Verdict::Consistent
+    assert_ne!(verdict, Consistency::Undecided);
+    verdict == Consistency::Consistent
 }
 
 /// Returns the verdict, which may be undecided.
-pub fn verdict(history: &History<u8>, level: Level) -> Verdict {
+pub fn verdict(history: &History<u8>, level: Level) -> Consistency {
     let mut tester = CausalConsistencyTester::at(level, ServiceSpec::<Transcript>::default());
     record(history, &mut tester);
     tester.verdict()
@@ -29,9 +29,11 @@ where
     for (client, events) in history.iter().enumerate() {
         for event in events {
             let (op, ret) = match event {
-                Event::Update(op) => (ServiceOp::Update(id(*op), *op), ServiceRet::Accepted),
-                Event::Query(answer) => (ServiceOp::Query(()), ServiceRet::Answer(answer.clone())),
-                Event::Send(_) | Event::Receive(_) => {
+                SessionEvent::Update(op) => (ServiceOp::Update(id(*op), *op), ServiceRet::Accepted),
+                SessionEvent::Query(answer) => {
+                    (ServiceOp::Query(()), ServiceRet::Answer(answer.clone()))
+                }
+                SessionEvent::Send(_) | SessionEvent::Receive(_) => {
                     unreachable!("the exact tester knows no messages")
                 }
             };

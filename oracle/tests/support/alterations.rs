@@ -4,10 +4,10 @@ use chinwag::{
     Input, Message, ReplicaId, Service,
     services::{Store, StoreQuery},
 };
-use chinwag_oracle::{Event, Happened};
+use chinwag_oracle::{Happened, TraceEvent};
 
 /// Alters an event. Returns whether this is possible for the event.
-pub type Alteration = fn(&mut Event<Store>) -> bool;
+pub type Alteration = fn(&mut TraceEvent<Store>) -> bool;
 
 /// Impossible alterations: each of them turns some event of an accepted trace into one that the checker
 /// rejects.

@@ -6,7 +6,7 @@ use chinwag::{
     Serial, Timer, Timestamp, Update,
     services::{Store, StoreOp, StoreQuery},
 };
-use chinwag_oracle::{Event, Happened, Mismatch, Oracle};
+use chinwag_oracle::{Happened, Mismatch, Oracle, TraceEvent};
 
 /// A service with numbered operations and queries.
 pub trait Numbered: chinwag::Hashable {
@@ -107,7 +107,7 @@ pub struct World<'a, S: chinwag::Hashable> {
     /// The number of compared steps.
     pub compared: usize,
     /// The events of each replica, if the test records them.
-    pub tape: Option<Vec<Vec<Event<S>>>>,
+    pub tape: Option<Vec<Vec<TraceEvent<S>>>>,
 }
 
 impl<'a, S: Numbered> World<'a, S> {
@@ -357,7 +357,7 @@ impl<'a, S: Numbered> World<'a, S> {
         let effects = Effects { journal, sends, events: fx.events.clone(), ..Effects::default() };
         let replica = &self.managers[id.index()].state.replica;
         let after = [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        tape[id.index()].push(Event { happened, effects, after: after.map(Timestamp::clone) });
+        tape[id.index()].push(TraceEvent { happened, effects, after: after.map(Timestamp::clone) });
     }
 
     fn send(&mut self, from: Sender, contact: ReplicaId, fx: Effects<S>) {

@@ -180,7 +180,7 @@ impl<J: Judge> Cluster<J> {
         let due = &mut self.clients[client].due;
         if due.is_none_or(|due| at < due) {
             *due = Some(at);
-            self.at(at, Event::Wake(client as u16));
+            self.at(at, Scheduled::Wake(client as u16));
         }
     }
 

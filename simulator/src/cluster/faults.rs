@@ -71,7 +71,7 @@ impl<J: Judge> Cluster<J> {
                         disk.fill(much as usize);
                     }
                 }
-                self.at(until, Event::Over(id, kind));
+                self.at(until, Scheduled::Over(id, kind));
             }
             Kind::Pause => node.idle_until = node.idle_until.max(until),
             Kind::Slow => node.slow = (much, until),
@@ -131,7 +131,7 @@ impl<J: Judge> Cluster<J> {
         let mut disk = host.into_storage().file.disk().clone();
         (disk.disk.space, disk.disk.fails_at, disk.disk.sync_fails) = (None, None, false);
         node.disk = Some(disk);
-        self.at(until, Event::Start(id));
+        self.at(until, Scheduled::Start(id));
     }
 
     /// Sends it from an unknown client, without the simulated network. The replica must reject it and not
@@ -154,7 +154,7 @@ impl<J: Judge> Cluster<J> {
         let packet = Packet::Message(Message::Update(update));
         let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
         let (to, from) = (node_address(id), ([10, 2, 0, 1], 6_000).into());
-        self.at(self.now, Event::Datagram { to, from, bytes });
+        self.at(self.now, Scheduled::Datagram { to, from, bytes });
     }
 
     fn part(&mut self, fault: Fault, until: u64) {

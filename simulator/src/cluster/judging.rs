@@ -17,7 +17,7 @@ impl<J: Judge> Cluster<J> {
         let (synced, truly_synced) = (!disk.dirty, !disk.truly_dirty);
         let (me, state) = (id, host.state());
         let (notes, written) = (&notes, &written[..]);
-        self.judge.note(Step { me, state, notes, written, synced, truly_synced, stopped });
+        self.judge.note(HostStep { me, state, notes, written, synced, truly_synced, stopped });
         unreadable
     }
 

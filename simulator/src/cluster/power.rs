@@ -36,7 +36,7 @@ impl<J: Judge> Cluster<J> {
         match (suspect, node.own_disk.take()) {
             (Suspect::Swapped, Some(own)) => {
                 (node.disk, node.suspect, node.down_ms) = (Some(own), None, 100);
-                self.at(self.now + 100_000, Event::Start(id));
+                self.at(self.now + 100_000, Scheduled::Start(id));
             }
             _ => self.end = Some(End::Refused),
         }
@@ -49,7 +49,7 @@ impl<J: Judge> Cluster<J> {
         let node = &mut self.nodes[id.index()];
         node.disk = Some(left);
         let down = node.down_ms.max(1) * 1_000;
-        self.at(self.now + down, Event::Start(id));
+        self.at(self.now + down, Scheduled::Start(id));
     }
 
     /// Returns the disk after power loss. Chance decides which unsynced data remains.
@@ -130,7 +130,7 @@ impl<J: Judge> Cluster<J> {
         let node = &mut self.nodes[id.index()];
         node.disk = Some(left);
         let down = node.down_ms.max(1) * 1_000;
-        self.at(self.now + down, Event::Start(id));
+        self.at(self.now + down, Scheduled::Start(id));
     }
 
     fn read_back(&mut self, id: ReplicaId, has_lied: bool) {

@@ -24,7 +24,7 @@ impl<J: Judge> Cluster<J> {
         let clients = (0..self.clients.len() as u16).map(Starts::Client);
         for who in members.chain(clients) {
             let at = self.now + dice.between(1, fault.for_ms.max(1)) * 1_000;
-            self.at(at, Event::Changed(who));
+            self.at(at, Scheduled::Changed(who));
         }
         if let Some(newcomer) = self.nodes.last_mut() {
             newcomer.absent = false;
@@ -47,7 +47,7 @@ impl<J: Judge> Cluster<J> {
     pub(super) fn changed(&mut self, who: Starts) {
         if self.nodes.iter().any(|node| node.suspect.is_some()) {
             // The operator stops watching restored disks now.
-            return self.at(self.now + 200_000, Event::Changed(who));
+            return self.at(self.now + 200_000, Scheduled::Changed(who));
         }
         match who {
             Starts::Client(client) => self.renew(client, true),

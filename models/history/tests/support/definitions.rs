@@ -1,7 +1,7 @@
 //! All small histories, and literal definitions of the checked guarantees.
 
 use chinwag_history::{Access, History, Outcome, Question, Recorder, Store};
-use chinwag_models::consistency::{CausalConsistencyTester, Level, Verdict as Exact};
+use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeMap;
 

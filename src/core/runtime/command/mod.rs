@@ -14,7 +14,7 @@ use std::{fmt, marker::PhantomData};
 
 /// How the operations, queries and answers of a service look on a command line. The default is JSON.
 pub trait Syntax: Service {
-    /// The updates and queries, for help and errors.
+    /// The updates and queries, as lines for the error that follows an invalid request.
     const USAGE: &'static str = "an update or a query is the JSON of its Rust value";
 
     /// Parses an update from the words of the command line. The error is a message for the user.
@@ -233,7 +233,7 @@ impl<S: Syntax> Services for Only<S> {
 }
 
 impl Syntax for Counter {
-    const USAGE: &str = "update add NUMBER; query value";
+    const USAGE: &str = "update add NUMBER\nquery value";
 
     fn parse_update(words: &[&str]) -> Result<i64, String> {
         match words {
@@ -252,7 +252,7 @@ impl Syntax for Counter {
 }
 
 impl Syntax for BankAccount {
-    const USAGE: &str = "update deposit NUMBER | withdraw NUMBER | interest PERCENT; query balance";
+    const USAGE: &str = "update deposit NUMBER | withdraw NUMBER | interest PERCENT\nquery balance";
 
     fn parse_update(words: &[&str]) -> Result<BankOp, String> {
         let amount = |word: &str| {
@@ -280,7 +280,7 @@ impl Syntax for BankAccount {
 }
 
 impl Syntax for OrSet {
-    const USAGE: &str = "update add ELEMENT | remove ELEMENT; query elements";
+    const USAGE: &str = "update add ELEMENT | remove ELEMENT\nquery elements";
 
     fn parse_update(words: &[&str]) -> Result<OrSetOp, String> {
         match words {
@@ -304,7 +304,7 @@ impl Syntax for OrSet {
 }
 
 impl Syntax for BulletinBoard {
-    const USAGE: &str = "update post TEXT | reply ID TEXT; query posts";
+    const USAGE: &str = "update post TEXT | reply ID TEXT\nquery posts";
 
     fn parse_update(words: &[&str]) -> Result<Post, String> {
         match words {
@@ -347,7 +347,11 @@ impl Syntax for BulletinBoard {
 }
 
 fn usage<S: Syntax>() -> String {
-    format!("{}: {}", S::name(), S::USAGE)
+    format!(
+        "invalid request; the service {} accepts:\n  {}",
+        S::name(),
+        S::USAGE.replace('\n', "\n  ")
+    )
 }
 
 fn no_number(word: &str) -> String {

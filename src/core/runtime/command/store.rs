@@ -5,11 +5,16 @@ use crate::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue}
 
 impl Syntax for Store {
     const USAGE: &str = "\
-update put KEY TEXT | delete KEY; only if the key has no value: create KEY TEXT | lock KEY HOLDER; \
-only if it has this text: replace KEY TEXT NEW | unlock KEY HOLDER; counters: add KEY NUMBER; \
-sets: insert KEY ELEMENT | remove KEY ELEMENT; maps: set KEY FIELD TEXT | unset KEY FIELD; \
-lists: push KEY TEXT | pull KEY PLACE; \
-query get KEY | keys [PREFIX] | entries [PREFIX], with --after KEY and --limit NUMBER; or JSON";
+update put KEY TEXT | delete KEY
+update create KEY TEXT | lock KEY HOLDER          only if the key has no value
+update replace KEY TEXT NEW | unlock KEY HOLDER   only if it has this text
+update add KEY NUMBER                             counters
+update insert KEY ELEMENT | remove KEY ELEMENT    sets
+update set KEY FIELD TEXT | unset KEY FIELD       maps
+update push KEY TEXT | pull KEY PLACE             lists
+query get KEY
+query keys [PREFIX] | entries [PREFIX]            --after KEY, --limit NUMBER
+update JSON | query JSON";
 
     fn parse_update(words: &[&str]) -> Result<StoreOp, String> {
         let key = words.get(1).copied().unwrap_or_default().to_owned();

@@ -27,10 +27,10 @@ pub struct Place {
     /// has that of the first one. So an appended element is behind all that its client had seen.
     weight: u128,
     /// Steps down a tree. The last one is never zero, so there is room before each place.
-    steps: Vec<Step>,
+    steps: Vec<Branch>,
 }
 
-type Step = (u32, RequestId);
+type Branch = (u32, RequestId);
 
 impl Place {
     /// Returns the place behind all elements that the client of this update had seen.
@@ -52,7 +52,11 @@ impl Place {
     }
 }
 
-fn steps_between(before: Option<&[Step]>, after: Option<&[Step]>, id: RequestId) -> Vec<Step> {
+fn steps_between(
+    before: Option<&[Branch]>,
+    after: Option<&[Branch]>,
+    id: RequestId,
+) -> Vec<Branch> {
     // The last step of a place is never zero, so there is room before each.
     let (mut steps, mut after) = (Vec::new(), after);
     for depth in 0.. {

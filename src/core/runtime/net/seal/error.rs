@@ -32,16 +32,16 @@ impl SealError {
     /// In a few words, for counters.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::Plain => "not sealed",
-            Self::Length => "no sealed datagram's length",
+            Self::Plain => "not encrypted",
+            Self::Length => "invalid length",
             Self::UnknownKey => "unknown key",
             Self::Forged => "authentication failed",
             Self::Replayed => "replayed",
-            Self::NotAllowed => "not allowed with its key",
+            Self::NotAllowed => "key not permitted",
             Self::Unproved => "unvalidated address",
-            Self::NotForUs => "sealed for another process",
+            Self::NotForUs => "wrong receiver",
             Self::Mine => "sent by this process",
-            Self::Unsealable => "no key or receiver to seal for",
+            Self::Unsealable => "encryption failed",
         }
     }
 }
