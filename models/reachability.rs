@@ -87,7 +87,7 @@ mod tests {
     };
 
     #[test]
-    fn every_model_has_one_row_and_every_row_names_witnesses() {
+    fn every_model_has_one_row_of_reachability_checks() {
         for model in CATALOGUE {
             let rows = SHOWS.iter().filter(|(models, _)| models.contains(&model.name)).count();
             assert_eq!(rows, 1, "rows of {}", model.name);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn parties_look_as_they_did_after_their_last_step() {
+    fn lanes_show_the_state_after_their_last_step() {
         let mut recording = counting(3);
         recording.push(RunStep::default(), Moment::default());
         assert_eq!(recording.parties(0), [&json!(0), &json!(0)]);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_cut_and_drawn_in_part_and_says_so() {
+    fn long_run_is_truncated_with_a_notice() {
         let mut recording = counting(STEPS_MAX + 2);
         assert_eq!(recording.moments.len(), STEPS_MAX);
         assert_eq!(recording.notes, ["It has more steps than the 5000 that are shown."]);

@@ -176,7 +176,7 @@ fn flush_waits_for_all_posted_updates() {
 }
 
 #[test]
-fn the_errors_are_those_of_the_blocking_client() {
+fn errors_match_the_blocking_client() {
     run(async |site| {
         let mut writer = site.client_of(0, 1).await;
         writer.update(1).await.unwrap();

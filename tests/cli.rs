@@ -172,7 +172,7 @@ fn reply_to_an_unknown_post_is_reported() {
 }
 
 #[test]
-fn the_exit_code_tells_what_is_certain() {
+fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let mut one = One::serving("counter");
     let session = one.path("ann");
     assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
@@ -331,7 +331,7 @@ fn with_cluster(one: &One, dir: &str, meanwhile: impl FnOnce(&Value)) {
 }
 
 #[test]
-fn a_cluster_says_as_json_where_it_is() {
+fn cluster_prints_its_addresses_as_json() {
     let one = One::absent("kv");
     with_cluster(&one, one.directory.path().join("c").to_str().unwrap(), |started| {
         assert_eq!(fields(started), ["config", "replicas"]);

@@ -30,7 +30,7 @@ fn outcome<S: Service>(bytes: &[u8]) -> &'static str {
 
 /// The name of each file is the outcome of decoding it for one of the services.
 #[test]
-fn every_input_of_the_corpus_comes_to_what_it_came_to() {
+fn corpus_inputs_decode_as_recorded() {
     use chinwag::services::{BulletinBoard, Counter, OrSet};
     let corpus = corpus();
     assert!(corpus.len() >= 14, "{:?}", corpus.keys());

@@ -136,7 +136,7 @@ fn incomplete_last_batch_is_no_damage() {
 }
 
 #[test]
-fn damage_is_named_by_file_and_byte_and_what_is_before_it_can_be_read() {
+fn damage_is_located_and_earlier_data_stay_readable() {
     let _alone = alone();
     let directory = directory();
     let path = |name| directory.path().join(name);
@@ -204,7 +204,7 @@ impl Drop for Mounted {
 }
 
 #[test]
-fn a_real_disk_that_is_full_refuses_updates_until_there_is_space() {
+fn real_full_disk_refuses_updates_until_space_returns() {
     let _alone = alone();
     let Some(mounted) = Mounted::new("size=3m") else {
         return eprintln!("not tried: only root may mount");

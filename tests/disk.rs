@@ -155,7 +155,7 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
 /// disks.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn power_loss_at_any_step_keeps_what_was_synced_and_invents_nothing() {
+fn power_loss_keeps_synced_data_and_invents_nothing() {
     let mut whole = FaultyDisk::default();
     assert_eq!(run(&mut whole, &SCRIPT).synced, 8);
     let (mut judged, mut sampled) = (0, 0);

@@ -58,7 +58,7 @@ fn is_minority(end: End) -> bool {
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9_at_random_moments() {
+fn acknowledged_updates_survive_kill_9() {
     let mut chance = Chance::of([seed(), 9]);
     let (_, cluster) = survives(false, |cluster, progress| {
         for _ in 0..8 {
@@ -106,7 +106,7 @@ fn is_client(end: End) -> bool {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn both_sides_of_a_partition_serve_and_agree_when_it_is_over() {
+fn partitioned_replicas_serve_and_later_converge() {
     let (_, cluster) = survives(false, |cluster, progress| {
         settle_clients(cluster, progress);
         part(cluster, |_, _| true);
@@ -123,7 +123,7 @@ fn both_sides_of_a_partition_serve_and_agree_when_it_is_over() {
 /// round.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_link_that_carries_one_way_only_deceives_nobody() {
+fn one_way_link_preserves_consistency() {
     let (_, cluster) = survives(false, |cluster, progress| {
         settle_clients(cluster, progress);
         for heard in [true, false] {
@@ -149,7 +149,7 @@ fn a_link_that_carries_one_way_only_deceives_nobody() {
 /// A paused replica continues with all datagrams that waited in its socket.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_replica_manager_that_is_paused_goes_on_and_makes_no_storm() {
+fn paused_replica_resumes_without_a_message_storm() {
     let (_, cluster) = survives(false, |cluster, progress| {
         for id in 0..REPLICAS {
             cluster.signal(id, "-STOP");
@@ -174,7 +174,7 @@ fn a_replica_manager_that_is_paused_goes_on_and_makes_no_storm() {
 }
 
 #[test]
-fn loss_repetition_reordering_and_delay_at_once_lose_nothing_and_repeat_nothing() {
+fn unreliable_network_loses_and_repeats_no_update() {
     let (_, cluster) = survives(true, |cluster, progress| {
         let storm =
             Weather { lost: 300, twice: 300, late: 100, delay_ms: 40, ..Weather::default() };
@@ -224,7 +224,7 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
 /// message.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_replica_manager_whose_disk_is_full_refuses_updates_and_the_others_go_on() {
+fn full_disk_stops_updates_at_one_replica_only() {
     let seed = seed();
     let mut cluster = Cluster::new(seed, false);
     let disk = cluster.path("disk");
@@ -337,7 +337,7 @@ fn goes_on(cluster: &Cluster, progress: &Progress) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_flood_of_garbage_is_counted_and_stops_neither_timers_nor_clients() {
+fn garbage_flood_stops_neither_timers_nor_clients() {
     let (_, cluster) = survives(true, |cluster, progress| {
         let dropped = || cluster.status(0).map_or(0, |status| status.dropped);
         let before = dropped();

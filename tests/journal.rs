@@ -60,7 +60,7 @@ fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
 }
 
 #[test]
-fn power_loss_at_any_byte_of_the_last_batch_loses_that_batch_and_no_other() {
+fn torn_write_loses_only_the_last_batch() {
     let batches: [&[u8]; 3] = [b"one", b"two", b"a third batch"];
     let (directory, ends) = directory_with(&batches);
     let journal = directory.path().join("journal");
@@ -82,7 +82,7 @@ fn power_loss_at_any_byte_of_the_last_batch_loses_that_batch_and_no_other() {
 }
 
 #[test]
-fn sectors_of_the_last_batch_that_never_reached_the_disk_lose_that_batch() {
+fn unwritten_sectors_lose_the_last_batch() {
     let batches: [&[u8]; 3] = [b"one", b"two", &[7; 2_000]];
     let (directory, ends) = directory_with(&batches);
     let journal = directory.path().join("journal");
@@ -98,7 +98,7 @@ fn sectors_of_the_last_batch_that_never_reached_the_disk_lose_that_batch() {
 }
 
 #[test]
-fn a_flipped_bit_in_an_acknowledged_batch_is_refused_with_its_offset() {
+fn flipped_bit_is_reported_with_its_offset() {
     let (directory, ends) = directory_with(&[b"one", b"two", b"three"]);
     let journal = directory.path().join("journal");
     let whole = fs::read(&journal).unwrap();
@@ -259,7 +259,7 @@ impl Storage for Failing {
 }
 
 #[test]
-fn what_is_not_durable_is_not_acknowledged() {
+fn only_durable_updates_are_acknowledged() {
     let mut host = open_host(0, Failing(1));
     let mut send = |number| {
         let bytes = update(number, GROUP.zero(), 1);

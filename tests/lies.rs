@@ -49,7 +49,7 @@ fn is_refused(said: &[Packet<Counter>]) -> bool {
 }
 
 #[test]
-fn a_front_end_that_builds_on_what_never_was_fills_its_own_share_and_no_more() {
+fn client_with_false_dependencies_fills_only_its_quota() {
     let mut host = host();
     let mut say = |front_end, number, prev| {
         let (sender, message) = update(front_end, number, prev);
@@ -66,7 +66,7 @@ fn a_front_end_that_builds_on_what_never_was_fills_its_own_share_and_no_more() {
 }
 
 #[test]
-fn a_replica_that_is_told_to_takes_no_update_before_what_it_builds_on() {
+fn replica_can_reject_updates_with_missing_dependencies() {
     let mut host = host();
     host.set_missing_dependencies(MissingDependencies::Reject);
     let (sender, message) = update(1, 0, [0, 1]);
@@ -89,7 +89,7 @@ fn a_replica_that_is_told_to_takes_no_update_before_what_it_builds_on() {
 }
 
 #[test]
-fn a_pull_that_claims_updates_that_were_never_made_changes_nothing() {
+fn pull_with_nonexistent_updates_changes_nothing() {
     let mut host = host();
     let before = host.state().clone();
     let pull = Message::Pull { replica_ts: Timestamp::from_iter([1, 0]) };

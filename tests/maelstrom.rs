@@ -62,7 +62,7 @@ fn a_node_echoes() {
 }
 
 #[test]
-fn identifiers_are_unique_although_no_node_hears_of_another() {
+fn identifiers_are_unique_without_communication() {
     let alone = Faults { lost: 100, ..Faults::default() };
     let mut cluster = Cluster::start("unique-ids", NODES, 2, alone);
     let mut given = BTreeSet::new();

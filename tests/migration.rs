@@ -141,7 +141,7 @@ fn refused<S: Service>(directory: &Path) -> String {
 }
 
 #[test]
-fn changed_types_with_an_unchanged_version_are_refused_and_nothing_is_lost() {
+fn unversioned_type_change_is_refused_without_data_loss() {
     for checkpoint in [false, true] {
         let directory = written(checkpoint);
         let path = directory.path();

@@ -146,7 +146,7 @@ fn named(moved: &[(String, f64)]) -> Vec<(&str, f64)> {
 }
 
 #[test]
-fn an_update_moves_what_tells_of_updates() {
+fn update_changes_the_update_metrics() {
     let mut bench = on_disk();
     let names = [
         "chinwag_updates",
@@ -315,7 +315,7 @@ fn slow_clients_never_delay_a_probe() {
 }
 
 #[test]
-fn pages_support_http_1_as_its_clients_speak_it() {
+fn pages_support_common_http_1_clients() {
     let at = pages();
     let metrics = ask(at, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
     let (head, body) = metrics.split_once("\r\n\r\n").unwrap();
@@ -429,7 +429,7 @@ fn dropped_datagrams_are_counted_by_reason() {
 /// The program never receives datagrams that arrive at a full buffer. Only the operating system counts them.
 #[cfg(target_os = "linux")]
 #[test]
-fn what_the_system_drops_is_told_as_the_system_counts_it() {
+fn metrics_report_datagrams_dropped_by_the_kernel() {
     use chinwag::runtime::dropped_by_system;
     let metrics = Metrics::default();
     let figure =

@@ -133,7 +133,7 @@ fn terminate(child: &mut Child) -> (Option<i32>, Duration) {
 }
 
 #[test]
-fn a_replica_is_ready_when_its_peers_were_there_logs_no_payload_and_stops_soon_under_load() {
+fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let mut site = Site::new();
     let supervisor = UnixDatagram::bind(site.path("notify")).unwrap();
     supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -218,7 +218,7 @@ fn top_shows_which_replicas_are_running() {
 }
 
 #[test]
-fn replica_without_contact_to_a_peer_says_so_and_stays_ready() {
+fn replica_reports_an_unreachable_peer_and_stays_ready() {
     let mut site = Site::new();
     (0..3).for_each(|id| site.start(id, |_| {}));
     (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
@@ -350,7 +350,7 @@ fn a_replica_runs_on_when_its_log_cannot_be_written() {
 }
 
 #[test]
-fn only_what_cannot_pass_has_an_exit_code_that_systemd_never_restarts() {
+fn only_permanent_errors_prevent_a_systemd_restart() {
     let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/chinwag.service");
     let unit = fs::read_to_string(unit).unwrap();
     assert!(unit.contains("\nRestartPreventExitStatus=2 5\n"), "{unit}");

@@ -167,7 +167,7 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
 }
 
 #[test]
-fn one_of_several_clients_gets_a_lock_and_a_fresh_read_shows_it() {
+fn exactly_one_client_gets_a_lock() {
     let cluster = Cluster::start::<Store>(3, 0);
     let change = |expected: Option<&str>, value: Option<&str>| StoreOp::CompareAndSet {
         key: "printer".into(),

@@ -67,7 +67,7 @@ fn wait_until_members_agree(cluster: &Cluster) {
 }
 
 #[test]
-fn a_replica_manager_whose_directory_is_lost_is_replaced_and_nothing_that_others_hold_is_lost() {
+fn replacement_keeps_all_updates_that_peers_hold() {
     let mut cluster = Cluster::start::<OrSet>(3, 0);
     let before = replaced(&mut cluster);
     let status = run(&cluster, &["status", "--config", "rm3.toml"]);
@@ -78,7 +78,7 @@ fn a_replica_manager_whose_directory_is_lost_is_replaced_and_nothing_that_others
 }
 
 #[test]
-fn the_same_with_sealed_datagrams() {
+fn replacement_works_with_encryption() {
     replaced(&mut Cluster::start_sealed::<OrSet>(3));
 }
 

@@ -249,7 +249,7 @@ fn scenario_can_select_one_of_several_messages() {
 }
 
 #[test]
-fn managers_with_links_gossip_along_them_only() {
+fn replicas_with_links_gossip_along_them_only() {
     let text = "replicas 2\nlink 1 -> 0\nclient c at 0\n\nc update a\n\ngossip 0 -> 1\n";
     let printed = printed(text);
     assert!(printed.ends_with("gossip 0 -> 1\n----\nrm0 has nothing to send\n"), "{printed}");

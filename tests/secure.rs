@@ -132,7 +132,7 @@ fn wait_until(mut done: impl FnMut() -> bool) {
 }
 
 #[test]
-fn only_those_with_the_clients_keys_are_answered_and_keys_change_under_load() {
+fn clients_need_a_key_and_keys_rotate_under_load() {
     let cluster = Cluster::start();
     let for_clients = cluster.directory.path().join("clients");
     let file = for_clients.to_str().unwrap();
@@ -339,7 +339,7 @@ fn session_moves_between_blocking_and_async_clients() {
 }
 
 #[test]
-fn large_value_reaches_sealed_peers_and_survives_crashes() {
+fn large_value_reaches_encrypted_peers_and_survives_crashes() {
     let mut cluster = crate::processes::Cluster::start_sealed::<Store>(2);
     let value = "v".repeat(100_000);
 

@@ -121,7 +121,7 @@ fn under_load(
 }
 
 #[test]
-fn an_update_that_is_repeated_to_other_replicas_runs_once() {
+fn an_update_that_is_repeated_to_other_replicas_is_applied_once() {
     let mut cluster = Cluster::start::<Counter>(3, 1);
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let mut client = cluster.client::<Counter>(PATIENCE);
@@ -149,7 +149,7 @@ fn an_update_that_is_repeated_to_other_replicas_runs_once() {
 }
 
 #[test]
-fn a_cluster_that_was_killed_as_a_whole_goes_on_where_it_was() {
+fn cluster_recovers_after_all_replicas_are_killed() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
     let mut client = cluster.client::<Counter>(PATIENCE);
     for round in 1..=3 {
@@ -165,7 +165,7 @@ fn a_cluster_that_was_killed_as_a_whole_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_session_goes_on_in_another_process_and_at_another_replica() {
+fn session_continues_in_another_process_at_another_replica() {
     let cluster = Cluster::start::<Store>(2, 1);
     let session = cluster.directory.path().join("session");
     let session = session.to_str().unwrap();
@@ -185,7 +185,7 @@ fn a_session_goes_on_in_another_process_and_at_another_replica() {
 }
 
 #[test]
-fn a_session_is_continued_by_one_process_at_a_time_under_fresh_numbers() {
+fn session_file_is_exclusive_and_never_reuses_identifiers() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
     let group = Group::of(2);
@@ -236,7 +236,7 @@ fn token_carries_dependencies_to_another_client() {
 }
 
 #[test]
-fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
+fn replica_stops_cleanly_and_explains_failed_starts() {
     let mut cluster = Cluster::start::<Counter>(1, 0);
     let replica = |config: &Path, init: bool| {
         let mut command = chinwag();
@@ -272,7 +272,7 @@ fn a_replica_stops_cleanly_when_asked_and_says_why_it_does_not_start() {
 }
 
 #[test]
-fn a_directory_that_was_restored_from_an_old_copy_does_not_serve() {
+fn outdated_directory_does_not_serve() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.set_route(Route::Only(ReplicaId(0)));
@@ -356,7 +356,7 @@ fn address_of_another_cluster_harms_neither() {
 }
 
 #[test]
-fn a_wiped_directory_does_not_serve_and_a_sound_one_says_what_it_acknowledges() {
+fn wiped_directory_is_refused_and_intact_one_reports_durability() {
     let mut cluster = Cluster::start::<Counter>(2, 1);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.update(1).unwrap();

@@ -82,7 +82,7 @@ fn is_well(directory: &Path) -> bool {
 }
 
 #[test]
-fn a_cluster_is_upgraded_one_replica_at_a_time_while_clients_write() {
+fn rolling_upgrade_works_while_clients_write() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cluster");
     let mut cluster = program("todo_v1");
@@ -141,7 +141,7 @@ fn a_cluster_is_upgraded_one_replica_at_a_time_while_clients_write() {
 }
 
 #[test]
-fn clients_of_a_newer_version_are_told_so() {
+fn newer_client_gets_a_version_error() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cluster");
     let mut cluster = program("todo_v1");

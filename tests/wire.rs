@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn no_part_of_a_datagram_is_a_datagram((sender, packet) in packet()) {
+    fn truncated_datagram_is_rejected((sender, packet) in packet()) {
         // The payload of these packets extends to the end of the datagram, so a shorter one is valid.
         let is_tell = matches!(packet, Packet::Message(Message::Tell { .. }));
         prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
@@ -269,7 +269,7 @@ fn deeply_nested_request_is_malformed() {
 }
 
 #[test]
-fn what_is_wrong_with_a_datagram_is_named() {
+fn invalid_datagram_is_rejected_with_its_reason() {
     let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &pull).unwrap();
@@ -293,7 +293,7 @@ fn what_is_wrong_with_a_datagram_is_named() {
 }
 
 #[test]
-fn records_that_no_replica_manager_can_have_made_are_refused() {
+fn impossible_records_are_rejected() {
     let good = record_of_lengths(&[1, 2]);
     let refused = |log: Vec<Arc<LogRecord<Store>>>| {
         let ts = Timestamp::from_iter([2, 0, 0]);
@@ -317,7 +317,7 @@ fn records_that_no_replica_manager_can_have_made_are_refused() {
 }
 
 #[test]
-fn a_table_that_says_more_of_others_than_its_sender_holds_is_refused() {
+fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
     let ts = Timestamp::from_iter([2, 0, 0]);
     let mut table = vec![ts.clone(); 4];
     let read = |table| {
@@ -353,7 +353,7 @@ fn datagram_of_a_later_version_is_only_counted() {
 /// The bytes of an update, and of gossip with three records. After the first release, a change here requires
 /// a new version of the wire format.
 #[test]
-fn datagrams_look_as_they_did() {
+fn wire_format_is_unchanged() {
     let hex = |sender, packet: &Packet<Store>| {
         let bytes = codec().encode(sender, packet).unwrap();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
@@ -397,7 +397,7 @@ fn record_with_an_invalid_reference_is_rejected() {
 }
 
 #[test]
-fn a_query_that_builds_on_what_never_was_is_dropped_in_time() {
+fn query_with_false_dependencies_expires() {
     let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
     let id = RequestId { front_end: FrontEndId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_still_runs_is_not_said_to_have_crashed() {
+    fn running_cluster_is_not_reported_as_crashed() {
         let summary = Summary { boots: 3, killed: 3, steps: 7, ..Summary::default() };
         let said =
             "7 steps in 3 starts, 3 of them without a stop (a crash, or it still runs); 0 messages";

@@ -71,13 +71,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_model_allows_and_never_does_is_named() {
+    fn allowed_event_that_never_occurs_is_reported() {
         let idle = Model { retries: 1, pulls: true, scripts: &[""], ..PLAIN };
         assert_eq!(unused_in(&idle), ["pull", "retry"]);
     }
 
     #[test]
-    fn what_happens_is_not_named() {
+    fn event_that_occurs_is_not_reported() {
         let busy = Model { retries: 1, crashes: &[1], net: Net::Lossy, scripts: &["uq"], ..PLAIN };
         assert_eq!(unused_in(&busy), [""; 0]);
     }

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_that_no_model_shows_fails_the_run() {
+    fn unreached_situation_fails_the_run() {
         let all = [verified("reader", &Options { liveness: true, ..Options::default() })];
 
         let Vacuous { unseen, .. } = Vacuous::find(&all);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_that_no_model_puts_to_the_test_fails_the_run() {
+    fn unexercised_property_fails_the_run() {
         let all = [verified("reader", &Options { liveness: true, ..Options::default() })];
 
         let Vacuous { untested, .. } = Vacuous::find(&all);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_model_that_does_not_show_what_it_is_there_for_is_a_problem() {
+    fn model_must_reach_its_expected_situations() {
         let one = verified("reader", &Options { liveness: true, ..Options::default() });
         let report = one.report.expect("it was searched");
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_may_yet_show_it() {
+    fn incomplete_search_is_not_reported_as_vacuous() {
         let all = [verified("pair", &Options { states_max: Some(10), ..Options::default() })];
 
         assert_eq!(overall(&all, &Vacuous::find(&all)), Exit::CutOff);

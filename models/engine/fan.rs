@@ -79,7 +79,7 @@ impl System for Fan {
 }
 
 #[test]
-fn all_messages_that_one_step_made_eager_are_delivered_and_the_states_between_judged() {
+fn eager_messages_are_delivered_and_intermediate_states_checked() {
     for network in [Network::Set, Network::Once, Network::Bag] {
         for drop_dead in [false, true] {
             let rules = ModelOptions { drop_dead, eager: true, ..ModelOptions::plain(network) };
@@ -101,7 +101,7 @@ fn all_messages_that_one_step_made_eager_are_delivered_and_the_states_between_ju
 }
 
 #[test]
-fn two_eager_messages_for_one_node_are_reported_since_their_order_is_lost() {
+fn two_eager_messages_for_one_node_are_reported() {
     let tables = Tables::new(Arc::new(Fan { told: [1, 1] }), ModelOptions::reduced(Network::Once));
     let report = search(&tables, &Options::default(), &mut |_| {});
     assert_eq!(report.eager_conflicts, 1);

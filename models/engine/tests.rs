@@ -62,7 +62,7 @@ fn counted(report: &Report) -> Counted {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_packed_search_agrees_with_the_naive_one_with_any_number_of_threads() {
+fn packed_search_matches_naive_search_at_any_thread_count() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
         for threads in [1, 2, 3] {
@@ -136,7 +136,7 @@ impl Model for Unsettled {
 }
 
 #[test]
-fn the_interned_model_s_own_properties_are_those_of_the_system() {
+fn interned_model_has_the_properties_of_the_system() {
     let toy = Toy { crashes: 1, ..Toy::new(2, &[2]) };
     let model = Interned::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let names: Vec<_> = model.properties().iter().map(|property| property.name).collect();
@@ -174,7 +174,7 @@ fn reductions_change_counts_but_no_verdict() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_shortest_trace_is_as_long_as_the_search_says_and_can_be_replayed() {
+fn shortest_trace_has_the_reported_length_and_replays() {
     for (toy, plain) in systems() {
         for rules in [plain, ModelOptions { drop_dead: true, eager: true, ..plain }] {
             let tables = Tables::new(Arc::new(toy.clone()), rules);
@@ -220,7 +220,7 @@ fn a_search_stops_at_the_first_violated_level() {
 }
 
 #[test]
-fn a_search_that_a_bound_cut_off_says_so() {
+fn search_reports_reaching_a_limit() {
     static ENOUGH: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let rules = ModelOptions::plain(Network::Once);
@@ -239,7 +239,7 @@ fn a_search_that_a_bound_cut_off_says_so() {
 }
 
 #[test]
-fn a_search_for_the_shortest_way_that_a_bound_cut_off_says_so() {
+fn shortest_path_search_reports_reaching_a_limit() {
     static ENOUGH: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
@@ -266,7 +266,7 @@ fn a_bound_that_cuts_nothing_off_leaves_a_search_exhaustive() {
 }
 
 #[test]
-fn a_sound_system_is_live_on_every_network_it_is_made_for() {
+fn correct_system_is_live_on_its_supported_networks() {
     let on_lossless = Toy::new(3, &[1, 1]);
     let on_any = Toy { answers: true, ..Toy::new(2, &[2]) };
     for (toy, rules) in [
@@ -281,7 +281,7 @@ fn a_sound_system_is_live_on_every_network_it_is_made_for() {
 }
 
 #[test]
-fn a_client_that_gives_up_is_found_when_a_message_is_lost() {
+fn message_loss_exposes_a_client_without_retries() {
     let toy = Toy { answers: true, bug: Bug::GivesUp, ..Toy::new(2, &[2]) };
     let options = Options { liveness: true, ..options(2) };
     for network in [Network::Once, Network::Set] {
@@ -300,7 +300,7 @@ fn a_client_that_gives_up_is_found_when_a_message_is_lost() {
 }
 
 #[test]
-fn a_server_that_chatters_is_found_and_its_trace_shows_the_round() {
+fn endless_sending_is_reported_with_its_cycle() {
     let toy = Toy { bug: Bug::Chatters, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let options = Options { liveness: true, ..options(1) };
@@ -343,7 +343,7 @@ fn a_dead_message_that_a_crash_revives_is_found() {
 }
 
 #[test]
-fn a_message_that_is_called_dead_and_has_an_effect_is_found() {
+fn dead_message_with_an_effect_is_detected() {
     let toy = Toy { bug: Bug::BuriesGossip, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     search(&tables, &options(1), &mut |_| {});
@@ -353,7 +353,7 @@ fn a_message_that_is_called_dead_and_has_an_effect_is_found() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn progress_is_told_and_memory_is_accounted_for() {
+fn progress_and_memory_use_are_reported() {
     let toy = Toy { crashes: 2, retries: true, answers: true, ..Toy::new(2, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     let mut told = 0;

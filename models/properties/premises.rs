@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn every_promise_has_one_premise_and_every_premise_is_a_witness() {
+    fn every_property_has_one_reachability_check_as_premise() {
         assert_eq!(misplaced(), [""; 0]);
     }
 }

@@ -64,7 +64,7 @@ fn an_empty_run_says_that_nothing_happened() {
 }
 
 #[test]
-fn indices_that_point_nowhere_are_harmless() {
+fn invalid_indices_are_harmless() {
     for lanes in 0..3 {
         for seed in 0..20 {
             // A run of six lanes with fewer lanes: most steps and receivers are missing.
@@ -120,7 +120,7 @@ fn every_arrow_of_the_terminal_diagram_that_starts_also_ends() {
 }
 
 #[test]
-fn the_svg_is_well_formed_whatever_the_labels_are() {
+fn svg_is_well_formed_with_any_labels() {
     for run in all_runs() {
         let svg = svg(&run);
         if let Err(problem) = well_formed(&svg) {
@@ -211,7 +211,7 @@ fn words_are_measured_in_columns() {
 }
 
 #[test]
-fn a_diff_tells_only_what_changed() {
+fn diff_contains_only_changes() {
     let before = json!({
         "value_ts": [0, 0], "log": ["rm0:1 fe0#1", "rm1:1 fe1#1"], "table": [[0, 0], [1, 0]],
         "same": { "deep": [1] }, "waiting": null, "gone": 1, "executed": { "fe0#1": [1, 0] },
@@ -246,7 +246,7 @@ fn shown(Change { path, before, after, .. }: &Change) -> String {
 }
 
 #[test]
-fn an_array_of_records_tells_which_were_added_removed_and_moved() {
+fn diff_lists_added_removed_and_moved_records() {
     let record = |id: &str| json!({ "id": id });
     let [a, b, c] = ["a", "b", "c"].map(record);
     let changes = |before: Value, after: Value| -> Vec<String> {
@@ -265,7 +265,7 @@ fn an_array_of_records_tells_which_were_added_removed_and_moved() {
 }
 
 #[test]
-fn an_itf_trace_has_a_state_more_than_the_run_has_steps_and_no_bare_number() {
+fn itf_trace_has_all_states_and_no_bare_numbers() {
     for run in all_runs() {
         let trace = itf(&run);
         let states = trace["states"].as_array().expect("states are an array");
@@ -295,7 +295,7 @@ fn has_bare_number(value: &Value) -> bool {
 }
 
 #[test]
-fn a_shiviz_log_counts_the_events_of_each_host_one_by_one() {
+fn shiviz_log_numbers_events_consecutively_per_host() {
     for run in all_runs() {
         let mut counts = serde_json::Map::new();
         for line in shiviz(&run).lines().skip(2) {

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_both_have_stands_once_and_what_one_has_stands_by_itself() {
+    fn diff_pairs_common_lines_and_separates_the_rest() {
         let differs = mismatch(&["a", "b", "c"], &["a", "x", "c", "d"]);
         use Whose::{Both, Expected, Printed};
         let lines = [(Both, "a"), (Expected, "b"), (Printed, "x"), (Both, "c"), (Printed, "d")];

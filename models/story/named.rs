@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_has_a_name_that_people_understand() {
+    fn changed_fields_have_readable_names() {
         let change = |path: &str, before: Option<&str>, after: Option<&str>| Change {
             path: path.into(),
             name: None,

@@ -17,7 +17,7 @@ use support::{exact, record};
 /// All histories of at most three clients and five events.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_fast_checker_and_the_exact_one_agree_on_all_small_histories() {
+fn fast_and_exact_checkers_agree_on_small_histories() {
     let (mut causal, mut others) = (0, 0);
     for lengths in [[5, 0, 0], [4, 1, 0], [3, 2, 0], [3, 1, 1], [2, 2, 1], [4, 0, 0], [2, 1, 1]] {
         for history in histories(lengths) {

@@ -14,7 +14,7 @@ const OPERATIONS: usize = 4;
 type Pasts = [u32; OPERATIONS];
 
 #[test]
-fn the_exact_tester_decides_as_defined_on_all_histories_of_four_register_operations() {
+fn exact_tester_matches_the_definition_on_four_operations() {
     let mut verdicts = [0, 0];
     for sessions in [[0, 0, 0, 0], [0, 0, 0, 1], [0, 0, 1, 1], [0, 0, 1, 2], [0, 1, 2, 3]] {
         let orders = causal_orders(&sessions);

@@ -57,7 +57,7 @@ fn each_session_guarantee_can_be_broken_alone() {
 }
 
 #[test]
-fn a_violation_says_where_and_why() {
+fn violation_has_a_location_and_a_reason() {
     let violation = sessions::all(&vec![vec![u(1)], vec![q([1]), q([])]]).unwrap_err();
     assert_eq!(
         violation.to_string(),
@@ -77,7 +77,7 @@ fn concurrent_updates_may_be_shown_in_different_orders() {
 }
 
 #[test]
-fn a_session_may_change_its_mind_about_an_order_only_below_causal_memory() {
+fn session_may_reorder_writes_only_below_causal_memory() {
     let history = vec![vec![u(1), q([1, 2]), q([2, 1])], vec![u(2)]];
 
     assert_eq!(sessions::all(&history), Ok(()));
@@ -110,7 +110,7 @@ fn a_message_orders_the_updates_around_it() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn impossible_history_is_rejected() {
     let guarantee = |history| sessions::all(&history).map_err(|violation| violation.guarantee);
 
     assert_eq!(guarantee(vec![vec![q([7])]]), Err("integrity"), "out of thin air");
@@ -187,7 +187,7 @@ fn a_value_that_was_written_twice_may_come_from_either() -> Result<(), String> {
 }
 
 #[test]
-fn a_pending_operation_may_have_been_seen_and_need_not_have_been() -> Result<(), String> {
+fn pending_operation_may_or_may_not_be_visible() -> Result<(), String> {
     for seen in ['0', 'a'] {
         let mut tester = CausalConsistencyTester::new(Register('0'));
         tester.on_invoke(0, Write('a'))?.on_invret(1, Read, ReadOk(seen))?;

@@ -86,7 +86,7 @@ fn nothing_in(complaints: &[String]) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_counterexample_of_every_seeded_bug_is_a_scenario_that_violates_the_same() {
+fn exported_counterexamples_violate_the_same_property() {
     let (mut complaints, mut refused, mut exported) = (Vec::new(), Vec::new(), 0);
     for mutant in MUTANTS {
         let Fate::Dies { model, by } = mutant.fate else { continue };
@@ -122,7 +122,7 @@ fn the_counterexample_of_every_seeded_bug_is_a_scenario_that_violates_the_same()
 }
 
 #[test]
-fn a_path_as_long_as_the_page_takes_is_a_scenario_that_can_be_read() {
+fn longest_explorer_path_exports_as_a_valid_scenario() {
     let model = catalogue::find("crash").expect("it is in the catalogue");
     let tables = tables(model, None);
     let path = walk(&tables, 0, LONGEST);
@@ -169,7 +169,7 @@ fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> 
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_walk_through_any_model_is_a_scenario_that_passes_the_same_states() {
+fn exported_walk_visits_the_same_states() {
     let mut complaints = Vec::new();
     for model in CATALOGUE.iter().filter(|model| is_sayable(model)) {
         let tables = tables(model, None);
@@ -193,7 +193,7 @@ fn a_walk_through_any_model_is_a_scenario_that_passes_the_same_states() {
 }
 
 #[test]
-fn a_scenario_with_a_seeded_bug_of_its_own_says_what_is_violated() {
+fn scenario_with_a_seeded_bug_names_the_violation() {
     let text = "replicas 2\nbug answers too early\nclaim a read reflects everything its session has seen\n\
                 client c at any\n\nc sends update a\nc sends query\ndeliver update c -> 0\n\
                 deliver reply 0 -> c\ndeliver query c -> 1\ndeliver reply 1 -> c\n";

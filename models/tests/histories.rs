@@ -54,7 +54,7 @@ fn all_that_clients_see_is_causal() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn what_breaks_a_session_is_refuted() {
+fn session_violations_are_detected() {
     for (name, model) in [
         ("does not wait for timestamps", "roams"),
         ("forgets update replies", "roams"),

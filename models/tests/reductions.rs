@@ -42,7 +42,7 @@ const WITHOUT_MONOTONICITY: &[&str] = &["overwrites with update replies"];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn nobody_misses_what_is_dead_or_moot() {
+fn dropping_dead_or_moot_messages_hides_nothing() {
     let mut compared = 0;
     for (model, bug) in SMALL.iter().flat_map(|m| some_bugs().map(move |b| (m, b))) {
         if WITHOUT_MONOTONICITY.contains(&bug.0) {
@@ -60,7 +60,7 @@ fn nobody_misses_what_is_dead_or_moot() {
 /// difference when a reply comes: nothing else can happen to its client before.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn nobody_misses_late_replies_where_nobody_loses_patience() {
+fn late_replies_do_not_matter_without_timeouts() {
     let mut compared = 0;
     let patient =
         |m: &&Model| m.retries == 0 && m.net == Net::Once && m.crashes.is_empty() && m.copies == 1;
@@ -78,7 +78,7 @@ fn nobody_misses_late_replies_where_nobody_loses_patience() {
 /// A client times out because of a late reply, and `eager` hides late replies. So no model of the catalogue
 /// may have both timeouts and `eager`.
 #[test]
-fn eager_replies_hide_what_impatience_does() {
+fn eager_replies_hide_the_effects_of_timeouts() {
     let model = SMALL.iter().find(|model| model.name == "retry").expect("it is there");
     let [whole, reduced] = compare(model, bug("executes duplicates"), true).expect("it is small");
     let hidden = "an update is applied at most once";

@@ -67,7 +67,7 @@ fn violated(report: &Report) -> Vec<&'static str> {
 }
 
 #[test]
-fn a_service_that_keeps_the_law_is_verified_exhaustively_in_few_bytes() {
+fn lawful_service_is_verified_in_little_memory() {
     let report = searched(five_requests::<false>(), None);
     assert_eq!((report.end, violated(&report)), (End::Exhaustive, vec![]));
     assert!(report.unique > 10_000 && report.bytes_per_state < 40.0, "{report:?}");

@@ -297,7 +297,7 @@ fn full_log_refuses_updates_until_absent_replica_returns() {
 }
 
 #[test]
-fn update_goes_on_to_a_replica_whose_log_has_room() {
+fn update_fails_over_to_a_replica_with_log_space() {
     let cluster = without_rm2();
     cluster.host(0).set_log_records_max(1);
     cluster.pass(100 * MS);

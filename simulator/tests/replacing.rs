@@ -95,7 +95,7 @@ fn update_on_two_replicas_survives_the_loss_of_one() {
 /// The process of a client ends while an update is outstanding. The next process continues the session with
 /// another incarnation.
 #[test]
-fn sessions_go_on_in_other_processes() {
+fn sessions_continue_in_other_processes() {
     let ends = "do 2000 1 update\nfault 2001 renew 1 0 0\ndo 2002 1 update\nfault 2500 renew 0 0 0";
     let plan = set_of_three(ends);
     let outcome = run(&plan, None, false);

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_are_those_of_the_prefix() {
+    fn rights_depend_on_the_key_prefix() {
         let rights = Rights { read: vec!["".into()], write: vec!["carts/".into()] };
         assert!(rights.check_read("").is_ok());
         assert!(rights.check_write("carts/7").is_ok());

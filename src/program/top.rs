@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_widest_row_of_three_fits_eighty_columns_and_says_each_lag() {
+    fn three_replicas_fit_eighty_columns_with_each_lag() {
         let down = Row { place: 2, status: None, rates: None };
         let rows = [row(0, vec![0, 12_345, 99_999]), row(1, vec![1, 0, 2]), down];
         let found = lines(&config(3), &rows, 80, 24);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn many_rows_are_cut_to_the_height_and_say_the_greatest_lag() {
+    fn large_table_is_truncated_and_shows_the_maximum_lag() {
         let rows: Vec<_> = (0..40).map(|place| row(place, (0..40).collect())).collect();
         let found = lines(&config(40), &rows, 80, 24);
         assert_eq!(found.len(), 23, "and a line for the keys");

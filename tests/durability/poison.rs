@@ -75,7 +75,7 @@ fn stopped_at<T>(result: Result<T, HostError>) -> (RequestId, RecordKey) {
 }
 
 #[test]
-fn an_operation_that_panics_is_named_and_stops_every_replica_manager_before_it_tells() {
+fn panicking_operation_is_reported_and_stops_every_replica() {
     let record = |seq| RecordKey { origin: ReplicaId(0), seq };
 
     // The batch also contains a harmless update. Neither update becomes durable.

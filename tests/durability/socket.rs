@@ -62,7 +62,7 @@ impl Transport for Struck<'_> {
 }
 
 #[test]
-fn errors_of_the_socket_are_counted_and_only_a_second_of_nothing_else_ends_it() {
+fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let stop = AtomicBool::new(false);
     let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
     let clock = SystemClock::default();

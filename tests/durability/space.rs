@@ -82,7 +82,7 @@ fn disk_that_the_log_filled_drains_when_absent_replicas_return() {
 }
 
 #[test]
-fn a_checkpoint_that_finds_no_space_is_put_off() {
+fn checkpoint_is_postponed_on_a_full_disk() {
     let mut host = on_disk(Durability::Fsync);
     send(&mut host, MS, &update(1)).unwrap();
     host.storage_mut().disk().space = Some(0);

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 /// direction, and a slow line. The system then rejects some datagrams. The replicas count these errors, and
 /// no update is lost (fault 14).
 #[test]
-fn replica_managers_that_the_kernel_parts_serve_and_agree_when_it_is_over() {
+fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     let through = ["unshare", "--kill-child", "-rnmpf"];
     if !may(&through, "network namespaces") {
         return;

@@ -50,7 +50,7 @@ fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_replica_manager_that_gets_no_more_memory_ends_and_has_lost_nothing() {
+fn replica_out_of_memory_exits_without_data_loss() {
     let limits = |cluster: &Cluster| format!("--as={}", cluster.memory(0, "VmSize:") << 10);
     // No exit code, because a signal ends the process.
     ends_and_comes_back(limits, None, &["memory allocation of"]);
@@ -58,7 +58,7 @@ fn a_replica_manager_that_gets_no_more_memory_ends_and_has_lost_nothing() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_replica_manager_that_can_open_no_more_files_ends_with_code_4_and_has_lost_nothing() {
+fn replica_out_of_descriptors_exits_without_data_loss() {
     ends_and_comes_back(|_| "--nofile=3".into(), Some(4), &["Too many open files", "rm0"]);
 }
 

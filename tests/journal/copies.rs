@@ -24,7 +24,7 @@ fn copies(between: impl Fn(&mut FileStorage)) -> Vec<(tempfile::TempDir, Vec<Vec
 }
 
 #[test]
-fn copy_of_a_live_directory_is_sound_in_any_order_of_its_files() {
+fn live_directory_can_be_copied_in_any_order() {
     for (_, found) in copies(|storage| storage.checkpoint(b"a later image").unwrap()) {
         assert!([b"image of one".as_slice(), b"a later image"].contains(&&*found[0]), "{found:?}");
     }

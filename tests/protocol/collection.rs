@@ -80,7 +80,7 @@ fn lost_replies_leave_nothing_behind() {
 
 /// C13: an unreachable replica makes all others keep their logs, and receives all records when it returns.
 #[test]
-fn a_record_is_kept_for_whoever_is_out_of_reach() {
+fn record_is_kept_for_an_unreachable_replica() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     cluster.crash(rm(2));
@@ -100,7 +100,7 @@ fn a_record_is_kept_for_whoever_is_out_of_reach() {
 
 /// A blocked record stays in the log while the only replica with its dependency is down.
 #[test]
-fn a_record_stays_while_it_waits_for_its_past() {
+fn blocked_record_stays_in_the_log() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -180,7 +180,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
 
 /// C14: when every replica knows that all have the records, no timer causes a message.
 #[test]
-fn gossip_rests_when_all_is_known() {
+fn gossip_stops_when_peers_are_up_to_date() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");

@@ -192,7 +192,7 @@ fn an_independent_update_waits_for_nothing() {
 
 /// C21: a client that has lost its state must not use its earlier request numbers again.
 #[test]
-fn a_restarted_front_end_is_not_taken_for_its_old_self() {
+fn restarted_client_has_a_new_identity() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -228,7 +228,7 @@ fn restarted_client_ignores_earlier_replies() {
 
 /// C21b: a repeated request is equal to the first one in every respect.
 #[test]
-fn a_repeated_update_keeps_its_past() {
+fn a_repeated_update_keeps_its_dependencies() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b");

@@ -66,7 +66,7 @@ fn concurrent_records_are_taken() {
 
 /// Gossip in flight contains the records and the timestamp of the moment at which it was sent (C6, C28).
 #[test]
-fn gossip_under_way_does_not_change() {
+fn gossip_in_flight_does_not_change() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -154,7 +154,7 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
 
 /// C7: a replica asks again for a lost receipt.
 #[test]
-fn a_lost_receipt_is_repeated() {
+fn a_lost_acknowledgement_is_repeated() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -228,7 +228,7 @@ fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
 
 /// C8: fragments that arrive in order have the same effect as one message.
 #[test]
-fn fragments_in_their_order_teach_all() {
+fn fragments_in_order_have_the_effect_of_the_message() {
     let (mut cluster, packets) = fragments();
 
     packets.into_iter().for_each(|packet| cluster.arrive(packet));
@@ -272,7 +272,7 @@ fn pull_goes_to_the_origin_of_the_update() {
 
 /// A pull contains its sender's timestamp but no records, so it must not change the table.
 #[test]
-fn a_pull_teaches_nothing() {
+fn pull_does_not_change_the_timestamp_table() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b");
@@ -328,7 +328,7 @@ fn a_late_pull_does_no_harm() {
 /// An update that was lost with its replica blocks only the clients that have seen it, and no replica claims
 /// to have it (C19).
 #[test]
-fn a_lost_update_blocks_those_who_saw_it_only() {
+fn lost_update_blocks_only_sessions_that_saw_it() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.batch = 1);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.isolated.insert(rm(0));
@@ -352,7 +352,7 @@ fn a_lost_update_blocks_those_who_saw_it_only() {
 /// A replica ignores records that their message does not claim. Otherwise, it would have records that it
 /// believes its peer lacks.
 #[test]
-fn record_beyond_the_claim_of_its_message_is_ignored() {
+fn record_beyond_the_gossip_timestamp_is_ignored() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");

@@ -83,7 +83,7 @@ fn updates_are_not_counted_without_a_batch_size() {
 }
 
 #[test]
-fn a_manager_that_must_not_pull_waits_for_gossip() {
+fn a_replica_that_must_not_pull_waits_for_gossip() {
     for pulls in [true, false] {
         let mut parts = alone();
         parts.0.pulls = pulls;

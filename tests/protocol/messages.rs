@@ -114,7 +114,7 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
 /// Models sort messages by this order. If it treated two different messages as equal, the model checker would
 /// miss a state.
 #[test]
-fn the_order_for_sorting_tells_all_messages_apart() {
+fn sort_order_distinguishes_all_messages() {
     let kinds: Vec<_> = in_order().iter().map(|of_a_kind| of_a_kind[0].kind()).collect();
     let expected =
         ["gossip", "pull", "query", "query reply", "refused", "tell", "update", "update reply"];

@@ -72,7 +72,7 @@ fn impossible_replacements_are_rejected() {
 }
 
 #[test]
-fn the_next_one_is_the_next_member() {
+fn next_replica_is_always_a_member() {
     let group = of_three();
     let after = |place, steps| group.after(rm(place), steps).0;
     assert_eq!([after(0, 1), after(2, 1), after(3, 1)], [2, 3, 0]);

@@ -222,7 +222,7 @@ fn session_of_a_restored_cluster_is_refused_after_another_restore() {
 }
 
 #[test]
-fn copy_of_a_live_directory_starts_a_cluster_of_another_name_and_size() {
+fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let cluster = Cluster::start::<Counter>(3, 0);
     text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));
     let copy = cluster.directory.path().join("copy");

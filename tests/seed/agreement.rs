@@ -39,7 +39,7 @@ fn replica_pulls_missing_dependencies() {
 
 /// Row 24.
 #[test]
-fn an_update_carries_its_operation_its_past_and_its_identifier() {
+fn an_update_carries_its_operation_its_dependencies_and_its_identifier() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -53,7 +53,7 @@ fn an_update_carries_its_operation_its_past_and_its_identifier() {
 
 /// Row 25.
 #[test]
-fn an_update_sent_to_two_managers_runs_once() {
+fn an_update_sent_to_two_replicas_is_applied_once() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client_with(chinwag::Routing::Home(rm(0)), |party| party.copies = 2);
     let id = cluster.update(ann, "a");
@@ -116,7 +116,7 @@ fn blocked_update_is_not_recorded_again() {
 
 /// Row 28.
 #[test]
-fn accepting_an_update_moves_the_managers_own_entry_only() {
+fn accepting_an_update_moves_the_replicas_own_entry_only() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -160,7 +160,7 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
 
 /// Row 32.
 #[test]
-fn the_front_end_merges_the_timestamp_of_a_reply() {
+fn the_client_merges_the_timestamp_of_a_reply() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -314,7 +314,7 @@ fn the_replica_timestamp_is_merged_with_that_of_the_gossip() {
 
 /// Row 44.
 #[test]
-fn one_reachable_manager_is_enough() {
+fn one_reachable_replica_is_enough() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(1));
     cluster.crash(rm(0));
@@ -347,7 +347,7 @@ fn a_read_only_replica_is_updated_by_gossip_only() {
 
 /// Row 47: the rejection of an update.
 #[test]
-fn a_read_only_replica_says_that_it_is_one() {
+fn read_only_replica_gives_its_reason_for_refusing() {
     let mut cluster = Cluster::build(Group::of(1).and_read_only(1), |_| ());
     let ann = cluster.client(rm(1));
     let id = cluster.update(ann, "a");
@@ -378,7 +378,7 @@ fn acknowledgements_travel_with_updates_and_need_no_clock() {
 
 /// Row 50, its first half.
 #[test]
-fn a_manager_recovers_from_its_journal() {
+fn a_replica_recovers_from_its_journal() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");

@@ -5,7 +5,7 @@ use chinwag::{Effects, FrontEnd, FrontEndId, Group, Node, NodeState, Request, Ro
 
 /// Row 1.
 #[test]
-fn every_manager_holds_the_data() {
+fn every_replica_holds_the_data() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -19,7 +19,7 @@ fn every_manager_holds_the_data() {
 
 /// Row 2.
 #[test]
-fn managers_gossip_by_timer() {
+fn replicas_gossip_by_timer() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -60,7 +60,7 @@ fn an_update_is_answered_with_its_timestamp_only() {
 
 /// Row 5.
 #[test]
-fn a_front_end_may_send_each_request_to_another_manager() {
+fn a_client_may_send_each_request_to_another_replica() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client_with(Routing::Any, |_| ());
 
@@ -76,7 +76,7 @@ fn a_front_end_may_send_each_request_to_another_manager() {
 
 /// Row 6. The client stops using a replica that does not answer. The driver measures response times.
 #[test]
-fn a_front_end_turns_to_an_available_manager() {
+fn a_client_turns_to_an_available_replica() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.crash(rm(0));
@@ -93,7 +93,7 @@ fn a_front_end_turns_to_an_available_manager() {
 
 /// Row 7, writes: a client reads its own writes at every replica.
 #[test]
-fn a_client_reads_its_own_writes_at_any_manager() {
+fn a_client_reads_its_own_writes_at_any_replica() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -124,7 +124,7 @@ fn a_client_never_reads_less_than_before() {
 
 /// Row 8.
 #[test]
-fn consistency_holds_while_managers_cannot_communicate() {
+fn consistency_holds_while_replicas_cannot_communicate() {
     let mut cluster = Cluster::of(3);
     cluster.isolated.extend([rm(0), rm(1), rm(2)]);
     let ann = cluster.client(rm(0));
@@ -144,7 +144,7 @@ fn consistency_holds_while_managers_cannot_communicate() {
 
 /// Row 9.
 #[test]
-fn a_timestamp_has_one_entry_for_each_writable_manager() {
+fn a_timestamp_has_one_entry_for_each_writable_replica() {
     let mut cluster = Cluster::build(Group::of(3).and_read_only(2), |_| ());
     for manager in &cluster.managers {
         let node = Node::Manager(manager.party.clone());
@@ -214,7 +214,7 @@ fn a_client_that_saw_nothing_newer_may_read_stale_data() {
 
 /// Row 15.
 #[test]
-fn a_front_end_stays_with_its_manager() {
+fn a_client_stays_with_its_replica() {
     let mut cluster = Cluster::of(3);
     let ann = cluster.client(rm(1));
 
@@ -227,7 +227,7 @@ fn a_front_end_stays_with_its_manager() {
 
 /// Row 16.
 #[test]
-fn a_query_blocks_its_client_until_the_manager_has_caught_up() {
+fn query_blocks_until_the_replica_has_caught_up() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -275,7 +275,7 @@ fn an_update_is_answered_before_it_runs() {
 
 /// Rows 19 and 20.
 #[test]
-fn an_update_is_held_until_gossip_brings_its_past() {
+fn an_update_is_held_until_gossip_brings_its_dependencies() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -291,7 +291,7 @@ fn an_update_is_held_until_gossip_brings_its_past() {
 
 /// Row 21.
 #[test]
-fn an_answer_comes_with_the_value_timestamp_and_the_client_keeps_it() {
+fn client_keeps_the_value_timestamp_of_an_answer() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(0))];
     cluster.post(ann, "a");
@@ -320,7 +320,7 @@ fn clients_that_talk_to_each_other_stay_consistent() {
 
 /// Row 48: a client can continue its session at another front end, with its timestamp.
 #[test]
-fn a_client_may_take_what_it_has_seen_to_another_front_end() {
+fn session_can_move_to_another_client() {
     let group = Group::of(2);
     let front_end = FrontEnd::new(FrontEndId(7), 0, group, Routing::Home(rm(1)));
 

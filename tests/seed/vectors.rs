@@ -4,7 +4,7 @@ use crate::common::*;
 
 /// A published exercise, with its error corrected: RM2 is at 010 after accepting u3, not at 110.
 #[test]
-fn the_golden_vectors_come_out() {
+fn results_match_the_golden_vectors() {
     let mut cluster = Cluster::of(3);
     let [first, second, third, fourth] = [0, 0, 1, 2].map(|n| cluster.client(rm(n)));
 

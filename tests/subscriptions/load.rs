@@ -80,7 +80,7 @@ fn delays(keys: u32) -> Vec<Duration> {
 
 #[test]
 #[ignore = "measures time, so it needs a machine of its own"]
-fn ten_thousand_subscribers_are_told_within_20_ms() {
+fn ten_thousand_subscribers_are_notified_within_20_ms() {
     for (what, keys) in [("of one key", 1), ("of a key each", SUBSCRIBERS)] {
         let delays = delays(keys);
         let [half, most, all] =

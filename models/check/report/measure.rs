@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_costs_what_the_formula_says() {
+    fn update_cost_matches_the_formula() {
         for replicas in [2, 3, 5, 10] {
             for batch in [1, 4, 10] {
                 let (is, says) =

@@ -96,7 +96,7 @@ fn begun(args: &[&str], words: &str) -> (Child, BufReader<impl Read + use<>>) {
 
 #[cfg(unix)]
 #[test]
-fn an_interrupt_ends_with_a_summary_of_what_was_found() {
+fn interrupt_prints_a_summary() {
     let (mut child, mut said) = begun(&["--model", "hearsay", "--model", "mesh"], "hearsay");
 
     let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
@@ -114,7 +114,7 @@ fn an_interrupt_ends_with_a_summary_of_what_was_found() {
 }
 
 #[test]
-fn the_explorer_says_where_it_is() {
+fn explorer_prints_its_address() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
     let port = free.expect("there is a loopback").port().to_string();
 
@@ -214,7 +214,7 @@ fn json_on_standard_output_is_alone_there() {
 }
 
 #[test]
-fn the_exit_code_is_the_same_when_nobody_reads_what_is_said() {
+fn closed_pipe_does_not_change_the_exit_code() {
     for (args, code) in [
         (&["--model", "pair"][..], 0),
         (&["--model", "pair", "--mutant", "answers too early"], 1),
@@ -230,7 +230,7 @@ fn the_exit_code_is_the_same_when_nobody_reads_what_is_said() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn what_cannot_be_said_is_no_success() {
+fn failure_to_write_output_is_an_error() {
     for (args, code) in
         [(&["--model", "pair"][..], 4), (&["--model", "pair", "--mutant", "answers too early"], 1)]
     {
@@ -243,7 +243,7 @@ fn what_cannot_be_said_is_no_success() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_to_is_named_before_the_search() {
+fn unwritable_path_is_reported_before_the_search() {
     let file = directory("no-directory").join("file");
     fs::write(&file, "").expect("the file can be written");
     let (file, inside) = (file.to_string_lossy(), file.join("report.json"));
@@ -281,7 +281,7 @@ fn everything_is_listed() {
 }
 
 #[test]
-fn the_report_for_machines_says_what_the_table_says() {
+fn json_report_matches_the_table() {
     let file = directory("json").join("report.json");
 
     assert_exit(&check(&["--model", "hearsay", "--json", &file.to_string_lossy()]), 0);
@@ -348,7 +348,7 @@ fn a_walk_with_the_same_seed_is_the_same_walk() {
 }
 
 #[test]
-fn a_witness_is_shown_without_complaint() {
+fn showing_a_reachability_check_succeeds() {
     let output = check(&["show", "pair", "a query waits"]);
 
     assert_exit(&output, 0);
@@ -356,7 +356,7 @@ fn a_witness_is_shown_without_complaint() {
 }
 
 #[test]
-fn help_tells_examples_and_exit_codes() {
+fn help_lists_examples_and_exit_codes() {
     let output = check(&["--help"]);
 
     assert_exit(&output, 0);
@@ -395,7 +395,7 @@ fn a_scenario_that_prints_something_else_is_shown_line_by_line() {
 }
 
 #[test]
-fn scenarios_are_as_expected_if_they_print_what_they_say_and_break_only_what_they_say() {
+fn scenario_passes_only_with_expected_output_and_violations() {
     let named = |name: &str| format!("{}/../scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     let (holds, refutes) = (named("c03_single_pass"), named("c25_what_must_not_be_built"));
     assert_exit(&check(&["scenario", &holds, &refutes]), 0);
@@ -412,7 +412,7 @@ fn scenarios_are_as_expected_if_they_print_what_they_say_and_break_only_what_the
 }
 
 #[test]
-fn files_that_are_no_scenarios_are_refused_with_what_to_do() {
+fn invalid_scenario_file_is_rejected_with_advice() {
     let dir = directory("no-scenario");
     let refused = |text: Option<&str>| {
         let file = dir.join("it.txt");

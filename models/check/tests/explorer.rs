@@ -92,7 +92,7 @@ fn the_explorer_answers_only_pages_of_this_host() {
 }
 
 #[test]
-fn the_explorer_refuses_what_makes_no_sense_and_goes_on() {
+fn explorer_survives_invalid_requests() {
     let explorer = explorer(&["reader"]);
     let host = explorer.host();
     let long = format!(r#"{{"model":"reader","path":{:?}}}"#, vec![0; 501]);
@@ -112,7 +112,7 @@ fn the_explorer_refuses_what_makes_no_sense_and_goes_on() {
 }
 
 #[test]
-fn the_numbers_of_a_path_lead_to_the_same_state_in_every_process() {
+fn path_reaches_the_same_state_in_every_process() {
     let place = json!({ "model": "pair", "path": [3, 0, 2, 1, 0, 2] });
     let state = explorer(&["pair"]).state(&place);
 
@@ -121,7 +121,7 @@ fn the_numbers_of_a_path_lead_to_the_same_state_in_every_process() {
 }
 
 #[test]
-fn a_card_says_where_its_manager_stands_in_a_replacement() {
+fn card_shows_the_progress_of_a_replacement() {
     let explorer = explorer(&["replace"]);
     let mut path = Vec::new();
     let mut goes = |words: &str| {
@@ -145,7 +145,7 @@ fn a_card_says_where_its_manager_stands_in_a_replacement() {
 }
 
 #[test]
-fn a_link_to_what_does_not_happen_on_its_path_says_so() {
+fn link_to_an_absent_event_is_reported() {
     let explorer = explorer(&["pair"]);
     let note = |until: &str| {
         let place = json!({ "model": "pair", "path": [3, 0], "until": until });
@@ -197,7 +197,7 @@ show 1
 ";
 
 #[test]
-fn a_scenario_is_opened_at_its_end_with_each_step_back_and_comes_out_as_it_went_in() {
+fn scenario_can_be_opened_rewound_and_exported() {
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("one-update.txt");
     std::fs::write(&file, SCENARIO).expect("the directory is there");
     let explorer = explorer(&[&file.to_string_lossy()]);
@@ -235,7 +235,7 @@ fn a_scenario_is_opened_at_its_end_with_each_step_back_and_comes_out_as_it_went_
 }
 
 #[test]
-fn every_scenario_of_the_tests_is_in_the_program_and_can_be_looked_at() {
+fn every_scenario_is_built_in_and_viewable() {
     let explorer = explorer(&["reader"]);
     let (_, all) = explorer.send(&format!(
         "GET /api/catalogue HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",

@@ -3,7 +3,7 @@
 use crate::check_cli::{assert_exit, check, stdout};
 
 #[test]
-fn shards_give_one_verdict_together_and_a_missing_one_makes_it_incomplete() {
+fn merged_verdict_needs_every_shard() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let models = ["--model", "reader", "--model", "alone", "--model", "liar"];

@@ -37,7 +37,7 @@ fn example(name: &str) -> String {
 }
 
 #[test]
-fn a_number_that_cannot_be_is_told_from_a_strange_option() {
+fn invalid_number_is_not_reported_as_unknown_option() {
     for (args, words) in [
         (
             &["random", "pair", "--seed", "-1"][..],
@@ -77,14 +77,14 @@ fn a_typing_error_in_a_history_of_dbcop_is_named() {
 }
 
 #[test]
-fn a_byte_order_mark_before_a_file_is_no_part_of_it() {
+fn byte_order_mark_is_ignored() {
     let path = file("marked.jsonl", &format!("\u{feff}{}", example("fine.jsonl")));
     let (code, told) = said(&["history", &path.to_string_lossy()]);
     assert_eq!(code, Some(0), "{told}");
 }
 
 #[test]
-fn an_empty_file_and_none_are_told_with_what_to_do() {
+fn empty_or_missing_file_is_reported_with_advice() {
     let empty = file("empty.jsonl", "");
     let (code, told) = said(&["history", &empty.to_string_lossy()]);
     assert_eq!(code, Some(2), "{told}");
@@ -108,7 +108,7 @@ fn an_empty_file_and_none_are_told_with_what_to_do() {
 }
 
 #[test]
-fn what_a_stranger_put_into_a_key_does_not_reach_the_terminal() {
+fn control_characters_in_keys_are_escaped() {
     let history = example("stale-initial.jsonl").replace("\"x\"", r#""\u001b]0;x\u0007""#);
     let path = file("stranger.jsonl", &history);
     let (code, told) = said(&["history", &path.to_string_lossy()]);

@@ -30,7 +30,7 @@ fn assert_well_formed(page: &str) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
+fn report_is_self_contained_and_matches_the_summary() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-page");
     let dir_name = dir.to_string_lossy();
     let names = ["hearsay", "reader"];
@@ -68,7 +68,7 @@ fn the_page_says_what_the_summary_says_and_needs_nothing_else() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_page_of_a_verification_with_a_seeded_bug_shows_how_it_is_found_out() {
+fn report_shows_the_counterexample_of_a_seeded_bug() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-with-a-bug");
     let dir_name = dir.to_string_lossy();
     let args = ["--model", "pair", "--mutant", "answers too early", "--quiet"];

@@ -30,7 +30,7 @@ fn directory(name: &str) -> PathBuf {
 }
 
 #[test]
-fn the_step_that_breaks_a_promise_prints_what_it_sends() {
+fn violating_step_prints_its_messages() {
     let dir = directory("words-last-step");
     let bug = "forgets with the record";
     check(&["mutants", bug, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
@@ -44,7 +44,7 @@ fn the_step_that_breaks_a_promise_prints_what_it_sends() {
 }
 
 #[test]
-fn the_promise_of_silence_is_listed_with_the_others() {
+fn gossip_termination_is_listed_as_a_property() {
     let (_, said) = check(&["--list"]);
     let (_, promises) = said.split_once("\nProperties\n").expect("they are listed");
     let (promises, _) = promises.split_once("\nReachability checks\n").expect("and then these");
@@ -54,7 +54,7 @@ fn the_promise_of_silence_is_listed_with_the_others() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_promise_of_silence_is_in_the_table_of_the_report() {
+fn gossip_termination_appears_in_the_report() {
     let dir = directory("words-report");
     check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
     let page = fs::read_to_string(dir.join("report.html")).expect("it was written");
@@ -64,7 +64,7 @@ fn the_promise_of_silence_is_in_the_table_of_the_report() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_report_links_to_the_page_of_the_seeded_bugs_if_it_is_there() {
+fn report_links_to_an_existing_seeded_bug_page() {
     let dir = directory("words-link");
     let page = || {
         check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
@@ -79,7 +79,7 @@ fn the_report_links_to_the_page_of_the_seeded_bugs_if_it_is_there() {
 }
 
 #[test]
-fn the_fair_continuation_says_that_what_is_under_way_is_lost_first() {
+fn fair_continuation_mentions_lost_messages() {
     let said = told("acknowledges too early");
     let words = "no more faults: messages in flight are lost, and all later ones arrive";
     assert!(said.contains(words), "{said}");
@@ -87,7 +87,7 @@ fn the_fair_continuation_says_that_what_is_under_way_is_lost_first() {
 }
 
 #[test]
-fn a_reason_is_given_once_and_names_what_it_is_about() {
+fn reason_appears_once_and_names_its_subject() {
     let said = told("reflects all that came with it");
     assert_eq!(said.matches("• rm1's value is at [0,0,2]").count(), 1, "{said}");
 

@@ -33,7 +33,7 @@ fn refused(text: &str, format: Format) -> (usize, String) {
 }
 
 #[test]
-fn a_stale_read_of_the_initial_value_is_refuted_in_every_format() {
+fn stale_initial_read_is_detected_in_every_format() {
     for (name, format) in [
         ("stale-initial.jsonl", Format::Lines),
         ("stale-initial.itf.json", Format::Itf),
@@ -58,7 +58,7 @@ fn the_example_files_have_the_verdicts_that_their_page_gives() {
 }
 
 #[test]
-fn each_session_guarantee_is_told_from_the_others() {
+fn session_guarantees_are_distinguished() {
     let plume = |text: &str| verdicts(&text.replace(' ', "\n"))[3..].join(" ");
 
     assert_eq!(plume("w(x,1,a,1) r(x,0,a,2)"), "WriteCOInitRead - - -");
@@ -93,7 +93,7 @@ fn reads_that_nothing_explains_are_named() {
 }
 
 #[test]
-fn a_failed_write_may_be_retried_and_a_written_zero_is_no_initial_value() {
+fn retried_writes_and_written_zeros_are_valid() {
     let retried =
         "{:type :fail, :process 0, :value [[:w 0 1]]}\n{:type :ok, :process 1, :value [[:w 0 1]]}";
     assert_eq!(
@@ -115,7 +115,7 @@ fn an_invocation_without_completion_may_have_taken_place() {
 }
 
 #[test]
-fn what_cannot_be_read_is_refused_with_its_line() {
+fn invalid_input_is_rejected_with_its_line() {
     let good = "{\"session\":1,\"op\":\"write\",\"key\":\"x\",\"value\":1}\n\n";
     for (bad, why) in [
         ("nonsense", "expected ident"),

@@ -55,7 +55,7 @@ fn exact(plan: &Plan, level: Level) -> bool {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_checker_and_the_exact_one_agree_on_what_simple_stores_do() {
+fn fast_and_exact_checkers_agree_on_simple_stores() {
     let (mut all, mut found) = (0, [0; 3]);
     for seed in 1..=400 {
         for kind in [Kind::Convergent, Kind::Arrival, Kind::Wavering, Kind::Sloppy] {
@@ -80,7 +80,7 @@ fn the_checker_and_the_exact_one_agree_on_what_simple_stores_do() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_store_keeps_what_it_promises_over_ten_thousand_operations() {
+fn stores_keep_their_guarantees_in_long_histories() {
     let (stale, initial) = (["WriteCORead"; 3], ["WriteCOInitRead"; 3]);
     let (fine, diverges) = (["-"; 3], ["-", "-", "CyclicCF"]);
     for (grouped, convergent, sloppy) in [(1, fine, stale), (5, ["-", "CyclicHB", "-"], initial)] {
@@ -97,7 +97,7 @@ fn a_store_keeps_what_it_promises_over_ten_thousand_operations() {
 /// cycle has and how many it takes to show.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn one_seeded_bug_in_ten_thousand_operations_is_found_and_shown_with_its_own_operations() {
+fn single_bug_in_a_long_history_is_located() {
     for (bug, apart, expected, size) in [
         (STALE_INITIAL, 900, ["WriteCOInitRead"; 3], (2, 6)),
         (STALE, 900, ["WriteCORead"; 3], (2, 4)),

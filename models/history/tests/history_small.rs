@@ -90,7 +90,7 @@ fn counts(all: &[Small]) -> [usize; 4] {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_checker_is_the_definition_on_all_histories_of_up_to_five_operations() {
+fn checker_matches_the_definition_up_to_five_operations() {
     #[rustfmt::skip]
     let shapes: [(&[u8], [usize; 4]); 12] = [
         (&[0, 0, 0, 0], [396, 128, 128, 128]),
@@ -113,7 +113,7 @@ fn the_checker_is_the_definition_on_all_histories_of_up_to_five_operations() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_checker_is_the_definition_on_all_histories_of_six_operations_in_equal_sessions() {
+fn checker_matches_the_definition_on_six_operations() {
     let shapes: [(&[u8], [usize; 4]); 2] = [
         (&[0, 0, 0, 1, 1, 1], [24194, 8299, 8178, 8015]),
         (&[0, 0, 1, 1, 2, 2], [24194, 14302, 14302, 14138]),
@@ -125,7 +125,7 @@ fn the_checker_is_the_definition_on_all_histories_of_six_operations_in_equal_ses
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_checker_is_the_definition_on_all_histories_of_three_transactions_of_two_accesses() {
+fn checker_matches_the_definition_on_three_transactions() {
     for (sessions, expected) in [
         ([0, 0, 0], [24194, 2048, 2048, 2048]),
         ([0, 0, 1], [24194, 4754, 4742, 4754]),

@@ -202,7 +202,7 @@ fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_judge_finds_out_rules_that_are_wrong_by_each_of_its_promises() {
+fn each_property_of_the_judge_detects_wrong_rules() {
     let found = MUTANTS.iter().filter_map(|m| Some((m.name, objection(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
     let by = |promise: &str| found.iter().filter(|(_, why)| why.contains(promise)).count();

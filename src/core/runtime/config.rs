@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_by_file_and_key() {
+    fn errors_name_the_file_and_the_key() {
         let cases = [
             ("'c'", "''", "f.toml: cluster: use 1 to 64"),
             ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_a_default() {
+    fn omitted_settings_have_defaults() {
         let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
         assert_eq!(config.group(), Group::of(2));
         assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);

@@ -212,7 +212,7 @@ mod tests {
     /// Were latency counted from when a client got round to sending, this would show one long wait, and 499
     /// requests that never were.
     #[test]
-    fn requests_that_a_stalled_server_kept_from_being_sent_are_in_the_latencies() {
+    fn latencies_include_requests_delayed_by_a_stall() {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut target = Silent(server.local_addr().unwrap());
         let mut transport = chinwag::runtime::udp::UdpTransport::bind("127.0.0.1:0").unwrap();

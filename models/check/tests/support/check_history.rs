@@ -16,7 +16,7 @@ fn example(name: &str) -> String {
 }
 
 #[test]
-fn a_history_that_holds_exits_0_and_one_that_does_not_1() {
+fn exit_code_shows_whether_a_history_is_consistent() {
     assert_exit(&check(&["history", &example("fine.jsonl")]), 0);
     let output = check(&["history", &example("stale-initial.edn")]);
     assert_exit(&output, 1);
@@ -57,7 +57,7 @@ fn a_violation_of_a_history_is_written_as_text_and_picture() {
 }
 
 #[test]
-fn a_history_that_cannot_be_read_exits_2_and_names_the_line() {
+fn unreadable_history_exits_2_and_names_the_line() {
     let dir = directory("history-bad");
     let bad = dir.join("bad.jsonl");
     fs::write(&bad, "{\"session\":1,\"op\":\"read\",\"key\":\"x\"}\n{\"session\":1}\n")
@@ -87,7 +87,7 @@ fn a_history_that_cannot_be_read_exits_2_and_names_the_line() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_history_beyond_a_limit_exits_3_and_says_which() {
+fn oversized_history_exits_3_and_names_the_limit() {
     use chinwag_history::MEMORY_TRANSACTIONS_MAX;
     let dir = directory("history-large");
     let large = dir.join("large.txt");

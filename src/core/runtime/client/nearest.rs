@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn one_that_others_overtake_again_and_again_is_left() {
+    fn repeatedly_slower_replica_is_abandoned() {
         let mut nearest = known();
         (0..100).for_each(|_| nearest.slower(BOTH[0], 150 * MS));
         assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
     }
 
     #[test]
-    fn what_one_was_like_before_its_silence_says_nothing() {
+    fn measurements_before_a_silence_are_ignored() {
         let mut nearest = known();
         nearest.silent(BOTH[0]);
         assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));

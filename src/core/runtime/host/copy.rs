@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_member_that_was_asked_is_listened_to() {
+    fn only_the_requested_member_may_send_the_copy() {
         let whole = replica(100);
         let mut given = Given::of(&whole, Duration::ZERO).unwrap();
         let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
@@ -116,7 +116,7 @@ mod tests {
     /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
     /// panic.
     #[test]
-    fn an_image_with_any_byte_altered_is_no_replica_or_a_sound_one() {
+    fn altered_image_is_rejected_or_well_formed() {
         let image = postcard::to_allocvec(&replica(3)).unwrap();
         let (mut read, mut sound, mut strangers) = (0, 0, 0);
         for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn two_images_are_not_mixed_and_an_altered_one_is_not_taken() {
+    fn mixed_or_altered_images_are_rejected() {
         let now = Duration::ZERO;
         let pieces = |updates| {
             let mut given = Given::of(&replica(updates), now).unwrap();

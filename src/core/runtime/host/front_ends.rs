@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_those_that_fit_are_always_remembered_and_never_more_than_fit() {
+    fn table_is_bounded_and_keeps_the_recent_half() {
         let mut front_ends = FrontEnds::default();
         let half = (FRONT_ENDS_MAX / 2) as u64;
         for n in 0..3 * half {

@@ -254,7 +254,7 @@ mod tests {
 
     /// A process that was refused somewhere and speaks again much later must be checked again.
     #[test]
-    fn silence_of_the_newcomer_does_not_count() {
+    fn silence_of_the_new_replica_does_not_count() {
         let mut peers = met();
         assert_eq!(peers.judge(MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);
         assert_eq!(peers.judge(9_000 * MS, PEER, heard(7, 2, 2)), PeerCheck::Checking);

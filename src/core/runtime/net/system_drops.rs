@@ -72,7 +72,7 @@ mod tests {
 
     #[cfg(target_endian = "little")]
     #[test]
-    fn a_line_is_told_by_where_its_socket_is_bound() {
+    fn socket_is_identified_by_its_local_address() {
         let line = "  2067: 0100007F:1CE9 00000000:0000 07 00000000:00000000 00:00000000 00000000 \
                     0 0 28530 2 000000003d09a45f 17";
         assert_eq!(drops(line, &name("127.0.0.1:7401".parse().unwrap())), Some(17));
@@ -86,7 +86,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn what_finds_the_buffer_full_is_counted() {
+    fn receive_buffer_overflows_are_counted() {
         for loopback in ["127.0.0.1:0", "[::1]:0"] {
             let Ok(socket) = UdpSocket::bind(loopback) else {
                 // A machine without IPv6.
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_that_is_not_there_has_no_figure() {
+    fn missing_socket_has_no_drop_count() {
         let gone = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
         assert_eq!(dropped_by_system(gone), None);
     }

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_one_warning_at_a_time_and_each_is_counted_once() {
+    fn repeated_warnings_are_combined_and_counted() {
         let (mut warnings, second) = (Warnings::default(), Duration::from_secs(1));
         let told: Vec<_> =
             (0..25).filter_map(|i| warnings.count("flood", i * second).map(|n| (i, n))).collect();

@@ -369,7 +369,7 @@ mod tests {
     use crate::services::{Store, StoreOp};
 
     #[test]
-    fn what_an_update_and_its_record_take_is_known_before_they_are_written() {
+    fn update_and_record_sizes_are_known_before_encoding() {
         for (n, key) in [(0, ""), (127, "a"), (1 << 20, "a longer one"), (COUNT_MAX, "last")] {
             let serial = Serial { incarnation: n as u32, number: n };
             let id = RequestId { front_end: FrontEndId(n), serial };

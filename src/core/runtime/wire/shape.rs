@@ -347,13 +347,13 @@ mod tests {
     }
 
     #[test]
-    fn every_variant_is_looked_into_even_of_a_type_that_contains_itself() {
+    fn shape_covers_every_variant_of_a_recursive_type() {
         let text = shape::<Tree>();
         assert!(text.contains("0 ( visit_u8") && text.contains("1 ( ( list"), "{text}");
     }
 
     #[test]
-    fn order_names_and_types_count() {
+    fn shape_depends_on_order_names_and_types() {
         #[allow(dead_code, reason = "only the shape counts")]
         #[derive(Deserialize)]
         enum A {

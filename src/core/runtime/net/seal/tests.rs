@@ -84,7 +84,7 @@ fn deliver(a: &mut Sealer, b: &mut Sealer, plain: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_sealed_is_opened_by_whom_it_is_for() {
+fn intended_receiver_decrypts_a_datagram() {
     let ring = ring();
     let (mut a, mut b, mut c) = (replica(&ring, 1), replica(&ring, 2), client(&ring, 3));
     for _ in 0..3 {
@@ -147,7 +147,7 @@ fn a_datagram_counts_once_even_when_the_receiver_starts_again() {
 }
 
 #[test]
-fn an_address_that_is_not_proved_gets_no_more_than_it_sent() {
+fn replies_to_unvalidated_addresses_are_not_amplified() {
     let ring = ring();
     let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
     deliver(&mut c, &mut b, &query(0));
@@ -160,7 +160,7 @@ fn an_address_that_is_not_proved_gets_no_more_than_it_sent() {
 }
 
 #[test]
-fn whoever_has_only_the_clients_key_cannot_speak_as_a_peer() {
+fn client_key_cannot_impersonate_a_peer() {
     let ring = ring();
     let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
     deliver(&mut c, &mut b, &query(0));
@@ -185,7 +185,7 @@ fn whoever_has_only_the_clients_key_cannot_speak_as_a_peer() {
 }
 
 #[test]
-fn other_clusters_keys_and_plain_datagrams_are_told_apart() {
+fn foreign_keys_and_unencrypted_datagrams_are_distinguished() {
     let ring = ring();
     let mut b = replica(&ring, 2);
     let foreign = ClusterId::of("other", "counter", GROUP);
@@ -236,7 +236,7 @@ fn keys_change_without_a_datagram_lost() {
 }
 
 #[test]
-fn who_was_forgotten_cannot_be_played_back() {
+fn datagrams_of_an_evicted_sender_cannot_be_replayed() {
     let ring = ring();
     let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
     let recorded = deliver(&mut c, &mut b, &query(0));

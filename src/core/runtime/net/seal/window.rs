@@ -48,7 +48,7 @@ mod tests {
 
     /// Against a set of all that came.
     #[test]
-    fn a_number_is_new_once_and_only_near_the_highest() {
+    fn replay_window_accepts_recent_numbers_once() {
         let (mut window, mut came, mut state) = (Window::default(), BTreeSet::new(), 7u64);
         let mut refused = 0;
         for _ in 0..100_000 {

@@ -11,7 +11,7 @@ const fn ms(ms: u64) -> Duration {
 }
 
 #[test]
-fn a_picture_is_made_only_while_someone_asks_and_not_too_often() {
+fn snapshots_are_on_demand_and_rate_limited() {
     let live = Live::default();
     let made = std::cell::Cell::new(0);
     let show = |at| {
@@ -70,7 +70,7 @@ fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
 }
 
 #[test]
-fn of_a_long_log_what_waits_is_shown_first_and_the_picture_says_that_it_is_cut() {
+fn truncated_log_shows_blocked_records_first() {
     assert_eq!(shown(&sent(3, 1)), [1, 2, -3]);
     let mixed = sent(200, 10);
     assert_eq!(shown(&mixed), (1..=30).chain((191..=200).map(|n| -n)).collect::<Vec<_>>());
