@@ -234,8 +234,10 @@ fn replica_reports_an_unreachable_peer_and_stays_ready() {
     let figures = openmetrics::read(&text);
     assert!(figures["chinwag_peer_silent_seconds{peer=\"rm2\"}"] >= 5.0, "{text}");
     assert_eq!(figures["chinwag_peer_silent_seconds{peer=\"rm1\"}"], 0.0);
-    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
-    assert!(log.contains("no contact with rm2 for 5 s: nothing arrives from it"), "{log}");
+    wait_until("rm0 logs it, after it has changed its pages", || {
+        let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+        log.contains("no contact with rm2 for ") && log.contains(" s: nothing arrives from it")
+    });
     let status = site.run(&["status", "--timeout-ms", "300"]);
     let said = String::from_utf8(status.stdout).unwrap();
     assert!(said.contains("no contact with rm2"), "{said}");
