@@ -1,6 +1,5 @@
-//! The protocol's parties as stateright actors, so that you can check your own service with the very handlers
-//! that are deployed. Deliberately without ghosts, reductions or a search of its own: `chinwag-models` has
-//! those.
+//! Replicas and clients as stateright actors, so that you can check your own service with the deployed
+//! handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
 //!
 //! ```
 //! use chinwag::{Group, Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
@@ -30,7 +29,7 @@
 //! # Notes on stateright
 //!
 //! - On [`Network::new_unordered_duplicating`] the state space is finite. On the non-duplicating one it is
-//!   not: a manager repeats its gossip until a receipt comes, and each copy counts.
+//!   not: a replica repeats its gossip until an acknowledgement arrives, and each copy counts.
 //! - `max_crashes` bounds how many parties are down *at one time*, not how often they crash. Clients crash
 //!   too, and such a client is gone. Keep the model finite with `within_boundary` where that is too much.
 //! - A run that met a bound passes `assert_properties`. It is not a proof.
@@ -47,11 +46,10 @@ use derive_where::derive_where;
 use stateright::actor::{Actor, ActorModel, Id, Out, model_timeout};
 use std::{borrow::Cow, cmp::Ordering, sync::Arc};
 
-/// A model of nothing but parties.
+/// A stateright model whose actors are replicas and clients.
 pub type Actors<S> = ActorModel<Party<S>, (), ()>;
 
-/// A message that can be sorted, as stateright wants it. The order means nothing: timestamps have no honest
-/// one.
+/// A message with the total order that stateright requires. The order says nothing about causality.
 #[derive(Clone, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct Sortable<S: Service>(pub Message<S>);
@@ -88,7 +86,7 @@ pub enum Party<S: Service> {
         front_end: FrontEnd,
         /// The requests to send. The client queues all of them at once, and sends them in this order.
         requests: Vec<Request<S>>,
-        /// How often it may lose patience with a request and send it elsewhere.
+        /// How often the client may time out and send a request to another replica.
         retries: u8,
     },
 }
@@ -115,7 +113,7 @@ impl<S: Hashable> Parties<S> {
 #[derive_where(Eq, Hash; S: Hashable)]
 #[expect(clippy::large_enum_variant, reason = "there are few, each in an `Arc` of stateright's")]
 pub enum PartyState<S: Service> {
-    /// A replica's.
+    /// The state of a replica.
     Manager {
         /// The variables of the protocol.
         state: ManagerState<S>,
@@ -123,7 +121,7 @@ pub enum PartyState<S: Service> {
         /// not write to the journal, as on a real disk.
         disk: Replica<S>,
     },
-    /// A client's.
+    /// The state of a client.
     Client {
         /// The variables of the protocol.
         state: FrontEndState<S>,
@@ -151,24 +149,24 @@ pub struct Answered<S: Service> {
 #[derive_where(Eq, Hash; S: Hashable)]
 #[expect(clippy::large_enum_variant, reason = "as `PartyState`")]
 pub enum Saved<S: Service> {
-    /// A replica's replica.
+    /// The durable state of a replica.
     Replica(Replica<S>),
     /// Marks that a client had started. It does not restart, because it would reuse its request numbers.
     Started,
 }
 
-/// A choice that the driver has: to which replica a request goes. The checker tries all.
+/// A choice of the replica that gets a request. The checker tries all choices.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, PartialOrd, Ord, Hash; S: Hashable)]
 pub struct Choice<S: Service> {
-    /// This one.
+    /// The chosen replica.
     pub to: ReplicaId,
     /// The request.
     pub message: Sortable<S>,
 }
 
 impl<S: Service> PartyState<S> {
-    /// The replica, of a replica.
+    /// Returns the durable state, or `None` for a client.
     pub fn replica(&self) -> Option<&Replica<S>> {
         match self {
             PartyState::Manager { state, .. } => Some(&state.replica),
@@ -214,7 +212,7 @@ impl<S: Hashable> Party<S> {
         }
     }
 
-    /// One handler, the disk and the client: one atomic step.
+    /// Runs one handler and applies its effects to the disk and the client, as one atomic step.
     ///
     /// A crash can be between two steps only, but that loses nothing: within a step everything in the journal
     /// is durable before anything is sent (the driver's law), so a crash in between is a crash after it, in
@@ -240,7 +238,7 @@ impl<S: Hashable> Party<S> {
             _ => unreachable!("a party's state has the party's kind"),
         }
         self.emit(fx, o);
-        // Stateright takes a step for a no-op by the `Cow`, not by the value.
+        // Stateright detects a no-op by an untouched `Cow`, not by comparing values.
         if next != **state {
             *state = Cow::Owned(next);
         }

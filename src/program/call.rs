@@ -70,7 +70,7 @@ pub struct CallArgs {
     words: Vec<String>,
 }
 
-/// What is asked for.
+/// The kind of request.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Kind {
     /// An update.
@@ -81,7 +81,7 @@ pub enum Kind {
     Watch(Since),
 }
 
-/// Asks it.
+/// Sends the request and prints the result.
 pub fn call<P: Services>(args: &CallArgs, kind: Kind) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = config.service.clone();
@@ -149,7 +149,7 @@ fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, Failure
     place.clear();
     let read = input.take(INPUT_BYTES_MAX).read_to_string(place);
     read.map_err(|error| Failure::operator(format!("-: cannot read standard input: {error}")))?;
-    // The end of the last line is the shell's, not the value's.
+    // The final newline comes from the shell and is not part of the value.
     if place.ends_with('\n') {
         place.pop();
     }

@@ -26,8 +26,8 @@ use std::{
 /// How long a replica that was asked to stop may take.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// The key ring that is made with a new cluster, although it is on loopback: other users of the machine are
-/// there too.
+/// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
+/// reach it.
 const KEYS: &str = "keys.toml";
 
 /// Replicas of a new cluster by default.
@@ -64,7 +64,7 @@ pub struct ClusterArgs {
     json: bool,
 }
 
-/// Runs it until asked to stop.
+/// Runs the cluster until the process is asked to stop.
 pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
     let stop = stop_flag()?;
     let configs = cluster_configs::<P>(args)?;
@@ -202,7 +202,8 @@ fn supervise(
         }
         std::thread::sleep(udp::STOP_POLL);
     }
-    // Not by signals: the system can give the process ID of a replica that ended to another process.
+    // Close the pipes instead of sending signals, because the system can give the process ID of a replica
+    // that ended to another process.
     children.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
     let clock = SystemClock::default();
     for (replica, child) in children {
@@ -217,7 +218,8 @@ fn supervise(
     Ok(())
 }
 
-/// The members' configuration files: those that are there, or new ones on free ports of loopback.
+/// Returns the configuration files of the members. Creates them with free loopback ports if they do not
+/// exist.
 fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, Failure> {
     let main = args.dir.join("cluster.toml");
     let paths = |group: Group| {
@@ -259,7 +261,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
     let ring = keys::new_ring().map_err(Failure::operator)?;
     ring.write(&args.dir.join(KEYS)).map_err(Failure::operator)?;
     let mut config = Config {
-        // Drawn for each cluster, so that a session file of an earlier one is recognised.
+        // The name is random, so that a session file of an earlier one is recognised.
         cluster: format!("local-{:08x}", getrandom::u32().map_err(Failure::operator)?),
         service: service.into(),
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),

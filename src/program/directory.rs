@@ -1,4 +1,4 @@
-//! `chinwag verify` and `chinwag dump`: a data directory as it lies there.
+//! `chinwag verify` and `chinwag dump`: read a data directory without changing it.
 
 use crate::{
     Failure, backup,
@@ -17,7 +17,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// The end of the help of both.
+/// The end of the help of `verify` and `dump`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  intact; the next start discards an incomplete last write
   1  damaged: the replica does not start from it
@@ -33,12 +33,12 @@ pub struct DirectoryArgs {
     json: bool,
 }
 
-/// Says whether a directory is sound.
+/// Checks a directory for damage.
 pub fn verify<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
     look::<P>(args, false)
 }
 
-/// Says all that is in a directory, as far as it can be read.
+/// Prints the readable content of a directory.
 pub fn dump<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
     look::<P>(args, true)
 }

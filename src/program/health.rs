@@ -89,7 +89,7 @@ impl Asked<'_> {
                  restart is not necessary"
             ));
         }
-        // With all peers there, this takes a moment after each start.
+        // If all peers answer, joining takes only a moment and is no problem.
         if status.joining && all.iter().any(|one| one.status.is_none()) {
             found.push(
                 "it takes no updates yet, because it waits until its peers have said which updates they know \
@@ -129,7 +129,7 @@ impl Asked<'_> {
         found
     }
 
-    /// Why it does not answer, and for how long it has not answered its peers.
+    /// Explains why the replica does not answer, and for how long it has not answered its peers.
     fn silence(&self, all: &[Self], wait: Duration) -> String {
         let name = self.name;
         if udp::lookup(name).is_none() {

@@ -98,7 +98,7 @@ enum Use {
     Client,
 }
 
-/// A ring with one key of each use.
+/// Creates a key ring with one peer key and one client key.
 pub fn new_ring() -> Result<KeyRing, String> {
     let mut ring = KeyRing::default();
     ring.add(KeyUse::Peer)?;

@@ -308,8 +308,8 @@ fn unknown_service<P: Services>(name: &str) -> String {
     format!("this program has no service {name:?}, but {}", P::names().join(", "))
 }
 
-/// Set when the process is asked to stop: by SIGTERM, or by SIGINT from a terminal. A further one changes
-/// nothing: the process is about to end by itself, with all that it was asked to keep.
+/// Set when the process is asked to stop: by SIGTERM, or by SIGINT from a terminal. Further signals are
+/// ignored, so that the process can save its data before it ends.
 fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {

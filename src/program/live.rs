@@ -1,4 +1,4 @@
-//! `chinwag cluster --watch`: a page of loopback that shows the replicas of this machine as they are.
+//! `chinwag cluster --watch`: a page on loopback that shows the live state of the local replicas.
 //!
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
@@ -25,7 +25,7 @@ use std::{
 /// How long a replica may take to answer before it is shown as silent.
 const ANSWER_WITHIN: Duration = Duration::from_millis(400);
 
-/// Bytes of an answer that are read. Its lists are bounded, so more is not an answer.
+/// Maximum number of bytes to read from an answer. A valid answer is shorter, because its lists are bounded.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// The last snapshot and its time. All open pages share it, so that more pages cost the replicas nothing.
@@ -35,8 +35,8 @@ struct Looks {
     last: Mutex<Option<(Duration, String)>>,
 }
 
-/// Serves the page on a free port of loopback, for the cluster of this configuration, beside which are those
-/// of its replicas. Returns where it is.
+/// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
+/// cluster, in the same directory as those of the replicas.
 pub fn serve(main: &Path) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
     let looks = Looks { main: main.into(), clock, last: Mutex::default() };

@@ -13,7 +13,7 @@ use std::{
 };
 use tracing::warn;
 
-/// Lines that wait to be written. The log loses further ones, and then says how many.
+/// Maximum number of queued lines. Further lines are dropped, and the log reports their number.
 const LINES_MAX: usize = 1_024;
 
 /// How many pauses the process waits for the last lines at its end.

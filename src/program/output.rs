@@ -1,4 +1,4 @@
-//! Lines to standard output that outlive their reader.
+//! Writes to standard output without a panic if the reader has closed the pipe.
 
 use crate::Failure;
 use clap::{Command, builder::StyledStr};

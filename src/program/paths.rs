@@ -3,7 +3,7 @@
 use chinwag::ReplicaId;
 use std::path::{Path, PathBuf};
 
-/// Where a replica's configuration is, in the directory of the cluster's.
+/// Returns the path of a replica's configuration, beside that of the cluster.
 pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
     main.with_file_name(format!("{id:?}.toml"))
 }

@@ -55,7 +55,7 @@ pub struct ReplaceArgs {
     json: bool,
 }
 
-/// A file as it is to be.
+/// A configuration file with its new content.
 struct Changed {
     path: PathBuf,
     text: String,
@@ -85,7 +85,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         write(&file.path, &file.text)?;
     }
     if let Some(file) = newcomer.as_ref().filter(|_| !args.dry_run) {
-        // Like the others, it must be readable for the user of the service.
+        // Like the other files, the new one must be readable for the user of the service.
         let like = fs::metadata(&all[0].path).map(|like| like.permissions());
         let given = like.and_then(|permissions| fs::set_permissions(&file.path, permissions));
         given.map_err(|error| Failure::new(1, format!("{}: {error}", file.path.display())))?;
@@ -96,7 +96,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 
 /// The file, with the replacement in it. Comments and order stay.
 fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
-    // A link stays a link.
+    // Change the target of a symbolic link instead of replacing the link.
     let path = fs::canonicalize(path)
         .map_err(|error| Failure::operator(format!("{}: {error}", path.display())))?;
     let problem = |why: String| Failure::operator(format!("{}: {why}", path.display()));

@@ -114,7 +114,7 @@ impl WithService for Serve<'_> {
             let setting = format!("{}: replica.api", path.display());
             gateway::start::<S>(config, &api, Some(server.subscriptions()), &setting)?;
         }
-        // Serving, which is not yet taking updates: that may need peers which start after it.
+        // Report readiness before the replica accepts updates, because that may need peers which start later.
         logs::tell_supervisor(&NotifyState::Ready);
         let served = server.run();
         logs::tell_supervisor(&NotifyState::Stopping);

@@ -1,4 +1,4 @@
-//! How each replica says that it is.
+//! `chinwag status`: prints the status that each replica reports.
 
 use crate::{Failure, config_with};
 use chinwag::{
@@ -29,7 +29,7 @@ pub struct StatusArgs {
     pub json: bool,
 }
 
-/// Asks once.
+/// Asks all replicas for their status and prints it.
 pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);

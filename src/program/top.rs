@@ -1,4 +1,4 @@
-//! `chinwag top`: all replicas at a glance, again and again.
+//! `chinwag top`: a continuously updated table of all replicas.
 
 use crate::{
     Failure, config_with,
@@ -149,7 +149,7 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
         String::new(),
         HEAD.to_string(),
     ];
-    // One line for those that have no room, one for the keys.
+    // Reserve one line for the omitted replicas and one for the key bindings.
     let room = height.saturating_sub(lines.len() + LEGEND.len() + 2).max(1);
     let all = rows.iter().take(room);
     lines.extend(all.map(|row| line(row.place, &config.replicas[row.place], row, columns)));
@@ -194,7 +194,7 @@ fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
     }
 }
 
-/// At most six characters.
+/// Formats a count in at most six characters.
 fn short(count: u64) -> String {
     match count {
         0..100_000 => count.to_string(),
@@ -204,7 +204,7 @@ fn short(count: u64) -> String {
     }
 }
 
-/// The terminal, which is as it was afterwards.
+/// Restores the terminal when it is dropped.
 struct Screen;
 
 impl Screen {
@@ -217,7 +217,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // Nothing is left to do if it cannot be.
+        // There is no remedy if restoring the terminal fails.
         let _ = execute!(io::stdout(), Show, LeaveAlternateScreen);
         let _ = terminal::disable_raw_mode();
     }

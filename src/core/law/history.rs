@@ -14,7 +14,7 @@ pub type Operations<S> = Rc<dyn Fn(&S) -> Vec<<S as Service>::Op>>;
 pub enum Move {
     /// A session asks for an update.
     Update {
-        /// Whose session.
+        /// The number of the session.
         session: u8,
         /// The replica that records the update and replies.
         at: u8,
@@ -22,10 +22,10 @@ pub enum Move {
         also: Option<u8>,
         /// Whether the session reads at `at` before, if `at` can answer it.
         reads: bool,
-        /// Which operation of the list.
+        /// The index of the operation in the list.
         choice: u16,
     },
-    /// One manager sends all that it has to another.
+    /// One replica sends all its records to another.
     Gossip {
         /// The sender.
         from: u8,
@@ -59,7 +59,7 @@ impl Arbitrary for Move {
     }
 }
 
-/// A log record: an update as one manager accepted it.
+/// A log record: an update as one replica accepted it.
 #[derive(Clone)]
 pub struct Record<Op> {
     pub(super) id: RequestId,
@@ -81,7 +81,7 @@ impl<Op: fmt::Debug> fmt::Debug for Record<Op> {
     }
 }
 
-/// Managers and sessions.
+/// The replicas and sessions of a history.
 pub struct World<S: Service> {
     operations: Operations<S>,
     /// All records made, in the order of acceptance.
@@ -108,7 +108,7 @@ struct Session<S> {
 }
 
 impl<S: Service> World<S> {
-    /// Nothing has happened.
+    /// Creates replicas and sessions without any updates.
     pub fn of(managers: usize, sessions: usize, operations: Operations<S>) -> Self {
         let ts = Timestamp::zero(managers);
         let manager = Manager {
@@ -179,7 +179,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// Lets everyone receive everything. Returns each manager's order of execution and value.
+    /// Delivers all records to all replicas. Returns the order of execution and the value of each replica.
     pub fn finish(&mut self) -> Vec<Replay<S>> {
         for manager in &mut self.managers {
             manager.received.extend(0..self.records.len());
@@ -191,7 +191,7 @@ impl<S: Service> World<S> {
         done.map(|(order, value)| Replay { order, value }).collect()
     }
 
-    /// Executes all records in a causal order; `pick` chooses among the number of those that may be next.
+    /// Executes all records in a causal order. `pick` gets the number of ready records and chooses one.
     pub fn replay(&self, mut pick: impl FnMut(usize) -> usize) -> Replay<S> {
         let mut order = Vec::new();
         while order.len() < self.records.len() {

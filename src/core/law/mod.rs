@@ -57,7 +57,7 @@ pub struct Tried {
     pub updates_before: usize,
     /// Random histories.
     pub histories: u64,
-    /// Where the random choices began.
+    /// The seed of the random histories.
     pub seed: u64,
 }
 
@@ -101,7 +101,7 @@ impl<S: Service> Law<S> {
         self
     }
 
-    /// Tries all pairs after all histories with this number of updates, independent of the time.
+    /// Tries all pairs after all histories with this number of updates, however long that takes.
     pub fn updates_before(mut self, updates: usize) -> Self {
         self.updates_before = Some(updates);
         self
@@ -227,7 +227,7 @@ fn seed_of_the_clock() -> u64 {
 pub struct Replay<S> {
     /// Indices into [`World::records`].
     pub order: Vec<usize>,
-    /// The value after them.
+    /// The value after these records.
     pub value: S,
 }
 

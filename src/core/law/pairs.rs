@@ -15,7 +15,7 @@ pub struct Past<S: Service> {
     operations: Operations<S>,
     updates: Vec<Record<S::Op>>,
     value: S,
-    /// For each beginning of the history, the operations of a client that has seen just that.
+    /// For each prefix of the history, the operations of a client that has seen exactly this prefix.
     seen: Vec<Vec<S::Op>>,
 }
 
@@ -75,7 +75,7 @@ impl<S: Service> Past<S> {
         value
     }
 
-    /// All updates of a client that has seen a beginning of the history.
+    /// All updates of a client that has seen a prefix of the history.
     fn concurrent(&self, client: usize) -> Vec<Record<S::Op>> {
         let seen = self.seen.iter().enumerate();
         seen.flat_map(|(seen, all)| all.iter().map(move |op| self.record(client, seen, op)))
@@ -134,7 +134,7 @@ impl<S: Service> Past<S> {
         };
         compare(queries, [&values[0], &values[1]], || told(None))?;
         for op in (self.operations)(&values[0]) {
-            // A third record is of the session that made the history.
+            // A third record belongs to the session that made the history.
             let mut last = self.record(0, self.updates.len() + one.len() - 2, &op);
             for record in one {
                 last.prev.merge(&record.ts);

@@ -1,4 +1,4 @@
-//! How much a party keeps or sends at once: one value, so that a model can start near a limit.
+//! Limits on the data that a node keeps or sends at once. They are settings, so that a model can reach them.
 
 use super::{BARRIER_TRIES_MAX, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX};
 

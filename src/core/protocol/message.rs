@@ -77,11 +77,11 @@ pub enum Refusal {
     Overloaded,
     /// There is no room in the journal. Try again later, or at another replica.
     DiskFull,
-    /// The log has reached the driver's limit, because a member is absent for which the records are kept.
-    /// Trying again helps when that member is back or replaced.
+    /// The log has reached its limit, because it keeps records for an absent member. Try again when that
+    /// member is back or replaced.
     LogFull,
-    /// The request builds on updates that are lost: the cluster was restored from an older backup. No
-    /// replica manager will ever take it.
+    /// The request builds on updates that are lost: the cluster was restored from an older backup. No replica
+    /// will ever accept the request.
     Restored,
     /// The request has data of other types than the replica can read.
     OtherVersion {

@@ -1,12 +1,12 @@
 //! The protocol as pure decisions: no clock, socket, thread, randomness or hash order in it.
 //!
-//! The five phases of the source, and where each is:
+//! The five phases of a request in the published description, and their code:
 //!
 //! | phase | here |
 //! |---|---|
 //! | request | [`FrontEnd::on_request`]: sends an update or query with all that the client has seen |
 //! | response | [`ReplicaManager::on_update`] answers as soon as the update is logged |
-//! | coordination | `Replica::execute`: an update waits for its past; [`ReplicaManager::on_query`] |
+//! | coordination | `Replica::execute`: an update waits for dependencies; [`ReplicaManager::on_query`] |
 //! | execution | `Replica::run`, in causal order, once for each identifier |
 //! | agreement | [`ReplicaManager::on_gossip`] and its timer, [`ReplicaManager::on_pull`] |
 //!

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-/// The part of a replica in the vote that a crash ends.
+/// The state of a replica in the vote. It is lost in a crash.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct Sequencer<S: Service> {

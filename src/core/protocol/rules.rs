@@ -287,7 +287,7 @@ rules! {
     /// The service decides an update with the knowledge of all earlier ones in the same proposal.
     fn earlier_decisions(count: usize) -> usize { count }
 
-    /// A replica starts a higher view even if it led the last one, because a restart takes its proposals.
+    /// A replica starts a higher view even if it led the last one, because a restart loses its proposals.
     fn next_round(view: View, me: ReplicaId) -> u64 { view.round + 1 }
 
     /// A new leader completes the accepted proposal with the highest ballot.

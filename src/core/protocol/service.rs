@@ -58,7 +58,7 @@ pub struct AppliedUpdate<'a, Op> {
     pub ts: &'a Timestamp,
 }
 
-// Derived, they would need an `Op` that can be copied.
+// Derived implementations would require `Op: Copy`.
 impl<Op> Clone for AppliedUpdate<'_, Op> {
     fn clone(&self) -> Self {
         *self

@@ -14,8 +14,8 @@ use std::{cmp::Ordering, fmt};
 pub struct ReplicaId(pub u16);
 
 impl ReplicaId {
-    /// The origin of ordered updates. It is no replica: a majority of the replicas decides which update comes
-    /// next, and any of them can then add it to its log. See `sequencer.rs`.
+    /// The origin of ordered updates. It is not a replica: a majority of the replicas decides which update
+    /// comes next, and any of them can then add it to its log. See `sequencer.rs`.
     pub const SEQUENCER: Self = Self(u16::MAX);
 
     /// Returns the position of its entry.

@@ -1,4 +1,4 @@
-//! A backup in a file: all that one replica held at one time, for a new cluster to start with.
+//! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
 //! The file begins with some lines of text, so that `head` describes it. The image follows, and a checksum
 //! of the complete file.
@@ -17,20 +17,20 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-/// The version of the file's form. A file of another version is refused.
+/// The version of the file format. A file of another version is refused.
 pub const BACKUP_VERSION: u16 = 1;
 
 const TITLE: &str = "chinwag backup\n";
 const CHECKSUM_BYTES: usize = 32;
 
-/// Bytes of the text at most.
+/// Maximum size of the text header, in bytes.
 const TEXT_BYTES_MAX: usize = 1 << 16;
 
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupHeader {
-    /// The version of the file's form.
+    /// The version of the file format.
     pub format: u16,
     /// The time at which the backup was taken.
     pub made: String,
@@ -42,11 +42,11 @@ pub struct BackupHeader {
     pub cluster: String,
     /// The cluster's identity.
     pub cluster_id: String,
-    /// How many replicas took updates: entries of a timestamp.
+    /// The number of replicas that accepted updates, which is the length of a timestamp.
     pub writable: u16,
     /// The replica that provided the backup.
     pub replica: u16,
-    /// The updates that it has, by the replicas that took them.
+    /// The number of updates in the backup, for each origin.
     pub holds: Timestamp,
     /// The size of the image, in bytes.
     pub bytes: u64,
@@ -60,20 +60,20 @@ pub struct Backup {
     image: Vec<u8>,
 }
 
-/// Why there is no backup, or nothing was restored.
+/// The reason why a backup or a restore failed.
 #[derive(Debug)]
 pub enum BackupError {
     /// The file cannot be read or written.
     Io(PathBuf, io::Error),
     /// The file is not a backup, or was changed.
     Damaged(PathBuf, String),
-    /// The file has a form of another version.
+    /// The file has another format version.
     Version(PathBuf, u16),
     /// The backup is of another service.
     Service {
-        /// The backup's.
+        /// The service in the backup.
         found: String,
-        /// The configuration's.
+        /// The service in the configuration.
         expected: String,
     },
     /// The data directory cannot be made.
@@ -203,7 +203,7 @@ impl Backup {
         Ok(Self { header, image: content[end..].to_vec() })
     }
 
-    /// Writes the whole file to this.
+    /// Writes the backup in its file format.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         let text = to_toml(&self.header);
         let text = format!("{TITLE}{text}\n");
@@ -213,8 +213,7 @@ impl Backup {
         to.write_all(&checksum)
     }
 
-    /// Makes the file, for its owner only. It is there as a whole or not at all. Error: also if there is
-    /// such a file.
+    /// Creates the file atomically. Only its owner can read it. Fails if the file exists.
     pub fn save(&self, path: &Path) -> Result<(), BackupError> {
         let failed = |error| BackupError::Io(path.into(), error);
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -230,7 +229,7 @@ impl Backup {
         write().map_err(failed)
     }
 
-    /// The replica in it, if it is this service's.
+    /// Decodes the replica in the backup. Fails if it belongs to another service.
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
         let BackupHeader { replica, writable, service_version, .. } = self.header;
         if service_version == S::VERSION {
@@ -260,7 +259,7 @@ impl Backup {
         FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
     }
 
-    /// Can a cluster of this configuration start with it?
+    /// Checks that a cluster with this configuration can start from the backup.
     pub fn is_of(&self, config: &Config) -> Result<(), BackupError> {
         let (found, expected) = (self.header.service.clone(), config.service.clone());
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
@@ -280,7 +279,7 @@ fn sound<S: Service>(image: &[u8], writable: u16) -> Result<Replica<S>, BackupEr
 
 /// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
 ///
-/// No earlier life of the cluster has got there, unless it made more than a million updates each second or
+/// The cluster cannot have used this number before, unless it made more than a million updates per second or
 /// the clock was set back.
 pub fn restore_start() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,10 +1,11 @@
-//! Which cluster: its name, its service, its size.
+//! The identifier of a cluster, derived from its name, service and size.
 
 use crate::Group;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Replicas that may take updates: so that a timestamp leaves most of a datagram to the records.
+/// Maximum number of replicas that accept updates, so that a timestamp leaves most of a datagram to the
+/// records.
 pub const WRITABLE_MAX: usize = 16;
 
 /// Identifies a cluster on the wire and on disk.

@@ -19,13 +19,13 @@ use std::{
     time::Duration,
 };
 
-// Any of them can be replaced.
+// Every replica that accepts updates can be replaced.
 const _: () = assert!(WRITABLE_MAX <= REPLACEABLE_MAX as usize);
 
-/// Replicas of a cluster.
+/// Maximum number of replicas in a cluster.
 pub const REPLICAS_MAX: usize = 256;
 
-/// Characters of a cluster's name.
+/// Maximum number of characters in the name of a cluster.
 pub const NAME_MAX: usize = 64;
 
 /// A configuration file, read and checked.
@@ -130,7 +130,7 @@ fn gossip_interval_ms() -> u64 {
 pub struct ConfigError {
     /// The file.
     pub path: PathBuf,
-    /// The key, or where else in the file.
+    /// The key with the error, or another description of its position in the file.
     pub key: String,
     /// The error and its remedy.
     pub problem: String,
@@ -258,7 +258,7 @@ impl Config {
 }
 
 impl ReplicaConfig {
-    /// The replica at this place, with this data directory and the defaults.
+    /// Creates the default settings for the replica with this number and data directory.
     pub fn new(id: u16, data_dir: PathBuf) -> Self {
         Self {
             id,
@@ -316,7 +316,7 @@ impl ReplicaConfig {
     }
 }
 
-/// The address of a server of pages: a port alone is one of loopback.
+/// Parses the address of an HTTP server. A port alone means loopback.
 fn page_address(text: &str) -> Option<SocketAddr> {
     let port = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
     port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)

@@ -38,7 +38,7 @@ impl<S: Service> Migrations<S> {
 }
 
 impl<S: Service> Earlier<S> {
-    /// The version `Old`, and all that it can read.
+    /// Returns the conversions for `Old` and for all versions that `Old` can read.
     fn all_before<Old: Service>() -> Vec<Self>
     where
         S: MigrateFrom<Old>,
@@ -91,7 +91,7 @@ impl<S: Service> Earlier<S> {
     }
 }
 
-/// The replica that an image and the batches after it make, whichever version of the service wrote them.
+/// Recovers a replica from an image and the batches after it, whichever version of the service wrote them.
 pub(super) fn recover_from<S: Service>(
     types: ServiceTypes,
     node: &ReplicaManager,

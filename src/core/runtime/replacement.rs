@@ -18,7 +18,7 @@ pub struct Recorded {
 }
 
 /// Records in this replica's directory the replacements that its configuration names and it does not know
-/// yet, and migrates its data to this version of the service. Does nothing if nothing is there.
+/// yet, and migrates its data to this version of the service. Does nothing without a data directory.
 pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let (directory, id) = (&replica.data_dir, ReplicaId(replica.id));

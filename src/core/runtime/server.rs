@@ -155,7 +155,7 @@ impl<S: Service> Server<S> {
         let held = host.state().replica.replica_ts();
         info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::VERSION);
         let served = udp::serve(&mut host, &mut transport, &clock, &peers, &stop);
-        // The search for addresses ends with it.
+        // This also stops the name lookups.
         stop.store(true, Ordering::Relaxed);
         served?;
         if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {

@@ -25,9 +25,9 @@ pub struct BankAccount {
 /// An update of a [`BankAccount`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum BankOp {
-    /// Pays in.
+    /// Adds an amount to the balance.
     Deposit(u32),
-    /// Takes out, if the balance is high enough.
+    /// Subtracts an amount, if the balance is high enough.
     Withdraw(u32),
     /// A withdrawal that was refused. It changes nothing.
     Refused(u32),
@@ -97,7 +97,7 @@ impl Service for BankAccount {
     }
 }
 
-/// An account whose withdrawals are causal: the counterexample of the source.
+/// An account whose withdrawals are causal: the counterexample of the published description.
 ///
 /// To refuse a withdrawal, an update must read the balance. Two replicas that apply the same deposit and
 /// withdrawal in different orders then disagree forever about the withdrawal. This violates the law of
@@ -123,9 +123,9 @@ pub struct NaiveAccount {
 /// An update of a [`NaiveAccount`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NaiveOp {
-    /// Pays in.
+    /// Adds an amount to the balance.
     Deposit(u64),
-    /// Takes out, or does nothing if there is not as much.
+    /// Subtracts an amount, or does nothing if the balance is too low.
     Withdraw(u64),
 }
 

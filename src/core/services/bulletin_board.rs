@@ -4,14 +4,14 @@ use crate::{AppliedUpdate, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A board on which nothing is taken down.
+/// A bulletin board whose posts are never deleted.
 ///
 /// No reply is shown before its post, and posts of one thread level are shown in an order that
 /// every reader sees and that puts causes before effects.
 ///
-/// Obeys the law: posts are only added to a set. Their place in it is given by `prev` and the id, which
-/// all records of an update share; which of its timestamps a manager met first does not matter. A reply
-/// to a post that its author cannot have seen is kept and shown when that post arrives.
+/// Obeys the law: posts are only added to a set. Their place in it is given by `prev` and the id, which all
+/// records of an update share; which of its timestamps a replica sees first does not matter. A reply to a
+/// post that its author cannot have seen is kept and shown when that post arrives.
 ///
 /// ```
 /// # use chinwag::{*, services::{BulletinBoard, Post}};
@@ -31,7 +31,7 @@ pub struct BulletinBoard {
     posts: BTreeSet<Posted>,
 }
 
-/// The update of a [`BulletinBoard`]: something to say.
+/// The update of a [`BulletinBoard`]: a new post.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Post {
     /// The post that it answers, by its [`Shown::id`]. `None` starts a new thread.
@@ -55,8 +55,8 @@ impl Post {
 /// A post with its place in the order of display, which is the derived one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Posted {
-    /// The weight of `prev`. Posts that the author had seen weigh less: its timestamp is covered by this
-    /// `prev`, and is greater than its own `prev`. So ascending weight puts causes first.
+    /// The weight of `prev`. A post that the author had seen weighs less, because this `prev` covers its
+    /// timestamp, which is greater than its own `prev`. So ascending weight puts causes first.
     weight: u128,
     id: RequestId,
     post: Post,
@@ -65,9 +65,9 @@ struct Posted {
 /// A post as shown. Flat, so that no depth of replies can exhaust the stack of the decoder.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Shown {
-    /// Names the post, for replies.
+    /// The identifier of the post, for replies.
     pub id: RequestId,
-    /// How many posts it answers, directly and indirectly: how far to indent it.
+    /// The nesting level of the post in its thread.
     pub depth: usize,
     /// The text.
     pub text: String,

@@ -26,14 +26,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OrSet {
-    /// The surviving additions of each element: pairwise concurrent, ascending by id, never none.
+    /// The surviving additions of each element: pairwise concurrent, ascending by id, at least one.
     additions: BTreeMap<String, Vec<(RequestId, Stamps)>>,
 }
 
 /// An update of an [`OrSet`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum OrSetOp {
-    /// Makes it an element.
+    /// Adds an element.
     Add(String),
     /// Undoes the additions of this element that the client had seen.
     Remove(String),
@@ -63,7 +63,7 @@ impl Service for OrSet {
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, OrSetOp>) {
         let OrSetOp::Add(element) = update.op else { return };
         let additions = self.additions.get_mut(element).into_iter().flatten();
-        // Absent if an update that had seen it by its first timestamp has deleted it.
+        // The addition is missing if an update that covers its first timestamp has deleted it.
         for (_, stamps) in additions.filter(|(id, _)| *id == update.id) {
             stamps.add(update.ts);
         }

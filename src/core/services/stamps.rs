@@ -4,7 +4,7 @@ use crate::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
-/// The timestamps of one executed update, as far as this manager has met them.
+/// The timestamps of one applied update, as far as this replica has received them.
 ///
 /// A later update had seen this one if its `prev` covers *any* of them. A single timestamp is not
 /// sufficient. For example, a client sends the addition `a` to two replicas, gets the reply of the first
@@ -21,12 +21,12 @@ use std::cmp::Ordering;
 /// agree whether there is one. This has two conditions: the records of one update have the same `prev`, and
 /// the service handles [`merge_duplicate`](crate::Service::merge_duplicate).
 ///
-/// "Had seen" is the protocol's word, not the user's: a front end that merged the replies of two managers
-/// can cover an update that no query has shown it yet. Each manager then decides alike, and the next
-/// query of that front end would have shown it.
+/// "Had seen" refers to timestamps, not to answers: a client that has merged the replies of two replicas can
+/// cover an update that no query has shown yet. All replicas still decide alike, and the next query of that
+/// client would have shown the update.
 ///
 /// Invariant: ascending by [`Timestamp::total_cmp`], no duplicates, at least one, at most one for each
-/// writable manager. Managers that executed the same records have equal `Stamps`.
+/// writable replica. Replicas that executed the same records have equal `Stamps`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamps(Vec<Timestamp>);
 
@@ -36,7 +36,7 @@ impl Stamps {
         Self(vec![ts.clone()])
     }
 
-    /// Adds a further one.
+    /// Adds a further timestamp of the update.
     pub fn add(&mut self, ts: &Timestamp) {
         if let Err(at) = self.0.binary_search_by(|have| have.total_cmp(ts)) {
             self.0.insert(at, ts.clone());
@@ -46,7 +46,7 @@ impl Stamps {
     /// See [`Service::resize_timestamps`](crate::Service::resize_timestamps).
     pub fn resize_timestamps(&mut self, entries: usize) {
         self.0.iter_mut().for_each(|ts| *ts = ts.widened(entries));
-        // Two may be equal in a smaller cluster, or in another order.
+        // In a smaller cluster, two timestamps can become equal or change their order.
         self.0.sort_by(Timestamp::total_cmp);
         self.0.dedup();
     }

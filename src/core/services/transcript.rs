@@ -1,4 +1,4 @@
-//! A service that remembers the order of execution, for checkers. No application should want it.
+//! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
 use crate::{AppliedUpdate, Service};
 use serde::{Deserialize, Serialize};

@@ -26,12 +26,12 @@ use std::{
 /// How long a client waits for anything.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How it gossips.
+/// The size and the gossip settings of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Gossiping {
     /// Replicas.
     pub replicas: u16,
-    /// How often each peer is considered.
+    /// The gossip interval for each peer.
     pub every: Duration,
     /// Also gossip after this number of updates.
     pub batch: u32,
@@ -58,7 +58,7 @@ impl Cluster {
     /// Starts the replicas, without the addresses of their peers.
     pub fn start(gossip: Gossiping, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let group = Group::of(gossip.replicas);
-        // All are this very program.
+        // All replicas run in this program, so their types are equal.
         let codec = Codec::new(ClusterId::of("bench", "kv", group), group);
         let bind = |_| UdpTransport::bind("127.0.0.1:0");
         let sockets = (0..group.replicas).map(bind).collect::<io::Result<Vec<_>>>()?;
@@ -142,7 +142,7 @@ impl Cluster {
         Ok(UdpClient::new(setup, Channel::new(transport, None), SystemClock::default()))
     }
 
-    /// Waits until all hold and reflect the same, and keep no log.
+    /// Waits until all replicas have applied the same updates and their logs are empty.
     pub fn settle(&self) -> Result<(), Box<dyn Error>> {
         let (mut client, clock) = (self.client()?, std::time::Instant::now());
         loop {

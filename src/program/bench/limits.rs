@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-/// Requests that share one write and one sync at most, as a replica's.
+/// Maximum number of requests that share one write and one sync, as in a replica.
 const BATCH_MAX: usize = 64;
 
 /// The file, filled with zeros before it is measured. When it is full, it is written from its start again.
@@ -121,7 +121,7 @@ fn measure(
     })
 }
 
-/// Requests that say whose they are, and which.
+/// Requests that contain their client and their number.
 struct Echo {
     to: SocketAddr,
     numbers: Vec<u64>,

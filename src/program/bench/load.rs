@@ -18,11 +18,11 @@ pub trait Target {
     /// The next request of this client, and where it goes.
     fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>);
 
-    /// Whose request this datagram answers, if anyone's.
+    /// Returns the client whose request this datagram answers, if any.
     fn reply(&mut self, bytes: &[u8]) -> Option<usize>;
 }
 
-/// How much is asked of it.
+/// The load of one measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Requests that can be in flight at a time.
@@ -37,7 +37,7 @@ pub struct Load {
 /// The results of a measurement.
 #[derive(Debug)]
 pub struct Measured {
-    /// Microseconds from the due time of a request to its reply. TimedOut requests count with the time
+    /// Microseconds from the due time of a request to its reply. Unanswered requests count with the time
     /// until the end.
     pub latency: Histogram<u64>,
     /// Requests answered.
@@ -179,7 +179,7 @@ impl Run {
         Ok(())
     }
 
-    /// TimedOut requests count with the time until now.
+    /// Unanswered requests count with the time until now.
     fn finish(mut self) -> Measured {
         let mut due: Vec<_> = self.open.iter().flatten().map(|open| open.due).collect();
         while let Some(at) = self.due_at().filter(|at| *at < self.end) {
@@ -209,8 +209,7 @@ mod tests {
         }
     }
 
-    /// Were latency counted from when a client got round to sending, this would show one long wait, and 499
-    /// requests that never were.
+    /// If latency counted from the actual send time, this would show one long wait and omit 499 requests.
     #[test]
     fn latencies_include_requests_delayed_by_a_stall() {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -23,16 +23,16 @@ use report::Row;
 use sessions::Sessions;
 use std::{fs, net::SocketAddr, path::PathBuf, time::Duration};
 
-/// Requests in flight at a time.
+/// Maximum number of requests in flight.
 const CLIENTS_MAX: usize = 10_000;
 
-/// Requests a second that can be asked for.
+/// Maximum rate, in requests per second.
 const RATE_MAX: f64 = 10_000_000.0;
 
 /// In the words of a request, stands for the client's number, of five digits.
 const CLIENT: char = '%';
 
-/// Seconds of one case.
+/// Maximum duration of one case, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
 
 /// The kind of measurement.
@@ -125,7 +125,7 @@ pub struct LoadArgs {
     svg: Option<PathBuf>,
 }
 
-/// Measures.
+/// Runs a benchmark and prints its results.
 pub fn run<P: Services>(bench: &Bench) -> Result<(), Failure> {
     let io = |error| Failure::new(1, error);
     match bench {
@@ -278,7 +278,7 @@ fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<Sock
 /// Clients have keys of their own: concurrent values of one key would pile up.
 fn default_words(service: &str, updates: bool) -> [&'static str; 3] {
     match (service, updates) {
-        // 32 bytes: the kind, two lengths, and these.
+        // 32 bytes: the kind, two lengths, the key and the value.
         ("kv", true) => ["put", "key-%", "abcdefghijklmnopqrst"],
         ("kv", false) => ["get", "key-%", ""],
         ("counter", true) => ["add", "1", ""],

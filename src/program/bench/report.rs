@@ -22,15 +22,15 @@ pub struct Row {
     pub repeated: u64,
     /// Requests without a reply at the end; they are in the latencies with the time until then.
     pub open: u64,
-    /// Half of the requests took at most so long.
+    /// The median latency.
     pub p50_us: u64,
-    /// Nine of ten.
+    /// The 90th percentile.
     pub p90_us: u64,
-    /// All but one of a hundred.
+    /// The 99th percentile.
     pub p99_us: u64,
-    /// All but one of a thousand.
+    /// The 99.9th percentile.
     pub p999_us: u64,
-    /// The longest.
+    /// The maximum latency.
     pub max_us: u64,
 }
 

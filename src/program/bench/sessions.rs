@@ -17,7 +17,7 @@ pub struct Sessions<S: Service> {
 }
 
 impl<S: Service> Sessions<S> {
-    /// One for each piece of work, which it does again and again; named from `first` on.
+    /// Creates one client for each request, which it sends repeatedly. Client identifiers count from `first`.
     pub fn new(
         codec: Codec,
         addresses: Vec<SocketAddr>,

@@ -36,7 +36,7 @@ pub struct Spread {
     pub replicas: u16,
     /// Updates between two messages of gossip.
     pub batch: u32,
-    /// Milliseconds between two considerations of a peer.
+    /// The gossip interval, in milliseconds.
     pub gossip_interval_ms: u64,
     /// The median time in microseconds of an update and of one query at each other replica. The queries run
     /// one after the other, and each must see the update.
@@ -45,21 +45,21 @@ pub struct Spread {
     pub visible_p99_us: u64,
     /// Updates that one replica took before it knew its peers.
     pub backlog: u64,
-    /// Milliseconds from when they knew each other until clients saw all of the backlog at every one.
+    /// Milliseconds from connecting the replicas until clients saw the whole backlog at every replica.
     pub converged_ms: f64,
     /// Updates taken under load.
     pub updates: u64,
-    /// Messages for each: the request, the reply, and its share of the gossip, until nothing was left to say.
+    /// Messages per update: the request, the reply, and a share of all gossip until the cluster was idle.
     pub messages_per_update: f64,
     /// 2 + (R - 1) / G: the number of messages according to the paper. `None` if gossip goes by time only.
     pub formula: Option<f64>,
-    /// Bytes between replicas, for each update and each one that receives it.
+    /// Bytes between replicas, per update and receiving replica.
     pub bytes_per_update_and_receiver: f64,
     /// Datagrams between replicas in a round of gossip with nothing new.
     pub idle_datagrams_per_round: f64,
 }
 
-/// Measures all of it. Its files are in the directory, and removed.
+/// Runs all measurements, with temporary files in the directory.
 pub fn measure(
     gossip: Gossiping,
     updates: u64,
@@ -108,7 +108,7 @@ fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dy
             client.set_route(Route::Only(replica));
             client.query(StoreQuery::Get("key-00000".into()))?;
         }
-        // The first ones find the peers.
+        // The first trials are a warm-up, in which the peers find each other.
         if trial >= 20 {
             found.record(start.elapsed().as_micros() as u64)?;
         }

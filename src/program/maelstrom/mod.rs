@@ -1,7 +1,7 @@
 //! `chinwag maelstrom`: a node for Maelstrom, Jepsen's workbench, which gives it a network of JSON lines.
 //!
-//! Each node is a replica with one client of its own, the very ones that run over UDP. Maelstrom's
-//! clients at a node share that client's session. The journal is in memory: Maelstrom restarts no process.
+//! Each node is a replica with one client of its own, with the same code as over UDP. Maelstrom's clients at
+//! a node share that client's session. The journal is in memory: Maelstrom restarts no process.
 
 mod node;
 mod registers;
@@ -130,7 +130,7 @@ fn say(out: &mut impl Write, envelopes: impl Iterator<Item = Envelope>) -> Resul
     out.flush().map_err(|error| Failure::new(1, error))
 }
 
-/// The lines of the standard input, as they come. A line that is too long ends them.
+/// Reads lines from standard input, until one is too long.
 fn lines() -> Receiver<io::Result<String>> {
     let (sender, receiver) = sync_channel(LINES_QUEUED_MAX);
     thread::spawn(move || {

@@ -25,7 +25,7 @@ const NODES_MAX: usize = 32;
 /// How long the client waits for its own replica, which answers at once or not at all.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// Addresses that stand for parties: nothing is sent there but by the names that Maelstrom gave them.
+/// Placeholder addresses. Messages are routed by Maelstrom's node names.
 const CLIENT_PORT: u16 = 1;
 const FIRST_PORT: u16 = 2;
 
@@ -97,7 +97,7 @@ impl<S: Service> Node<S> {
         Ok(Self { inside, client, name: front_end })
     }
 
-    /// A name that no other node has.
+    /// Returns a client identifier that no other node has.
     pub fn name(&self) -> FrontEndId {
         self.name
     }
@@ -129,7 +129,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// How long nothing need be done.
+    /// Returns the time until the next timer.
     pub fn wait(&self) -> Duration {
         let inside = self.inside.borrow();
         inside.wake_at.saturating_sub(inside.clock.now())
@@ -188,7 +188,7 @@ impl<S: Service> Transport for Loop<S> {
     ) -> io::Result<Option<(usize, SocketAddr)>> {
         let mut inside = self.0.borrow_mut();
         let Some(bytes) = inside.to_client.pop_front() else {
-            // Nothing else happens meanwhile: it will not come.
+            // No reply can arrive during this wait, because the replica runs on this thread.
             std::thread::sleep(wait);
             return Ok(None);
         };

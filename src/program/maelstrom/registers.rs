@@ -17,7 +17,7 @@ impl Service for Registers {
     type Op = Vec<(String, String)>;
     /// Keys.
     type Query = Vec<String>;
-    /// Their values, as of one moment.
+    /// The values of the keys at one moment.
     type Answer = Vec<Option<String>>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>) {

@@ -28,7 +28,7 @@ impl Envelope {
         self.body.get("type").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The answer to it.
+    /// Creates the reply to this message.
     pub fn reply(&self, mut body: Value) -> Self {
         body["in_reply_to"] = self.body.get("msg_id").cloned().unwrap_or_default();
         Self { src: self.dest.clone(), dest: self.src.clone(), body }
@@ -40,7 +40,7 @@ impl Envelope {
     }
 }
 
-/// Why a request was not done, by Maelstrom's numbers.
+/// The reason why a request failed, with Maelstrom's error code.
 #[derive(Debug)]
 pub struct Rejection {
     code: u64,
@@ -68,7 +68,7 @@ impl Rejection {
         Self { code: 13, text: text.to_string() }
     }
 
-    /// The body that says so.
+    /// Returns the body of the error message.
     pub fn into_body(self) -> Value {
         json!({ "type": "error", "code": self.code, "text": self.text })
     }
@@ -86,7 +86,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes that a text means, if it means any.
+/// Decodes hexadecimal text. Returns `None` if it is invalid.
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<_>> = text.chars().map(|c| c.to_digit(16)).collect();
     let digits = digits.filter(|digits| digits.len() % 2 == 0)?;

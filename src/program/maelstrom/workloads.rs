@@ -33,7 +33,7 @@ impl<S: Service> Workload<S> for Echo {
     }
 }
 
-/// Names that are never given twice.
+/// Generates unique identifiers.
 #[derive(Default)]
 pub struct UniqueIds(Cell<u64>);
 
@@ -96,7 +96,7 @@ impl Workload<Counter> for GCounter {
     }
 }
 
-/// A number.
+/// A counter that can increase and decrease.
 pub struct PnCounter;
 
 impl Workload<Counter> for PnCounter {

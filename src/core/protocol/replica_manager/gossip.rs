@@ -42,8 +42,8 @@ impl ReplicaManager {
 
         // A log that is too long for one message is sent from the first record on that the peer is not known
         // to hold. After a long partition each side lacks records of the other, so neither learns anything,
-        // and both would send the same part forever. So the next message starts after what the peer says that
-        // it holds.
+        // and both would send the same part forever. So the next message starts after the records that the
+        // peer reports.
         let is_long = state.replica.log().len() > self.limits.gossip_records;
         if gossip.complete && !covered && is_long {
             state.claimed.insert(from, gossip.ts);

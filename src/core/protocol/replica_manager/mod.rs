@@ -33,7 +33,7 @@ pub struct ReplicaManager {
     /// Whether it forwards its timestamp table. This is necessary if not every replica sends gossip to every
     /// other.
     pub relays: bool,
-    /// How much it keeps waiting and sends at once.
+    /// Limits for blocked requests and for messages.
     pub limits: Limits,
     rules: &'static Rules,
 }

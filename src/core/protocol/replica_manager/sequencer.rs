@@ -39,7 +39,7 @@ impl ReplicaManager {
                 fx.refuse(id, Refusal::Overloaded)
             };
         }
-        // More requests do not postpone the end of the leader's time.
+        // Further requests do not restart the timeout for the leader.
         if requests.is_empty() {
             fx.start_timers.push(Timer::Order);
         }
@@ -50,7 +50,7 @@ impl ReplicaManager {
         match state.sequencer.phase {
             Phase::Leader { .. } => self.propose_next(state, fx),
             Phase::Candidate { .. } => {}
-            // A leader that restarts has forgotten its proposals, so it must not lead on.
+            // A leader that restarts has forgotten its proposals, so it must not continue in its old view.
             Phase::Follower if view.round == 0 || view.leader == self.id => {
                 self.start_view(state, fx);
             }
@@ -138,7 +138,7 @@ impl ReplicaManager {
             return send(from, Sequencing::NewView { view: mine }, fx);
         }
         if view.leader == self.id {
-            // With a weak level of durability, power loss can take a view that this replica has led.
+            // With a weak level of durability, power loss can erase a view that this replica has led.
             if view > mine {
                 self.commit(state, Change::Join { view }, fx);
                 self.start_view(state, fx);
@@ -167,7 +167,7 @@ impl ReplicaManager {
         for request in requests.values() {
             send(leader, Sequencing::Forward(request.update.clone()), fx);
         }
-        // The new leader gets its full time. Otherwise, replicas could replace each other without end.
+        // Restart the timeout for the new leader. Otherwise, replicas could replace each other without end.
         let is_blocked =
             state.replica.votes().is_barrier_open(state.replica.replica_ts().ordered());
         if was_at_work || is_blocked || !requests.is_empty() {

@@ -55,8 +55,8 @@ impl<S: Service> Session<S> {
         };
         self.note(now, sender, &message);
         match message {
-            // The front end would turn to the next one at once. When everyone has refused, that would be
-            // a loop without a pause; its timer runs on.
+            // The front end would try the next replica at once, which is a busy loop if all replicas have
+            // refused. Its timer repeats the request instead.
             Message::Refused { id, .. } if self.everyone_refused(id) => {}
             Message::Refused { id, reason: Refusal::LogFull }
                 if self.look_for_room(now, id.serial.number) => {}

@@ -1,5 +1,5 @@
-//! A client whose answers are awaited, on tokio (feature `tokio`). The session is the blocking client's, in
-//! `client/core.rs`; only the waiting is different.
+//! The asynchronous client for tokio (feature `tokio`). It shares the session in `client/core.rs` with the
+//! blocking client.
 
 use crate::runtime::{
     Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Notification, Party,
@@ -41,7 +41,7 @@ pub struct Latest {
     replica: Option<ReplicaId>,
 }
 
-/// Never waits by itself.
+/// A socket whose calls never block.
 struct Socket {
     socket: UdpSocket,
     is_ipv6: bool,
@@ -66,7 +66,7 @@ impl Transport for Socket {
 }
 
 impl<S: Service> AsyncClient<S> {
-    /// A client of this cluster under this front end, that has seen `seen`; see [`udp::connect`].
+    /// Connects as this client, with a session that has seen `seen`. See [`udp::connect`].
     pub async fn connect(
         config: &Config,
         name: Name,
@@ -204,7 +204,7 @@ impl<S: Service> AsyncClient<S> {
         }
     }
 
-    /// Asks for an answer that reflects all that the client has seen.
+    /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
         self.take_mail();
         let ticket = self.core.begin_query(self.clock.now(), query)?;
@@ -284,7 +284,7 @@ impl<S: Service> AsyncClient<S> {
         }
     }
 
-    /// Takes a datagram in, if one is there.
+    /// Handles one datagram, if one has arrived.
     fn take(&mut self) -> bool {
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         let received = self.transport.receive(&mut buffer, Duration::ZERO);
@@ -299,7 +299,7 @@ impl<S: Service> AsyncClient<S> {
     }
 }
 
-/// A request that is waited for, until dropped.
+/// A request in progress. Dropping this value gives up the request.
 struct Waiting<'a, S: Service> {
     client: &'a mut AsyncClient<S>,
     ticket: Option<Ticket>,

@@ -16,29 +16,30 @@ pub const HEDGES_AT_ONCE: u32 = 10;
 /// The attempts to send a request.
 #[derive(Clone, Debug)]
 pub(super) struct Attempts {
-    /// The request. Sent again, it is the same in every byte.
+    /// The encoded request. Each repetition sends the same bytes.
     pub datagrams: Vec<Vec<u8>>,
     /// The replicas that got the request.
     pub asked: BTreeMap<ReplicaId, Asked>,
-    /// The addresses to which it went.
+    /// The addresses to which the request was sent.
     pub addresses: BTreeSet<SocketAddr>,
     /// The replicas that got the request since the last timeout.
     pub round: Vec<ReplicaId>,
     pub rounds: u32,
     pub refused: u32,
     pub reason: Option<Refusal>,
-    /// Refused because a log is full: until then, another replica may say that it takes updates.
+    /// After a refusal because of a full log: the deadline for another replica to report that it accepts
+    /// updates.
     pub room_by: Option<Duration>,
-    /// No replica has said so in time.
+    /// Whether `room_by` has passed without such a report.
     pub no_room: bool,
     /// The caller has given up. Later replies say nothing about response times, because they may have
     /// waited in the socket.
     pub abandoned: bool,
     /// The request or its reply needs a transfer, so its duration says nothing about the replica.
     pub is_long: bool,
-    /// Since when it has been asked for.
+    /// When the request was first sent.
     pub since: Duration,
-    /// When to send it to one more.
+    /// When to send the request to one more replica.
     pub hedge_at: Option<Duration>,
     /// When to check next whether a replica has the dependencies of the request.
     pub look_at: Duration,
@@ -49,7 +50,7 @@ pub(super) struct Attempts {
 pub(super) struct Asked {
     pub last: Duration,
     pub times: u32,
-    /// How often it has refused the request.
+    /// How often the replica has refused the request.
     pub refused: u32,
 }
 
@@ -80,7 +81,8 @@ impl Attempts {
 
     /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
     ///
-    /// A refused copy is not recorded later: a sealed datagram counts once, and only loopback carries others.
+    /// A refused copy is not recorded later, because a sealed datagram is accepted only once, and unsealed
+    /// ones are limited to loopback.
     pub fn may_be_recorded(&self, group: Group) -> bool {
         let mut asked = self.asked.iter().filter(|(replica, _)| group.is_writable(**replica));
         asked.any(|(_, asked)| asked.refused < asked.times)

@@ -14,8 +14,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// Takes a backup of a replica, which keeps serving. The backup has everything that any client saw there
     /// before this call.
     ///
-    /// `config` is that of the cluster. Error: no piece arrived for `patience`, or they make no replica of
-    /// this service.
+    /// `config` describes the cluster. Fails if no piece arrives for `patience`, or if the image is not a
+    /// replica of this service.
     pub fn backup(
         &mut self,
         config: &Config,
@@ -49,7 +49,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
                 }
             };
             if let Some(image) = pieces.take(now, &part) {
-                // It need not keep the image for us. If this is lost, it forgets it by itself.
+                // Lets the replica free the image. If this message is lost, a timeout frees it.
                 let over =
                     Packet::<S>::BackupRequest(Wanted { digest: part.digest, first: 0, mask: 0 });
                 let _ = self.transport.send(address, &codec.encode(me, &over).ok()?);

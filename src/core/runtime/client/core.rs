@@ -63,7 +63,7 @@ pub struct Session<S: Service> {
     pub(super) nearest: Nearest,
     /// Does the first update of a session that has seen nothing replace the values that are there?
     pub(super) builds_on_latest: bool,
-    /// Does a replica not answer? Then its name may have another address now.
+    /// Whether a replica is silent, so that its name may have another address now.
     pub(super) must_look_up: bool,
     /// Names whose last lookup found no address.
     pub(super) nameless: BTreeMap<ReplicaId, String>,
@@ -78,7 +78,7 @@ pub struct Session<S: Service> {
     pub(super) declined: Option<(RequestId, String)>,
     /// The status of each replica since [`Session::forget_statuses`].
     pub(super) statuses: Vec<Option<Status>>,
-    /// All replicas were asked how they are, and not only some to measure their distance.
+    /// Whether all replicas were asked for their status. A probe asks only some.
     pub(super) asks_all: bool,
     pub(super) outgoing: Vec<(SocketAddr, Vec<u8>)>,
     /// The results that the caller has not taken yet.
@@ -91,7 +91,7 @@ pub struct Session<S: Service> {
 }
 
 impl<S: Service> Session<S> {
-    /// A session that has seen `seen`: nothing, or all that an earlier session has seen.
+    /// Creates a session that has seen `seen`: the zero timestamp, or the timestamp of an earlier session.
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
         setup.codec = setup.codec.of_service::<S>();
         let group = setup.codec.group;

@@ -19,9 +19,9 @@ pub struct MissingPast {
 pub struct MissingUpdates {
     /// The replica that accepted the updates.
     pub origin: ReplicaId,
-    /// The first one, counted from 1.
+    /// The number of the first missing update, counted from 1.
     pub from: u64,
-    /// The last one that the session builds on.
+    /// The number of the last missing update that the session depends on.
     pub to: u64,
 }
 
@@ -62,9 +62,9 @@ pub enum ClientError {
     /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
     /// replica refused.
     ///
-    /// Asking again helps if a replica comes back that holds it. A new session does not depend on it.
+    /// Try again when a replica with these updates is back. A new session does not depend on them.
     DependencyUnavailable(MissingPast),
-    /// The answer is longer than answers may be.
+    /// The answer exceeds the size limit.
     AnswerTooLarge {
         /// The size of the answer, in bytes.
         bytes: u64,

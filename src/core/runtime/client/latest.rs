@@ -49,7 +49,7 @@ impl<S: Service> Session<S> {
     pub(super) fn prepare_query(&mut self, now: Duration) -> CatchUp {
         self.forget_statuses();
         (self.is_idle, self.events) = (true, Vec::new());
-        // Including the peers that a replica has lost: the session does not wait for them.
+        // Count this as a round of asking all replicas, so that the next one also looks their names up.
         self.asks_all = true;
         let end = now + self.setup.give_up_after;
         CatchUp { since: now, end, ask_at: now, target: None, order: None, done: false }
@@ -110,9 +110,9 @@ impl<S: Service> Session<S> {
 
     /// Returns the replica to which the request goes, and the updates that it has executed.
     ///
-    /// It must have executed all of `target`, so that it can serve the request at once. If it is late, the
-    /// replica that has executed most is enough: an update in `target` may wait for one that is lost, and
-    /// everything that builds on it would wait as well.
+    /// The replica must have executed all of `target`, so that it can serve the request at once. If that
+    /// takes too long, the replica that has executed most is enough: an update in `target` may wait for one
+    /// that is lost, and everything that builds on it would wait as well.
     fn most_recent(
         &self,
         target: &Timestamp,

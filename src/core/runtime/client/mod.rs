@@ -1,4 +1,4 @@
-//! A client that waits for its answers, over the same front end as the checker's.
+//! The blocking client. It runs the same front end as the model checker.
 //!
 //! The decisions are in `client/core.rs`, without sockets and clocks. Here, a thread waits for replies and
 //! timers.
@@ -41,7 +41,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Datagrams that are looked at before a request begins, at most.
+/// Maximum number of received datagrams to handle before a request begins.
 pub(super) const MAIL_MAX: usize = 64;
 
 /// A client of a cluster: one session.
@@ -99,8 +99,7 @@ macro_rules! session_methods {
             self.core.set_route(route);
         }
 
-        /// Sets whether the first update of a session that has seen nothing builds on the updates that
-        /// are there.
+        /// Sets whether the first update of a session that has seen nothing builds on the existing updates.
         ///
         /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
         /// With `false`, a `put` leaves existing values beside the new one.
@@ -110,7 +109,7 @@ macro_rules! session_methods {
             self.core.builds_on_latest = builds_on_latest;
         }
 
-        /// Sets how long to wait in all, from now on, before giving up.
+        /// Sets the total time after which the client gives up a request.
         pub fn set_timeout(&mut self, give_up_after: Duration) {
             self.core.setup.give_up_after = give_up_after;
         }
@@ -145,13 +144,13 @@ macro_rules! session_methods {
 pub(super) use session_methods;
 
 impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
-    /// A session that starts with nothing seen.
+    /// Creates a client whose session has seen no updates.
     pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
         let seen = setup.codec.group.zero();
         Self::resume(setup, seen, transport, clock)
     }
 
-    /// A session of a client that has seen this much.
+    /// Creates a client whose session has seen `seen`.
     pub fn resume(setup: ClientSetup, seen: Timestamp, transport: T, clock: C) -> Self {
         Self { core: Session::new(setup, seen), transport, clock, lookups: Lookups::none() }
     }
@@ -239,7 +238,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         Ok(start)
     }
 
-    /// Asks for an answer that reflects all that the client has seen.
+    /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
         self.take_mail();
         let ticket = self.core.begin_query(self.clock.now(), query)?;
@@ -308,7 +307,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         }
     }
 
-    /// Asks one replica how it is.
+    /// Returns the status of one replica, or `None` if it does not answer in time.
     pub fn status(&mut self, replica: ReplicaId, wait: Duration) -> Option<Status> {
         self.core.setup.replicas[replica.index()]?;
         self.ask_statuses(&[replica], wait);

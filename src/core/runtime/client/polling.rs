@@ -20,7 +20,7 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    /// Gives the replica its full time again, because a long reply is arriving.
+    /// Restarts the timeout for the replica, because a long reply is arriving.
     pub fn on_piece(&mut self, now: Duration) {
         self.asked.iter_mut().for_each(|(_, at)| *at = now);
     }

@@ -1,8 +1,8 @@
 //! Handles refused updates.
 //!
-//! In most cases, the next replica gets it at once. A full log is different: the logs of other replicas are
-//! probably full too, and the absent replica must not get a copy, because then the outcome would be unknown.
-//! So the session first asks the others whether they take updates.
+//! In most cases, the next replica gets the update at once. A full log is different: the logs of other
+//! replicas are probably full too, and the absent replica must not get a copy, because then the outcome would
+//! be unknown. So the session first asks the others whether they take updates.
 
 use super::Session;
 use crate::{

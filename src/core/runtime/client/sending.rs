@@ -89,7 +89,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// A request was sent for the first time, to these. Sets when it is late.
+    /// Sets the time at which a request counts as late, after it was first sent to these replicas.
     pub(super) fn plan_hedge(&mut self, now: Duration, number: u64, to: &[ReplicaId]) {
         self.hedges = (self.hedges + 1).min(HEDGES_AT_ONCE * HEDGE_ONE_IN);
         let wanted = match self.setup.sending.hedge {
@@ -104,8 +104,8 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// The answer is late: the same request goes to one more. It is the protocol's retry, only earlier, and
-    /// without giving up on the first one.
+    /// Sends a late request to one more replica. To the protocol, this is an early retry. The first replica
+    /// can still answer.
     pub(super) fn hedge(&mut self, now: Duration, number: u64) {
         let updates = !self.is_query(number);
         let Some(attempts) = self.attempts.get_mut(&number) else { return };
@@ -119,13 +119,13 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// May answers have arrived since the last request ended? How old they are cannot be said, so they are to
-    /// be taken in before the next one begins.
+    /// Returns whether answers may have arrived since the last request ended. Their age is unknown, so they
+    /// must be handled before the next request begins.
     pub(super) fn may_have_mail(&self) -> bool {
         self.probes.asked.iter().any(Option::is_some)
     }
 
-    /// When to ask others how they are.
+    /// Returns when to probe other replicas next.
     pub(super) fn probe_at(&self) -> Option<Duration> {
         let wanted = self.route == Route::Fastest && self.setup.codec.group.replicas > 1;
         let in_use = self.probes.requests > 1 && !self.state.in_flight.is_empty();
@@ -146,7 +146,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Asks a replica how it is.
+    /// Asks a replica for its status.
     pub(super) fn ask_status(&mut self, of: ReplicaId) {
         // The next answer cannot be matched to one request.
         self.probes.asked[of.index()] = None;
@@ -156,7 +156,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Learns from an answer how far away the sender is, and from its absence, the others.
+    /// Updates the response time of the sender, and of the asked replicas that have not answered yet.
     pub(super) fn note_answer(&mut self, now: Duration, number: u64, sender: Sender) {
         let Sender::Replica(replica) = sender else { return };
         let Some(attempts) = self.attempts.get(&number) else { return };

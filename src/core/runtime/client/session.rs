@@ -119,7 +119,7 @@ pub enum SessionError {
     Malformed(crate::runtime::DecodeError),
     /// The session belongs to another cluster.
     Foreign,
-    /// Another process continues it.
+    /// Another process is using the session file.
     InUse,
     /// The file cannot be read or written.
     Io(io::Error),

@@ -5,7 +5,7 @@ use crate::{FrontEndId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, time::Duration};
 
-/// Replicas that one request goes to at once, at most.
+/// Maximum number of replicas that get one request at once.
 pub const COPIES_MAX: u16 = 8;
 
 /// The identity and the settings of a client.
@@ -21,9 +21,9 @@ pub struct ClientSetup {
     pub earlier: Vec<Codec>,
     /// The address of each replica, or `None` if it is unknown.
     pub replicas: Vec<Option<SocketAddr>>,
-    /// How long to wait for a reply before asking another one.
+    /// How long to wait for a reply before asking another replica.
     pub retry_after: Duration,
-    /// How long to wait in all before giving up.
+    /// The total time after which the client gives up a request.
     pub give_up_after: Duration,
     /// How many replicas to ask.
     pub sending: RequestPolicy,
@@ -65,9 +65,9 @@ impl Default for RequestPolicy {
 pub enum Hedge {
     /// None. A request is repeated only after `retry_after`.
     Off,
-    /// Queries: a second answer costs nothing but its making.
+    /// Only queries. A second copy costs only the work of answering it.
     #[default]
     Queries,
-    /// Updates as well: both may record it, see [`RequestPolicy::update_copies`].
+    /// Queries and updates. Both replicas may record an update: see [`RequestPolicy::update_copies`].
     All,
 }

@@ -10,7 +10,7 @@ use crate::runtime::{
 use crate::{ReplicaId, RequestId, Service, ServiceTypes};
 use std::{ops::ControlFlow, time::Duration};
 
-/// A caller waits at least this long, because a client without time does not look at its socket.
+/// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// The time for a reply after [`POLL_HELD_FOR`] is at least this, because replicas release polls in batches.
@@ -30,7 +30,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         at_most: Duration,
     ) -> Result<Option<Notification<S>>, ClientError> {
         let end = self.clock.now().saturating_add(at_most);
-        // The first round always runs, so that a caller without time makes progress.
+        // The first round always runs, so that a caller with a timeout of zero makes progress.
         let mut until = Duration::MAX;
         loop {
             match self.core.follow(self.clock.now(), until) {

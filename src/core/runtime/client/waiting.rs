@@ -10,7 +10,7 @@ use std::{net::SocketAddr, time::Duration};
 /// A request that is waited for.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::runtime) struct Ticket {
-    /// The number that it has, or will get.
+    /// The number that the request has, or will get.
     number: u64,
     /// When the wait is over.
     end: Duration,
@@ -47,7 +47,7 @@ impl<S: Service> Session<S> {
         self.state.in_flight.len() + self.state.outbox.len()
     }
 
-    /// Waits from now on for the oldest of these.
+    /// Begins to wait for the oldest request without a reply.
     pub(super) fn first_open(&mut self, now: Duration) -> Ticket {
         let number = self.state.in_flight.keys().next().copied().unwrap_or(self.state.next);
         (self.is_idle, self.too_large, self.events) = (false, None, Vec::new());
@@ -130,7 +130,7 @@ impl<S: Service> Session<S> {
         attempts.into_iter().flat_map(|attempts| attempts.addresses.iter().copied()).collect()
     }
 
-    /// The request never left this process, and never will: it is forgotten.
+    /// Forgets a request that never left this process.
     pub(super) fn retract(&mut self, ticket: Ticket) -> ClientError {
         self.forget(ticket.number);
         ClientError::TimedOut
@@ -177,12 +177,12 @@ impl<S: Service> Session<S> {
         self.setup.codec.group.members().collect()
     }
 
-    /// Has one of these not said yet how it is?
+    /// Returns whether the status of any of these replicas is missing.
     pub(super) fn any_silent(&self, of: &[ReplicaId]) -> bool {
         of.iter().any(|replica| self.statuses[replica.index()].is_none())
     }
 
-    /// Asks those of them that have said nothing.
+    /// Asks each of these replicas whose status is missing.
     pub(super) fn ask_silent(&mut self, of: &[ReplicaId]) {
         self.must_look_up |= self.asks_all;
         self.asks_all = true;

@@ -77,7 +77,7 @@ pub trait Syntax: Service {
         false
     }
 
-    /// The answer for people.
+    /// Formats an answer for the terminal.
     fn render(answer: &Self::Answer) -> String {
         // JSON has no maps with keys like tuples, and no infinite numbers.
         serde_json::to_string(answer).unwrap_or_else(|_| format!("{answer:?}"))
@@ -186,16 +186,16 @@ pub trait WithService {
     /// The result of the action.
     type Output;
 
-    /// Does it.
+    /// Runs the action with the service `S`.
     fn run<S: Syntax>(self) -> Self::Output;
 }
 
 /// The services that a program knows.
 pub trait Services {
-    /// Returns their names, for help and errors. The first one is the default.
+    /// Returns the names of the services, for help and errors. The first one is the default.
     fn names() -> Vec<&'static str>;
 
-    /// Does something with the service of this name, if the program knows it.
+    /// Runs an action with the service of this name, if the program knows it.
     fn with<W: WithService>(name: &str, what: W) -> Option<W::Output>;
 }
 

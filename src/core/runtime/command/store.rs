@@ -1,4 +1,4 @@
-//! The store's operations as words.
+//! The command-line syntax of the store.
 
 use super::{Syntax, parse_json, usage};
 use crate::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};

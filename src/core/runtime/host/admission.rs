@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The interval between attempts to write to a full disk.
 pub const SPACE_RETRY_EVERY: Duration = Duration::from_millis(100);
 
-/// While the disk is full, a checkpoint is taken when the journal is as long as this part of the image: then
-/// it may free some space.
+/// While the disk is full, a checkpoint is tried when the journal reaches the size of the image divided by
+/// this number, because the checkpoint may then free some space.
 const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 
 /// The available space on the disk and in the log.
@@ -25,21 +25,21 @@ pub(super) struct Room {
     pub reserved: usize,
     /// The part of these bytes that is for open proposals.
     pub for_votes: usize,
-    /// The disk, for updates and for gossip: the last of it is for gossip.
+    /// The disk space for updates and for gossip. Only gossip may use the reserve.
     pub for_updates: Space,
     for_gossip: Space,
     /// When the next checkpoint may be tried.
     pub checkpoint_from: Duration,
     /// The most records that the log has had since the last checkpoint.
     records_in_image: usize,
-    /// How many records the log may have while updates are taken: as configured, and as the memory holds.
+    /// Limits for the number of log records: from the configuration, and from the available memory.
     log_records_max: Option<u64>,
     log_records_fit: u64,
     /// Are updates refused because the log is full?
     pub is_log_full: bool,
 }
 
-/// A full log takes updates again when so much of its limit is free: an eighth.
+/// A full log accepts updates again when an eighth of its limit is free.
 const LOG_FREE_ONE_IN: u128 = 8;
 
 impl Room {
@@ -66,7 +66,7 @@ const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct Space {
     pub is_full: bool,
-    /// Was it full within the last [`REPORT_FULL_FOR`]?
+    /// Whether the disk was full within the last [`REPORT_FULL_FOR`].
     pub was_full: bool,
     full_at: Duration,
     /// When a full disk may be tried again.
@@ -105,12 +105,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.room.log_records_max = Some(records);
     }
 
-    /// Sets how many records fit into the memory, of which a host knows nothing itself.
+    /// Sets how many records fit into memory. A host does not measure memory itself.
     pub fn set_log_records_fit(&mut self, records: u64) {
         self.room.log_records_fit = records;
     }
 
-    /// Looks how long the log is. Until the next look, updates are taken or refused accordingly.
+    /// Compares the length of the log with its limit. The result decides about updates until the next call.
     pub(super) fn look_at_log(&mut self, now: Duration) {
         let group = self.config.node.group;
         let writable = group.members().filter(|member| group.is_writable(*member));
@@ -125,7 +125,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.room.records_in_image = self.room.records_in_image.max(records);
     }
 
-    /// Can a checkpoint free a disk that is full? If records were discarded, or the journal has grown.
+    /// Returns whether a checkpoint may free disk space, because records were discarded or the journal has
+    /// grown.
     pub(super) fn may_free_space(&self) -> bool {
         let is_shorter = self.state.replica.log().len() < self.room.records_in_image / 2;
         let has_grown = self.journal_bytes > self.image_bytes / WORTH_A_CHECKPOINT_ONE_IN;
@@ -137,8 +138,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.room.records_in_image = self.state.replica.log().len();
     }
 
-    /// Tries a full disk again, so that updates are taken as soon as there is space, whether or not one
-    /// comes.
+    /// Tries a full disk again, so that the replica notices free space even if no update arrives.
     pub(super) fn try_full_disk(&mut self, now: Duration) -> Result<(), HostError> {
         let space = &mut self.room.for_updates;
         space.was_full &= now < space.full_at + REPORT_FULL_FOR;

@@ -1,4 +1,4 @@
-//! How a client gets a backup of this replica: as a new replica gets a copy, but only one client at a time.
+//! Sends a backup to one client at a time, in the same way as a copy to a replacement replica.
 
 use super::{Host, HostError};
 use crate::{
@@ -11,7 +11,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Answers a client with pieces. The image is made at its first request, so it has all that the client
     /// saw before.
     ///
-    /// Memory: one image. Another client has to wait until this one has all, or is silent for
+    /// The replica keeps only one image. Another client waits until this one has all pieces, or is silent for
     /// [`COPY_KEEP`](crate::runtime::COPY_KEEP).
     pub(super) fn on_backup_request(
         &mut self,

@@ -37,8 +37,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Message::UpdateReply { id, ts, .. } if !self.is_acknowledged(&ts) => {
                     self.held_replies.hold(id, ts, now);
                 }
-                // The answer to a pull, which is silent as the timers are (`Host::fire`): lost, as far as the
-                // protocol knows.
+                // A starting replica sends no gossip (see `Host::fire`), not even to answer a pull. To the
+                // protocol, the answer is lost.
                 Message::Gossip(_) if !self.may_take_updates(now) => {}
                 Message::Gossip(mut gossip) => {
                     // Further gossip would repeat or overtake the records of an unfinished transfer.
@@ -235,7 +235,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 }
 
-/// Records of this replica's own among the changes.
+/// Counts the records among the changes that this replica made itself.
 pub(in crate::runtime) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u64 {
     let own = changes.iter().map(|change| match change {
         Change::Log { records, .. } => records.iter().filter(|r| r.key().origin == me).count(),
@@ -244,7 +244,7 @@ pub(in crate::runtime) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Chan
     own.sum::<usize>() as u64
 }
 
-/// The replica that an image and the batches after it make.
+/// Recovers a replica from an image and the batches after it.
 pub(in crate::runtime) fn recover<S: Service>(
     node: &ReplicaManager,
     image: Option<&[u8]>,
@@ -253,7 +253,7 @@ pub(in crate::runtime) fn recover<S: Service>(
     recover_with_feed(node, image, batches).map(|(replica, _)| replica)
 }
 
-/// The replica that an image and the batches after it make, and the updates that it applied after the image.
+/// Recovers a replica from an image and the batches after it. Also returns the updates in these batches.
 pub(super) fn recover_with_feed<S: Service>(
     node: &ReplicaManager,
     image: Option<&[u8]>,

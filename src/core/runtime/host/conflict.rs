@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Conflict {
-    /// Another data directory than the one that was met first claims to be the peer.
+    /// The peer uses a different data directory than at the first contact.
     OtherDirectory,
     /// A process with a copy of the peer's data directory runs beside the peer.
     SecondProcess,
-    /// The peer has met another data directory under the number of this replica.
+    /// The peer has recorded another data directory under the number of this replica.
     RefusedDirectory,
     /// The peer hears another process that has a copy of this replica's data directory.
     RefusedProcess,
@@ -53,10 +53,10 @@ impl Conflict {
 /// The answer to a replica that is not accepted as the peer that it claims to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Rejection {
-    /// Not yet: the process that was heard earlier has some time left to answer.
+    /// Undecided, because the previously known process still has time to answer.
     Checking,
     /// The process that was heard earlier still runs, so this one has a copy of its data directory.
     SecondProcess,
-    /// Another data directory was met first.
+    /// Another data directory is recorded for this replica.
     OtherDirectory,
 }

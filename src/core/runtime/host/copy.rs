@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 pub(in crate::runtime) struct Copying<S: Service> {
     /// The promises of each member in the vote on ordered updates.
     pub votes: BTreeMap<ReplicaId, Votes<S>>,
-    /// Which of the members it asks.
+    /// Selects the member to ask.
     turn: usize,
-    /// When it may ask the next member, after the last one's image was not genuine.
+    /// The earliest time to ask the next member after an invalid image.
     from: Duration,
     pieces: Pieces,
 }
@@ -146,13 +146,14 @@ mod tests {
             copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
         };
         assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
-        // The other one's second piece changes nothing; its first one begins again.
+        // The second piece of the new image is ignored. Its first piece restarts the transfer.
         assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
         let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
         assert_eq!(done, 1, "the new image, whole");
 
         let mut altered = new;
-        // The value comes first, so this is a sound replica with another one: only the digest tells.
+        // The value comes first, so this is a valid replica with another value. Only the digest shows the
+        // change.
         altered[0].bytes[0] ^= 2;
         assert_eq!(altered.iter().filter_map(|part| take(&mut copying, part)).count(), 0);
     }

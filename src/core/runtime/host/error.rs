@@ -39,9 +39,9 @@ pub enum HostError {
     StateLost {
         /// The replica that accepted the updates.
         origin: ReplicaId,
-        /// How many of them were held, at least.
+        /// The number of these updates that this replica had, at least.
         known: u64,
-        /// How many of them are now.
+        /// The number of these updates that this replica has now.
         remembered: u64,
     },
     /// Another process serves as this replica, usually with a copy of its data directory.
@@ -51,7 +51,7 @@ pub enum HostError {
         /// The address of the other process, as the peer sees it.
         other: Option<SocketAddr>,
     },
-    /// A peer has met another data directory as this replica.
+    /// A peer has recorded another data directory for this replica.
     OtherDirectory {
         /// The peer.
         peer: ReplicaId,

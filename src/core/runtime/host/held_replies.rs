@@ -1,13 +1,13 @@
 //! Acknowledgements that wait until enough replicas hold the update.
 //!
-//! To the protocol, a reply that waits here is a reply that is slow on its way; one that is dropped is lost,
-//! and its client asks again.
+//! To the protocol, a held reply is a delayed message. A dropped reply is a lost one, and its client repeats
+//! the request.
 
 use crate::runtime::QUERY_PATIENCE;
 use crate::{ManagerState, ReplicaId, RequestId, Service, Timestamp};
 use std::{collections::BTreeMap, time::Duration};
 
-/// Replies that may wait. Beyond it, replies are dropped.
+/// Maximum number of held replies. Further ones are dropped.
 pub const HELD_REPLIES_MAX: usize = 10_000;
 
 /// Replies to updates that too few replicas are known to hold.

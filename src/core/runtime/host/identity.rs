@@ -22,7 +22,7 @@ pub const CONFLICT_SHOWN_FOR: Duration = Duration::from_secs(60);
 /// The identities of the peers, and the conflicts about them.
 #[derive(Debug, Default)]
 pub(super) struct Identities {
-    /// None: this replica has no data directory, and believes every peer.
+    /// `None` if this replica has no data directory. It then accepts every peer.
     peers: Option<PeerIdentities>,
     conflicts: BTreeMap<(ReplicaId, Conflict), Duration>,
 }
@@ -39,8 +39,8 @@ impl Identities {
 }
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Marks all that is sent with the data directory and this random number of the process, and checks the
-    /// marks of peers. Without this call, and if the storage is no data directory, every peer is believed.
+    /// Marks outgoing datagrams with the data directory and with `run`, a random number of the process, and
+    /// checks the marks of peers. Without this call, or without a data directory, every peer is accepted.
     pub fn identify(&mut self, run: u16) {
         let directories = self.storage.directories();
         let directory = directories.get(self.config.node.id.index()).copied().unwrap_or_default();
@@ -51,7 +51,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// The reason to drop a datagram of this peer, if it is not from the replica that was met as this peer.
+    /// Returns a reason to drop the datagram if its mark is not the one that is known for this peer.
     pub(super) fn doubt(
         &mut self,
         now: Duration,
@@ -85,7 +85,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         match verdict {
             PeerCheck::Accepted => Ok(None),
             PeerCheck::FirstContact => match self.storage.pin(peer, mark.directory) {
-                // It is recorded at the first contact after the next start.
+                // Without space, the directory is recorded at the first contact after the next start.
                 Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(None),
                 Err(error) => Err(error.into()),
             },

@@ -24,7 +24,7 @@ pub(in crate::runtime) struct Joining {
     ask_at: Duration,
     takes_updates_from: Duration,
     remembers_nothing: bool,
-    /// Peers that have met another data directory in this one's place, and when the first one said so.
+    /// Peers that have recorded another data directory for this replica, and the time of the first refusal.
     refused: Vec<ReplicaId>,
     refused_at: Duration,
     peers: usize,
@@ -58,7 +58,8 @@ impl Joining {
         self.takes_updates_from = self.takes_updates_from.max(now + 5 * ASK_EVERY);
     }
 
-    /// A peer has met another data directory as this replica. Returns whether this one must not serve.
+    /// Notes that a peer has recorded another data directory for this replica. Returns whether this replica
+    /// must stop.
     pub fn refused(&mut self, peer: ReplicaId, now: Duration) -> bool {
         if self.refused.is_empty() {
             self.refused_at = now;
@@ -96,8 +97,8 @@ impl Joining {
         self.silent.retain(|silent| *silent != peer);
     }
 
-    /// Whether the data directory may be an empty one in the place of the true one. Then it must stay empty,
-    /// or it would pass for a sound one after the next start.
+    /// Returns whether an empty data directory may have replaced the real one. It must then stay empty, or it
+    /// would look valid after the next start.
     pub fn must_stay_empty(&self) -> bool {
         self.remembers_nothing && !self.silent.is_empty()
     }
@@ -131,7 +132,7 @@ pub(in crate::runtime) fn known_of<S: Service>(
 ) -> Timestamp {
     let row = state.known_by_peer[peer.index()].clone();
     match peer.index() < row.len() {
-        // Its own records came from nobody else.
+        // The peer must also have all records that it made itself.
         true => row.with(peer, state.replica.replica_ts().get(peer).max(row.get(peer))),
         false => row,
     }

@@ -16,7 +16,7 @@ pub const LOG_RECORDS_MIN: u64 = 10_000;
 /// restarts need the rest.
 pub const MEMORY_PERCENT_MAX: u64 = 60;
 
-/// A record of the log takes at least so much: this is how much headroom is left for each further one.
+/// The minimum memory of a log record, in bytes. Each further record needs this much headroom.
 const RECORD_BYTES: i64 = 500;
 
 /// If the free memory has grown by this number of bytes, the allocator has returned memory to the system.

@@ -1,4 +1,4 @@
-//! One replica between bytes and storage. Sans I/O: it reads no clock and opens no socket.
+//! The host: runs one replica on datagrams and storage. It reads no clock and opens no socket.
 //!
 //! **All journal entries are durable before any message leaves.** [`Host::take`] queues the effects of
 //! inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
@@ -81,7 +81,7 @@ pub const CHECKPOINT_BYTES_MIN: usize = 1 << 20;
 /// wants the answer has repeated it by then.
 pub const QUERY_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Effects that may queue before they must be committed: inputs of one append.
+/// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
 
 /// After a checkpoint found no space, how long to wait before another one is tried.
@@ -117,7 +117,7 @@ pub struct Host<S: Service, D, O = ()> {
     given: Option<Given>,
     /// The image that a client gets as a backup, and which client.
     backup: Option<(FrontEndId, Given)>,
-    /// Whose agreement is missing after a restore, until all have agreed.
+    /// After a restore, the peers that have not agreed on the start yet.
     restoring: Option<restoring::Restoring>,
     /// The encodings before each replacement, to inform replicas that still use them.
     earlier: Vec<Codec>,
@@ -130,7 +130,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// When unsynced data must be synced. `None` if everything is synced.
     sync_at: Option<Option<Duration>>,
     room: admission::Room,
-    /// Queries that were held back when it was last looked, and when to look next.
+    /// The queries that were blocked at the last check, and the time of the next check.
     held_back: BTreeSet<RequestId>,
     look_at: Duration,
     dropped: u64,
@@ -144,7 +144,7 @@ pub struct Host<S: Service, D, O = ()> {
 }
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Sets where a peer is. Until then nothing is sent to it.
+    /// Sets the address of a peer. Until then nothing is sent to it.
     pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
         self.peers[peer.index()] = Some(address);
     }
@@ -317,7 +317,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// It has not lost state, as far as its peers know, and has its copy if it is a newcomer.
+    /// Returns whether the wait for the peers' reports after a start is over, and a replacement replica has
+    /// its copy.
     fn may_take_updates(&self, now: Duration) -> bool {
         self.joining.may_take_updates(now) && !self.has_no_copy()
     }
@@ -363,7 +364,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         for event in &fx.events {
             self.observer.event(event);
-            // A front end that says so may be wrong, and must not be able to stop us; a peer cannot be.
+            // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
+            // replica.
             if let (Event::StateLost { known, remembered }, Some(Sender::Replica(_))) =
                 (event, from)
             {

@@ -39,18 +39,18 @@ pub(super) struct Pacing {
 
 #[derive(Clone, Debug)]
 struct Sent {
-    /// In this period, in the one before, or earlier.
+    /// The records that were sent so far.
     upto: Timestamp,
-    /// In the one before, or earlier.
+    /// The records that were sent before the current period.
     before: Timestamp,
-    /// Earlier.
+    /// The records that were sent before the previous period.
     overdue: Timestamp,
     /// The records that the peer has, according to its latest message.
     held: Timestamp,
     period_ends: Duration,
     /// The peer has requested its missing records.
     asked: bool,
-    /// When the first gossip was sent after which nothing came from the peer.
+    /// When the oldest unanswered gossip was sent.
     unanswered: Option<Duration>,
     /// When gossip was sent last.
     told: Duration,
@@ -103,7 +103,7 @@ impl Pacing {
             keys.any(|key| within(&sent.overdue, key.origin, key.seq))
         };
         if sent.asked || overdue(sent) {
-            // The peer takes nothing beyond a gap: all from there on goes again.
+            // The peer accepts no record after a gap, so all later records are sent again.
             sent.repeat_from(&Timestamp::zero(gossip.ts.len()));
         } else {
             gossip.log.retain(|record| {
@@ -127,7 +127,7 @@ impl Pacing {
         since.is_some_and(|since| now >= since + self.silent_after)
     }
 
-    /// Is the peer silent, and was it told of news a moment ago?
+    /// Returns whether the peer is silent and has got gossip recently.
     pub fn rests(&self, peer: ReplicaId, now: Duration) -> bool {
         let told = self.peers[peer.index()].told;
         self.is_silent(peer, now) && now < told + TELL_SILENT_EVERY

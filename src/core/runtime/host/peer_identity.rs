@@ -1,8 +1,8 @@
 //! Accepts only the data directory of a peer that took part first, and one process at a time.
 //! `host/identity.rs` sends and reports the decisions.
 //!
-//! A replica takes part when it sends gossip. Before that, it asks its peers what they know, and an empty
-//! directory that was put in the place of the true one is found out. So questions record nothing.
+//! A replica takes part when it sends gossip. Before that, it only asks its peers which updates it must have,
+//! to detect an empty directory in the place of the real one. These questions therefore record no directory.
 //!
 //! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
 //! machine. Therefore each datagram between replicas ends with a [`Mark`], which tells copies apart.
@@ -25,7 +25,7 @@ const REFUSED_MAX: usize = 16;
 pub struct Mark {
     /// A random number of the data directory, drawn when it was made. A copy has the same.
     pub directory: u32,
-    /// A random number of the process. Two processes have the same one in 65,536 times.
+    /// A random number of the process. The chance that two processes have the same one is 1 in 65,536.
     pub run: u16,
 }
 
@@ -85,19 +85,19 @@ struct Rival {
     heard_at: Duration,
 }
 
-/// All peers of a replica, by place.
+/// All peers of a replica, by replica number.
 #[derive(Debug)]
 pub(in crate::runtime) struct PeerIdentities(Vec<Peer>);
 
 impl PeerIdentities {
-    /// `directories` are the recorded numbers, by place.
+    /// `directories` are the recorded numbers, one for each replica.
     pub fn new(directories: &[u32], places: usize) -> Self {
         let number = |place| directories.get(place).copied().unwrap_or_default();
         let peer = |place| Peer { directory: number(place), ..Peer::default() };
         Self((0..places).map(peer).collect())
     }
 
-    /// Whether this is the accepted process and nothing is to be recorded, which is usual and cheap to tell.
+    /// The fast path: returns whether the sender is the accepted process and nothing must be recorded.
     pub fn is_current(
         &mut self,
         peer: ReplicaId,
@@ -139,7 +139,8 @@ impl PeerIdentities {
             None => is_configured,
         };
         let rival = peer.rival.filter(|rival| rival.mark == mark);
-        // One that was silent itself had no chance to be told.
+        // Check a rival again after it was silent, because the current process is challenged only while the
+        // rival sends.
         let rival = rival.filter(|rival| now < rival.heard_at + CHECK_FOR);
         let since = rival.map_or(now, |rival| rival.since);
         if !succeeds && now < since + CHECK_FOR {

@@ -19,7 +19,8 @@ pub const WAITING_UPDATES_MAX: usize = 64;
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns whether the message contains a false claim about the updates of this replica.
     ///
-    /// Gossip that does so is not caught here: it says that we have lost state, which stops us.
+    /// Gossip is not checked here, because such a claim by a peer means that this replica has lost data and
+    /// must stop.
     pub(super) fn impossible(&self, from: Sender, message: &Message<S>) -> Option<DropReason> {
         let me = self.config.node.id;
         let claimed = match (from, message) {

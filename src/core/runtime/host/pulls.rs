@@ -1,10 +1,10 @@
 //! Requests missing updates from the replicas that accepted them.
 //!
-//! Known from a peer's own gossip, or from a request that builds on it. It is asked for at once, and again as
-//! soon as an answer has come that left something out: so a long backlog costs round trips, not intervals of
-//! the clock. But not while a message of several datagrams arrives, whose rest is on its way; and if nothing
-//! comes, later each time, then no more: gossip brings it in the end. To the protocol, a question
-//! more is one that the network repeated, and one fewer is one that it lost.
+//! The gossip of a peer or the dependencies of a request show that updates are missing. The replica pulls
+//! them at once, and again after each incomplete answer, so a long backlog costs round trips instead of
+//! gossip intervals. It does not pull while the fragments of a message are arriving. Without an answer, it
+//! backs off and finally leaves the updates to gossip. To the protocol, an extra pull is a duplicated
+//! message, and an omitted pull is a lost one.
 
 use super::Host;
 use crate::{
@@ -32,11 +32,11 @@ struct Asking {
     claimed: u64,
     /// The number of updates that the peer has, according to a request. This can be false.
     wanted: u64,
-    /// When it was asked last, and how many were held then.
+    /// The time of the last pull, and how many updates of the peer this replica had then.
     asked: Option<(Duration, u64)>,
-    /// How often, since there was reason to hope for an answer.
+    /// The number of pulls since the back-off was last reset.
     times: u32,
-    /// The rest of a message is on its way until then, or else was lost.
+    /// The deadline for the remaining fragments of a message. After it, they count as lost.
     rest_until: Option<Duration>,
 }
 
@@ -47,7 +47,7 @@ impl Asking {
         (is_missing && self.times(held) < PULLS_MAX).then(|| self.earliest(held))
     }
 
-    /// At once if something came since it was asked.
+    /// Returns the earliest time for the next pull: at once if updates have arrived since the last one.
     fn earliest(&self, held: u64) -> Duration {
         let unanswered = self.asked.filter(|_| !self.has_answered(held));
         let again = unanswered.map(|(at, _)| at + PULL_EVERY * (1 << self.times.saturating_sub(1)));
@@ -69,7 +69,7 @@ impl Missing {
         Self { peers: vec![Asking::default(); group.replicas.into()] }
     }
 
-    /// A message is complete, and says so.
+    /// Notes the number of its own updates that a peer reports in a complete message.
     fn claims(&mut self, peer: ReplicaId, count: u64, held: u64) {
         let asking = &mut self.peers[peer.index()];
         asking.rest_until = None;
@@ -80,13 +80,13 @@ impl Missing {
         }
     }
 
-    /// A part of a message came, and not the last.
+    /// Notes that a fragment has arrived and that more will follow.
     fn arrives(&mut self, peer: ReplicaId, now: Duration) {
         let asking = &mut self.peers[peer.index()];
         (asking.rest_until, asking.times) = (Some(now + PULL_EVERY), 0);
     }
 
-    /// A request builds on this.
+    /// Notes the dependencies of a request.
     fn wants(&mut self, prev: &Timestamp, held: &Timestamp) {
         let missing = prev.entries().filter(|(origin, count)| *count > held.get(*origin));
         // The leader sends ordered updates without being asked.
@@ -98,7 +98,7 @@ impl Missing {
         }
     }
 
-    /// Is it time to ask this one? Then it counts as asked.
+    /// Returns whether to pull from this peer now, and if so, records the pull.
     fn asks(&mut self, peer: ReplicaId, was_told_to: bool, held: u64, now: Duration) -> bool {
         let asking = &mut self.peers[peer.index()];
         let told = was_told_to.then(|| asking.earliest(held));
@@ -115,7 +115,7 @@ impl Missing {
 pub(super) enum News {
     /// The sender has accepted this number of updates.
     Claims(u64),
-    /// More of it follows.
+    /// More fragments of the message follow.
     MoreArrives,
     /// The input depends on these updates.
     BuildsOn(Timestamp),
@@ -125,7 +125,7 @@ impl News {
     pub fn of<S: Service>(from: Sender, message: &Message<S>, held: &Timestamp) -> Option<Self> {
         match (from, message) {
             (Sender::Replica(peer), Message::Gossip(gossip)) => Some(match gossip.complete {
-                // A read-only one has no entry, and makes none.
+                // A read-only replica has no entry and records no updates.
                 true if peer.index() < gossip.ts.len() => Self::Claims(gossip.ts.get(peer)),
                 true => Self::Claims(0),
                 false => Self::MoreArrives,

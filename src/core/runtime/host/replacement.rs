@@ -79,8 +79,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// Asks for a copy, once all members have said that they have recorded the replacement: that they answer
-    /// in this epoch says so.
+    /// Asks for a copy once all members have recorded the replacement. An answer in this epoch proves that a
+    /// member has.
     pub(super) fn ask_for_copy(&mut self, now: Duration) {
         let (may, members) = (self.may_copy(), self.members());
         let Some(copying) = self.copying.as_mut().filter(|_| may) else { return };
@@ -94,7 +94,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.config.node.rules().may_copy(others - self.joining.silent(), others)
     }
 
-    /// When to ask for more of it.
+    /// Returns when to request more pieces of the copy.
     pub(super) fn copy_at(&self) -> Option<Duration> {
         let copying = self.copying.as_ref()?;
         self.may_copy().then(|| copying.ask_at())
@@ -133,7 +133,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         replica.add_votes(copying.votes.values());
         let mut fx = Effects::default();
         let blank = std::mem::replace(&mut self.state, self.config.node.start(replica, &mut fx));
-        // Durable before anything else is said.
+        // The copy must be durable before the replica sends any further message.
         match self.checkpoint() {
             Err(HostError::Storage(StorageError::NoSpace { .. })) => {
                 self.state = blank;
@@ -155,7 +155,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let (me, group) = (self.config.node.id, self.config.node.group);
         let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {
             Ok((Sender::Replica(old), _)) if !group.is_member(old) => {
-                // Only those that were there then can say so in its language.
+                // Only a replica of that earlier group is a valid sender in its encoding.
                 let known = me.0 < codec.group.replicas;
                 known.then(|| codec.encode::<S>(self.me(), &Packet::Replaced).ok()).flatten()
             }

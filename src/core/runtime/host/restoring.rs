@@ -1,9 +1,9 @@
 //! How the replicas of a restored cluster begin: they agree on the number after which updates are
 //! counted.
 //!
-//! Each was restored by itself, at its own time, and that time is the number which it proposes. The highest
-//! one wins, so no number is used that an earlier restore from the same backup may have used. Until all
-//! have said that they hold it durably, none takes requests or gossips.
+//! Each replica is restored separately, and proposes the time of its restore as this number. The highest
+//! proposal wins, so that no number of an earlier restore from the same backup is used again. A replica
+//! accepts no requests and sends no gossip until all have stored the number.
 
 use super::{Host, HostError};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Whose agreement is missing.
+/// The peers that have not agreed on the start yet.
 #[derive(Debug)]
 pub(super) struct Restoring {
     silent: Vec<ReplicaId>,
@@ -86,7 +86,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// If all have agreed, requests may come.
+    /// Ends the restore if all peers have agreed.
     fn conclude(&mut self) -> Result<(), HostError> {
         let all = self.restoring.as_ref().is_some_and(|restoring| restoring.silent.is_empty());
         let start = self.proposal().map_or(0, |proposal| proposal.start);

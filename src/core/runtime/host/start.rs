@@ -91,7 +91,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             cancel_timers: &[],
             state: &host.state,
         });
-        // A first word to each peer at once: they may wait for us.
+        // Send to each peer at once, because it may be waiting for this replica.
         host.timers.extend(fx.start_timers.into_iter().map(|timer| (timer, now)));
         host.ask_what_peers_know(now);
         Ok(host)
@@ -143,7 +143,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         {
             return Err(HostError::StateLost { origin, known: key.seq, remembered: key.seq - 1 });
         }
-        // If its votes were lost on the way, it is asked again.
+        // If the votes of the peer were lost, the peer is asked again.
         if self.copying.as_ref().is_none_or(|copying| copying.votes.contains_key(&peer)) {
             self.joining.answered(peer);
         }

@@ -124,7 +124,7 @@ impl<S: Service> Subscribers<S> {
             };
             match news.map_or(Offer::Taken, |news| other.mailbox.offer(&news)) {
                 Offer::Taken => {
-                    // One that cannot be encoded cannot have arrived either.
+                    // A query that cannot be encoded cannot have arrived either.
                     let key = postcard::to_allocvec(&other.query).unwrap_or_default();
                     let (query, told_at) = (other.query, *applied);
                     let new = || Group { query, place, told_at, mailboxes: Vec::new() };

@@ -107,7 +107,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// Gives the leader its full time again. Otherwise, on a slow network, replicas would replace each leader
+    /// Restarts the timeout for the leader. Otherwise, on a slow network, replicas would replace each leader
     /// before its proposal has arrived.
     fn wait_for_leader(&mut self, now: Duration) {
         let until = now + self.duration(Timer::Order);

@@ -79,7 +79,7 @@ pub(in crate::runtime) struct Found {
 /// The lookups of one client.
 #[derive(Debug)]
 pub(in crate::runtime) struct Lookups {
-    /// Names that are not literal addresses. One that is being looked up is with its thread.
+    /// Names that are not literal addresses. During a lookup, the name moves to the lookup's thread.
     names: Vec<(ReplicaId, String)>,
     running: usize,
     channel: (Sender<Found>, Receiver<Found>),
@@ -141,7 +141,7 @@ impl Lookups {
         }
     }
 
-    /// Takes the results that are there.
+    /// Returns the results of the finished lookups.
     pub fn take(&mut self) -> Vec<Found> {
         let all: Vec<_> = self.channel.1.try_iter().collect();
         self.running -= all.len();

@@ -1,4 +1,4 @@
-//! Sockets: no other file of replicas and blocking clients has any.
+//! The sockets of replicas and blocking clients.
 
 use crate::runtime::Transport;
 use rustix::{
@@ -29,7 +29,7 @@ pub const SEND_WAIT: Duration = Duration::from_millis(5);
 #[cfg(feature = "http")]
 const TCP_BACKLOG: i32 = 128;
 
-/// A UDP socket. It never blocks: a wait is a wait for it to have something.
+/// A non-blocking UDP socket. To wait for a datagram, the transport waits until the socket is readable.
 #[derive(Debug)]
 pub struct UdpTransport {
     socket: UdpSocket,
@@ -59,7 +59,7 @@ impl SocketWaker {
     /// Ends the present wait, or the next one.
     pub fn wake(&self) {
         if !self.0.is_awake.swap(true, Ordering::AcqRel) {
-            // If the system does not take it, the wait ends by itself soon.
+            // If sending fails, the wait soon ends by its timeout.
             let _ = self.0.socket.send(&[0]);
         }
     }
@@ -181,7 +181,7 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     }
 }
 
-/// An address of IPv4 as such. Sockets for IPv6 name it by a mapped address.
+/// Converts an IPv4-mapped address, as IPv6 sockets report it, to plain IPv4.
 pub(in crate::runtime) fn canonical(address: SocketAddr) -> SocketAddr {
     (address.ip().to_canonical(), address.port()).into()
 }
@@ -194,8 +194,7 @@ pub(in crate::runtime) fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketA
     }
 }
 
-/// Nothing came, or a peer was not there when something was sent to it earlier (ICMP), or a signal came:
-/// nothing is wrong with the socket.
+/// Returns whether an error is harmless: a timeout, an ICMP error for an earlier datagram, or a signal.
 pub(in crate::runtime) fn is_transient(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::*;
     matches!(

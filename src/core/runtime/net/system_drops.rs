@@ -27,7 +27,7 @@ pub fn dropped_by_system(at: SocketAddr) -> Option<u64> {
     lines.map_while(Result::ok).find_map(|line| drops(&line, &name))
 }
 
-/// Formats an address as the table does: each four bytes as one number of this machine.
+/// Formats an address as the table does: each four bytes as one number in native byte order.
 fn name(at: SocketAddr) -> String {
     let bytes = match at.ip() {
         IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -38,14 +38,14 @@ fn name(at: SocketAddr) -> String {
     format!("{}:{:04X}", words.collect::<String>(), at.port())
 }
 
-/// The last column, if the line is this socket's. The second one is where it is bound.
+/// Returns the last column if the line describes this socket. The second column is the local address.
 fn drops(line: &str, name: &str) -> Option<u64> {
     let mut columns = line.split_whitespace();
     (columns.nth(1)? == name).then_some(())?;
     columns.next_back()?.parse().ok()
 }
 
-/// The figure, read when it is asked for.
+/// The number of datagrams that the system dropped, read on demand.
 #[derive(Clone, Debug, Default)]
 pub(in crate::runtime) struct SystemDrops(pub Arc<OnceLock<SocketAddr>>);
 

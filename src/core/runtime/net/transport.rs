@@ -25,14 +25,14 @@ pub trait Transport {
         None
     }
 
-    /// Takes back the datagrams that wait for these addresses, if none was ever sent to any of them. Returns
-    /// whether that is so: then nothing that was handed over has reached them, or ever will.
+    /// Discards the datagrams that wait for these addresses, if none was ever sent to any of them. Returns
+    /// `true` in this case: no datagram so far has reached these addresses, or ever will.
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {
         let _ = from;
         false
     }
 
-    /// How many datagrams it has dropped by itself so far.
+    /// Returns how many datagrams the transport itself has dropped.
     fn refused(&self) -> u64 {
         0
     }
@@ -40,6 +40,6 @@ pub trait Transport {
 
 /// A monotonic clock with an arbitrary origin.
 pub trait Clock {
-    /// Since that moment.
+    /// Returns the time since the origin of the clock.
     fn now(&self) -> Duration;
 }

@@ -1,4 +1,4 @@
-//! The loop of a replica, sessions, and the system clock, which no other file has.
+//! Runs replicas and clients with UDP sockets and the system clock.
 
 use crate::runtime::net::resolve::{Found, LOOKUP_POLL, Lookups};
 pub use crate::runtime::net::resolve::{RESOLVE_EVERY, lookup, resolve};
@@ -59,7 +59,7 @@ impl Clock for SystemClock {
 pub enum ServeError {
     /// The replica cannot continue.
     Host(HostError),
-    /// The socket or the configuration does not allow it.
+    /// The socket failed, or the configuration is unusable.
     Socket(io::Error),
 }
 
@@ -129,7 +129,7 @@ pub fn manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
     node
 }
 
-/// Serves until `stop`, then returns with everything durable that was ever sent.
+/// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
 ///
 /// All inputs that arrived during a disk write are handled together, and share the next write.
 pub fn serve<S: Service, D: Storage, O: Observer<S>>(
@@ -164,7 +164,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             host.take(clock.now(), Input::Datagram { from, bytes })?;
             wait = Duration::ZERO;
         }
-        // Before anything is sent, and after a wait in which some may have become known.
+        // Take new addresses before sending, because a lookup may have finished during the wait.
         addresses.try_iter().for_each(|(peer, address)| host.set_peer(peer, address));
         host.set_refused(transport.refused());
         while let Some((from, obstacle)) = transport.obstacle() {
@@ -192,15 +192,15 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     Ok(())
 }
 
-/// Where [`free_addresses`] looks. Systems give out higher ports by themselves (Linux: from 32,768): one of
-/// those might go to a client's socket before the replica is there that it was meant for.
+/// The ports that [`free_addresses`] tries. Systems assign higher ports automatically (Linux: from 32,768),
+/// so a client could get one of those before the replica binds it.
 const FREE_PORTS: Range<u16> = 10_000..32_000;
 
 /// Addresses on loopback that were free a moment ago.
 pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
     let first = getrandom::u32().map_err(io::Error::other)? as usize % FREE_PORTS.len();
     let ports = FREE_PORTS.cycle().skip(first).take(FREE_PORTS.len());
-    // All are held until the last is there, so that none comes twice.
+    // Keep all sockets open until the end, so that no port is returned twice.
     let sockets: Vec<_> = ports
         .filter_map(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok())
         .take(count.into())
@@ -211,12 +211,12 @@ pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// A name that no other front end has.
+/// Returns a random client identifier.
 pub fn random_front_end() -> io::Result<FrontEndId> {
     getrandom::u64().map(FrontEndId).map_err(io::Error::other)
 }
 
-/// A socket at a port of its own that reaches all of these.
+/// Opens a socket on a free port that can reach all these addresses.
 pub fn client_transport<'a>(
     addresses: impl IntoIterator<Item = &'a SocketAddr>,
 ) -> io::Result<UdpTransport> {
@@ -274,17 +274,17 @@ pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Resu
 /// A client over UDP.
 pub type UdpClient<S> = Client<S, Channel<UdpTransport>, SystemClock>;
 
-/// A front end's name, and an incarnation higher than any that was ever used under it.
+/// A client identifier, and an incarnation higher than any that was ever used under it.
 pub type Name = (FrontEndId, u32);
 
-/// A new session of this cluster's clients, as the configuration file at this path describes it. It gives
-/// up a request after [`GIVE_UP_AFTER`].
+/// Starts a session with the cluster in this configuration file. The client gives up a request after
+/// [`GIVE_UP_AFTER`].
 pub fn session<S: Service>(config: impl AsRef<Path>) -> io::Result<UdpClient<S>> {
     let config = Config::read(config.as_ref()).map_err(io::Error::other)?;
     connect(&config, (random_front_end()?, 0), config.group().zero(), GIVE_UP_AFTER)
 }
 
-/// A client of this cluster under this front end, that has seen `seen`.
+/// Connects as this client, with a session that has seen `seen`.
 pub fn connect<S: Service>(
     config: &Config,
     name: Name,

@@ -1,5 +1,4 @@
-//! The files of one directory, and nothing else of a system: the seam below
-//! [`FileStorage`](crate::runtime::FileStorage).
+//! The interface through which [`FileStorage`](crate::runtime::FileStorage) uses the files of one directory.
 
 use crate::runtime::StorageError;
 use std::{
@@ -12,17 +11,17 @@ use std::{
 /// A directory with a few files. Synced data survives a power failure, and so does a file name after the
 /// directory is synced. Any part of other data may survive.
 pub trait Disk {
-    /// All of a file; none if there is no such file.
+    /// Reads a whole file. Returns `None` if it does not exist.
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Makes an empty file, or empties the one that is there.
+    /// Creates an empty file, or truncates an existing one.
     fn create(&mut self, name: &str) -> io::Result<()>;
 
-    /// Writes into a file that is there, and lengthens it as needed.
+    /// Writes into an existing file, and extends it if necessary.
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Returns when all data of the file would survive a power failure. After an error, the data since the
-    /// last success is lost or not, and another call would not tell.
+    /// last success may be lost, even if another call succeeds.
     fn sync(&mut self, name: &str) -> io::Result<()>;
 
     /// Renames a file, and replaces an existing one.
@@ -72,7 +71,7 @@ impl<D: Disk> Disk for &mut D {
     }
 }
 
-/// A directory of the system, locked for as long as this lives.
+/// A directory in the file system. It is locked until this value is dropped.
 #[derive(Debug)]
 pub struct DirectoryDisk {
     directory: PathBuf,
@@ -183,7 +182,7 @@ fn lock(path: &Path) -> Result<File, StorageError> {
     }
 }
 
-/// All of a file; none if there is no such file.
+/// Reads a whole file. Returns `None` if it does not exist.
 pub(in crate::runtime) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -192,9 +191,9 @@ pub(in crate::runtime) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8
     }
 }
 
-/// Replaces a file: a temporary one beside it, sync, rename, sync of the directory. After power loss the old
-/// or the new is there, never neither. Owner, group and mode of an existing file stay, and only its owner can
-/// read a new one. Errors of the system; then the old one is there, and perhaps `NAME.new` beside it.
+/// Replaces a file atomically: after power loss, it has the old or the new content. An existing file keeps
+/// its owner, group and mode, and only its owner can read a new one. After an error, the temporary file
+/// `NAME.new` may remain.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_within(0o777, path, content)
 }

@@ -19,7 +19,7 @@ pub enum Durability {
     Os,
 }
 
-/// A level without its interval, as it is written.
+/// A durability level without its interval, as the configuration names it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {

@@ -12,7 +12,7 @@ pub struct FaultyDisk {
     /// Changes of names since the directory was synced.
     renamed: Vec<Vec<(String, Option<usize>)>>,
     steps: u64,
-    /// Power is lost at this step: it happens, but no success is reported of it or of a later one.
+    /// The step at which power is lost. This step takes effect, but it and all later steps report an error.
     pub fails_at: Option<u64>,
     /// The next sync of a file fails, and the unsynced data is lost.
     pub sync_fails: bool,
@@ -31,7 +31,7 @@ struct Inode {
 }
 
 impl FaultyDisk {
-    /// How many steps it has been asked for: everything that changes something.
+    /// Returns the number of steps so far. Each call that changes the disk is a step.
     pub fn steps(&self) -> u64 {
         self.steps
     }

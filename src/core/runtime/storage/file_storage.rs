@@ -13,9 +13,9 @@
 //! batch.
 //!
 //! The journal is filled with zeros ahead of the last frame, so that an append changes no length and no map
-//! of blocks, and so that a full disk is met before a batch and not by one.
+//! of blocks, and so that a full disk is detected before a batch is written.
 //!
-//! `image` is for a disk that damages the checkpoint, which is the largest part of most journals.
+//! `image` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
 
 use crate::ReplicaId;
 use crate::runtime::{
@@ -33,7 +33,7 @@ pub(in crate::runtime) const JOURNAL: &str = "journal";
 /// The journal of the identity that the directory is about to have.
 const JOURNAL_NEXT: &str = "journal.next";
 
-/// The journal grows by so much at a time.
+/// The number of bytes by which the journal grows at a time.
 pub const JOURNAL_EXTENT: usize = 1 << 20;
 
 /// A replica in a directory.
@@ -59,7 +59,8 @@ pub struct FileStorage<D = DirectoryDisk> {
 }
 
 impl FileStorage {
-    /// Opens the directory; with `init`, makes it, and only then may it be missing or empty.
+    /// Opens the directory. With `init`, creates it. Without `init`, a missing or empty directory is an
+    /// error.
     pub fn open(directory: &Path, identity: &Identity, init: bool) -> Result<Self, StorageError> {
         let number = getrandom::u64();
         let number = number.map_err(|error| {
@@ -138,7 +139,7 @@ impl<D: Disk> FileStorage<D> {
         }
     }
 
-    /// The journal grows by so much at a time instead, for tests.
+    /// Sets the number of bytes by which the journal grows at a time, for tests.
     pub fn with_extent(self, extent: usize) -> Self {
         Self { extent, ..self }
     }
@@ -153,7 +154,7 @@ impl<D: Disk> FileStorage<D> {
         &mut self.disk
     }
 
-    /// The identity is written last: without it, nothing was ever acknowledged from here.
+    /// The identity is written last, so a directory without one has never acknowledged an update.
     fn initialise(&mut self, identity: &Identity) -> Result<(), StorageError> {
         for (name, unused) in [(IMAGE, 0), (JOURNAL, HEADER_BYTES + FRAME_OVERHEAD)] {
             let path = self.disk.path(name);
@@ -198,8 +199,7 @@ impl<D: Disk> FileStorage<D> {
         Ok(())
     }
 
-    /// Temporary file, sync, rename, sync of the directory: after power loss the old or the new, never
-    /// neither.
+    /// Replaces a file atomically: after power loss, it has the old or the new content.
     fn replace(&mut self, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
         let temporary = format!("{name}.new");
         let path = self.disk.path(&temporary);
@@ -222,7 +222,8 @@ impl<D: Disk> FileStorage<D> {
         self.certain("sync its directory", name, D::sync_directory)
     }
 
-    /// Does something after whose failure nothing is known of the disk.
+    /// Runs a disk operation whose failure leaves the content of the disk unknown. A failure blocks all
+    /// further writes.
     pub(in crate::runtime) fn certain(
         &mut self,
         doing: &'static str,
@@ -261,8 +262,8 @@ impl<D: Disk> FileStorage<D> {
         self.sync()
     }
 
-    /// Keeps a second copy of the journal's beginning. It is not needed, so no error matters, and a full
-    /// disk gets its room back.
+    /// Keeps a second copy of the journal's beginning. The copy is optional, so errors are ignored and an
+    /// incomplete copy is removed.
     fn keep_spare(&mut self, beginning: &[u8]) {
         let next = format!("{IMAGE}.new");
         let mut write = || {

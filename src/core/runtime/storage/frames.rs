@@ -1,17 +1,17 @@
-//! Frames: how batches lie in a file one after the other, and which of them are whole.
+//! Frames: the layout of batches in a file, and the detection of incomplete ones.
 //!
 //! A frame is `length u32 | sequence number u64 | unsynced u32 | CRC of these 16 bytes | payload | CRC of the
-//! payload`, numbers little-endian, CRC-32 (IEEE). Zeros follow the last frame. Two things about it:
+//! payload`, numbers little-endian, CRC-32 (IEEE). Zeros follow the last frame. Two details matter.
 //!
-//! The length has a checksum of its own: were it only covered by the payload's, one flipped bit in it could
-//! make every later frame look like a torn end. Both checksums continue from a seed, the payloads' from one
-//! frame to the next, so that a frame from elsewhere never fits.
+//! The length has a checksum of its own, because otherwise one flipped bit in it could make every later frame
+//! look like a torn end. Both checksums continue from a seed, the payloads' from one frame to the next, so
+//! that a frame from elsewhere never fits.
 //!
-//! `unsynced` counts the frames just before this one that were not known to be synced when it was written. So
-//! every frame says which earlier ones were: if one of *these* is broken, something has destroyed it since.
-//! If a frame is broken and no later one knows it to be synced, power was lost on its way.
+//! `unsynced` counts the frames just before this one that were not known to be synced when it was written. If
+//! a later frame shows that a broken frame was synced, the file was damaged afterwards. Otherwise, power was
+//! lost while the broken frame was written.
 
-/// The greatest payload of a frame. A length beyond is corruption.
+/// Maximum size of the payload of a frame, in bytes. A greater length means corruption.
 pub const FRAME_BYTES_MAX: usize = u32::MAX as usize;
 
 /// Bytes before a frame's payload.
@@ -20,7 +20,7 @@ const FRAME_HEADER: usize = 20;
 /// Bytes of a frame that are not payload.
 pub(in crate::runtime) const FRAME_OVERHEAD: usize = FRAME_HEADER + 4;
 
-/// Where the next frame goes, in numbers.
+/// The checksums and the sequence number from which the next frame continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) struct Chain {
     /// The checksum seed of the file.
@@ -71,9 +71,9 @@ pub(in crate::runtime) struct Frames<'a> {
     pub frames: Vec<(u64, usize, &'a [u8])>,
     /// Where the last whole frame ends.
     pub end: usize,
-    /// How the next one must begin.
+    /// The state from which the next frame continues.
     pub chain: Chain,
-    /// Bytes from there on that are not zero, or lie before one that is not: a torn frame.
+    /// The size of a torn frame: the bytes from `end` to the last byte that is not zero.
     pub torn: usize,
 }
 

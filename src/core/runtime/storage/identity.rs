@@ -1,4 +1,4 @@
-//! Whose a data directory is, and how its files say so.
+//! The identity of a data directory, and the file headers that contain it.
 
 use crate::runtime::{
     ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION, toml_writer::to_toml,
@@ -23,7 +23,7 @@ pub struct Identity {
     pub cluster_id: ClusterId,
     /// The cluster's size.
     pub group: Group,
-    /// The replica's place.
+    /// The number of the replica.
     pub replica: ReplicaId,
     /// The types of the data.
     pub types: ServiceTypes,
@@ -45,7 +45,7 @@ struct Written {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<u16>,
     directory: String,
-    /// The low halves of the peers' directory numbers, by place; zero before the first contact.
+    /// The low halves of the peers' directory numbers, by replica number; zero before the first contact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     peers: Vec<u32>,
 }
@@ -82,7 +82,7 @@ impl Identity {
         to_toml(&written)
     }
 
-    /// Reads the file back: whose the directory is, and the numbers in it.
+    /// Parses the file into the identity and the directory numbers.
     pub(in crate::runtime) fn read(
         path: &Path,
         bytes: &[u8],
@@ -127,7 +127,7 @@ impl Identity {
     }
 }
 
-/// The version that the text names, if it is not ours.
+/// Returns the format version in the text, if it differs from the supported one.
 fn other_version(text: &str) -> Option<u16> {
     let line = text.lines().find_map(|line| line.strip_prefix("format = "))?;
     line.trim().parse().ok().filter(|version| *version != FORMAT_VERSION)

@@ -77,7 +77,7 @@ impl Inspection {
             Some(StorageError::Corrupt { offset, .. }) => *offset as usize,
             _ => bytes.len(),
         };
-        // Up to the damage, if there is one behind the header.
+        // If the header is intact, read up to the first damage.
         let Ok(header) = Header::read(owner, bytes) else { return };
         let body = &bytes[HEADER_BYTES..whole.max(HEADER_BYTES)];
         let Ok(found) = read_frames(body, Chain::new(header.seed(), header.base)) else { return };

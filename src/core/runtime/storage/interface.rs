@@ -5,7 +5,7 @@ use crate::ReplicaId;
 use crate::runtime::ServiceTypes;
 use std::{cmp::Ordering, fmt, io, path::PathBuf};
 
-/// The version of the files' form. A directory of another version is refused.
+/// The version of the disk format. A directory of another version is refused.
 pub const FORMAT_VERSION: u16 = 3;
 
 /// Durable storage of one replica.
@@ -31,12 +31,12 @@ pub trait Storage {
     /// failed sync is never repeated, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
 
-    /// Replaces everything by `image`, atomically and durably. After [`StorageError::NoSpace`] all is as it
-    /// was, or the image is there and the journal still is, too.
+    /// Replaces everything by `image`, atomically and durably. After [`StorageError::NoSpace`] the stored
+    /// state is still complete.
     fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError>;
 
-    /// The random numbers of the replicas' data directories, by place, this one included; zero if it is not
-    /// known. Empty: this storage is no data directory.
+    /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
+    /// is not known. Empty: this storage is no data directory.
     fn directories(&self) -> Vec<u32> {
         Vec::new()
     }
@@ -62,7 +62,7 @@ pub struct Saved {
 /// Why a replica cannot be read or written. The node must not continue.
 #[derive(Debug)]
 pub enum StorageError {
-    /// The system refused.
+    /// A system call failed.
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -73,7 +73,7 @@ pub enum StorageError {
     },
     /// The content of a file is damaged.
     Corrupt {
-        /// Which file.
+        /// The damaged file.
         path: PathBuf,
         /// The offset of the damage, in bytes.
         offset: u64,
@@ -102,16 +102,16 @@ pub enum StorageError {
     },
     /// The directory is another replica's.
     Foreign {
-        /// The file that says so.
+        /// The file with the identity.
         path: PathBuf,
-        /// Whose it is.
+        /// The identity in the directory.
         found: String,
-        /// Whose it should be.
+        /// The identity in the configuration.
         expected: String,
     },
     /// The data have other types than the service.
     Types {
-        /// The file that says so.
+        /// The file that names the types.
         path: PathBuf,
         /// The service's name.
         service: String,
@@ -122,22 +122,22 @@ pub enum StorageError {
     },
     /// The directory has another disk format version.
     Version {
-        /// The file that says so.
+        /// The file that names the version.
         path: PathBuf,
-        /// The version of its form.
+        /// The format version of the directory.
         found: u16,
     },
     /// No space is left. Nothing was changed.
     NoSpace {
-        /// Which file should have grown.
+        /// The file that could not grow.
         path: PathBuf,
     },
     /// The disk failed earlier in this process, and is not tried again.
     FailedBefore {
-        /// Which file should have been written.
+        /// The file that was not written.
         path: PathBuf,
     },
-    /// Another process has it.
+    /// Another process has locked the directory.
     Locked {
         /// The lock file.
         path: PathBuf,
@@ -224,7 +224,7 @@ impl fmt::Display for StorageError {
 
 impl std::error::Error for StorageError {}
 
-/// A disk that forgets with the process, for tests and simulations.
+/// Storage in memory, for tests and simulations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryStorage {
     saved: Saved,

@@ -15,7 +15,8 @@ pub(in crate::runtime) fn beginning(header: &Header, image: &[u8]) -> (Vec<u8>, 
     ([&header.bytes(), frame.as_slice()].concat(), chain)
 }
 
-/// Puts the second copy of a journal's beginning in place of the first. Does it belong to this journal?
+/// Puts the second copy of a journal's beginning in place of the first. Returns whether the copy belongs to
+/// this journal.
 pub(in crate::runtime) fn repair(journal: &mut [u8], spare: &[u8]) -> bool {
     let same = spare.len() >= HEADER_BYTES
         && journal.len() >= spare.len()

@@ -11,14 +11,14 @@ use crate::runtime::{
     storage::frames::FRAME_OVERHEAD,
 };
 
-/// The file that keeps the space. It is as long as the journal grows at a time.
+/// The file that keeps the space. Its size is one extent of the journal.
 pub const RESERVE: &str = "reserve";
 
-/// If the journal cannot grow by a whole extent, it grows by this part of one.
+/// If the journal cannot grow by a whole extent, it grows by an extent divided by this number.
 const SMALL_EXTENT_ONE_IN: usize = 16;
 
 impl<D: Disk> FileStorage<D> {
-    /// Makes room for an update. Without the reserve, there is none.
+    /// Makes room for an update. Fails if the reserve cannot be kept as well.
     pub(in crate::runtime) fn make_room_for_update(
         &mut self,
         bytes: usize,
@@ -34,12 +34,12 @@ impl<D: Disk> FileStorage<D> {
         }
     }
 
-    /// Makes room for anything else, with the reserve if need be.
+    /// Makes room for other changes than updates, and uses the reserve if necessary.
     pub(in crate::runtime) fn make_room(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.or_without_reserve(|storage| storage.lengthen(bytes))
     }
 
-    /// Tries something, and once more without the reserve if there is no space.
+    /// Runs an operation. If the disk is full, removes the reserve and runs the operation again.
     pub(in crate::runtime) fn or_without_reserve<T>(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> Result<T, StorageError>,
@@ -47,7 +47,7 @@ impl<D: Disk> FileStorage<D> {
         match attempt(self) {
             Err(StorageError::NoSpace { .. }) => {
                 self.has_reserve = false;
-                // An error means that there is none.
+                // An error means that the reserve does not exist.
                 let _ = self.disk.remove(RESERVE);
                 let _ = self.disk.remove(IMAGE);
                 attempt(self)
@@ -56,7 +56,7 @@ impl<D: Disk> FileStorage<D> {
         }
     }
 
-    /// Does something that makes the journal longer by an extent, or by a small one if there is no space.
+    /// Runs an operation that extends the journal by an extent, or by a small one if there is no space.
     pub(in crate::runtime) fn by_extent<T>(
         &mut self,
         mut lengthen: impl FnMut(&mut Self, usize) -> Result<T, StorageError>,
@@ -90,7 +90,7 @@ impl<D: Disk> FileStorage<D> {
         let at = self.capacity as u64;
         let length = self.by_extent(|storage, extent| {
             let zeros = vec![0; extent.max(needed - storage.capacity)];
-            // Nothing is there yet that could be lost.
+            // This part of the file has no data yet, so a failed write loses nothing.
             let written = storage.disk.write_at(JOURNAL, at, &zeros);
             written.map(|()| zeros.len()).map_err(io_error("lengthen it", &path))
         })?;

@@ -1,4 +1,4 @@
-//! A disk of which is known how long it takes.
+//! Measures the duration of disk operations.
 
 use crate::ReplicaId;
 use crate::runtime::{Clock, Saved, Storage, StorageError, watch::metrics::Disk};

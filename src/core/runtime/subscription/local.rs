@@ -252,7 +252,7 @@ impl<S: Service> Drop for Subscription<S> {
 /// The notifications that a subscriber has not taken yet.
 pub(in crate::runtime) struct Mailbox<S: Service>(Mutex<Inner<S>>);
 
-/// The fate of a notification.
+/// The result of offering a notification to a subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) enum Offer {
     /// The subscriber gets it.

@@ -21,7 +21,7 @@ const SAME_PAST: u8 = 0x80;
 const ORIGIN: u8 = 0x0f;
 const _: () = assert!(WRITABLE_MAX <= ORIGIN as usize + 1);
 
-/// Writes their count, and each as it follows the one before.
+/// Writes the number of records, and then each record relative to the previous one.
 pub(in crate::runtime) fn write_records<'a, S: Service>(
     out: &'a mut Writer,
     log: &[Arc<LogRecord<S>>],

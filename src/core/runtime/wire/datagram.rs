@@ -59,7 +59,7 @@ impl Codec {
         }
     }
 
-    /// One datagram.
+    /// Encodes a packet as one datagram.
     pub fn encode<S: Service>(
         &self,
         sender: Sender,
@@ -149,12 +149,12 @@ impl Codec {
             Gossip { log, ts: whole.ts.clone(), table: whole.table.clone(), ..*whole }
         };
         let (gossip, longest) = (beyond(None), Cell::new(0));
-        // One more than that many would be too large together.
+        // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
         let least = room / self.records_max.saturating_add(1) + 1;
         let stamps =
             gossip.table.iter().chain([&gossip.ts]).chain(gossip.log.iter().map(|r| &r.ts));
         let has_order = stamps.into_iter().any(|ts| ts.ordered() > 0);
-        // One that cannot be encoded has no size, and is refused when it is written.
+        // A record that cannot be encoded has no size, and is refused when it is written.
         let size = |record: &LogRecord<S>| {
             let bytes = record_bytes(record, has_order).unwrap_or(0);
             longest.set(bytes.max(longest.get()));
@@ -182,7 +182,7 @@ impl Codec {
         12 + 11 + 2 + 5 + 3 + TYPES_BYTES + MARK_BYTES + self.timestamp_bytes_max() * (1 + rows)
     }
 
-    /// Reads one datagram. Never panics, and allocates in proportion to it.
+    /// Reads one datagram. Never panics, and allocates in proportion to the length of the input.
     pub fn decode<S: Service>(&self, bytes: &[u8]) -> Result<(Sender, Packet<S>), DecodeError> {
         if bytes.len() > DATAGRAM_BYTES_MAX {
             return Err(DecodeError::TooLong);
@@ -190,7 +190,7 @@ impl Codec {
         self.decode_long(bytes)
     }
 
-    /// Reads a packet of any length. Never panics, and allocates in proportion to it.
+    /// Reads a packet of any length. Never panics, and allocates in proportion to the length of the input.
     pub fn decode_long<S: Service>(
         &self,
         bytes: &[u8],

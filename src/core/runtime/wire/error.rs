@@ -1,4 +1,4 @@
-//! Why bytes cannot be read, or something cannot be written.
+//! Errors of decoding and encoding.
 
 use crate::ServiceTypes;
 use std::fmt;
@@ -29,7 +29,7 @@ pub enum DecodeError {
     Kind,
     /// The sender is not a member of the cluster, or may not send this kind of datagram.
     Sender,
-    /// Ends early, or is not the encoding of anything.
+    /// The data is truncated or has an invalid encoding.
     Malformed,
     /// Extra bytes follow the message.
     Trailing,
@@ -39,7 +39,7 @@ pub enum DecodeError {
     Record,
     /// Records that do not ascend.
     Order,
-    /// A timestamp table that has not one row for each replica.
+    /// A timestamp table that does not have one row for each replica.
     Table,
     /// An update that acknowledges itself or later requests.
     Acknowledged,
@@ -77,7 +77,7 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// Why something cannot be sent.
+/// The reason why a message cannot be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncodeError {
     /// The encoded message exceeds the size limit.

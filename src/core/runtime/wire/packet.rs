@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 /// the received part, and the next message continues there.
 pub const GOSSIP_FRAGMENTS_MAX: usize = 64;
 
-/// Records of one gossip message that are looked at. Bounds the work of cutting.
+/// Maximum number of records to encode for one gossip message. This limits the work of fragmenting it.
 pub const GOSSIP_RECORDS_MAX: usize = GOSSIP_ANSWER_MAX;
 
-/// Replicas whose lag a status tells, so that it fits a datagram.
+/// Maximum number of replicas whose lag a status reports, so that it fits into a datagram.
 pub const LAGS_MAX: u16 = 64;
 
 pub(in crate::runtime) const MAGIC: [u8; 2] = *b"CW";
@@ -40,7 +40,7 @@ pub enum Direction {
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum Packet<S: Service> {
-    /// One of the protocol's.
+    /// A message of the protocol.
     Message(Message<S>),
     /// A datagram of the transfer of a message that is too long for one datagram.
     Transfer(Direction, Transfer),
@@ -48,7 +48,7 @@ pub enum Packet<S: Service> {
     AnswerTooLarge {
         /// The query.
         id: RequestId,
-        /// How long the answer is.
+        /// The size of the answer, in bytes.
         bytes: u64,
     },
     /// A request of a client with data of another version of the service, or of changed types.
@@ -79,11 +79,11 @@ pub enum Packet<S: Service> {
     },
     /// A client asks for the status of a replica.
     StatusRequest,
-    /// How a replica is.
+    /// The status of a replica.
     Status(Status),
     /// A replica has started, and asks which of its updates the peer knows.
     Joining {
-        /// The updates that it has.
+        /// The updates that the sender has.
         replica_ts: Timestamp,
     },
     /// A newcomer asks for pieces of a copy of the whole replica.
@@ -94,7 +94,7 @@ pub enum Packet<S: Service> {
     BackupRequest(Wanted),
     /// A piece of a backup.
     BackupPart(CopyPart),
-    /// A replica of a restored cluster says how it begins.
+    /// A replica of a restored cluster proposes the number after which updates are counted.
     Restored(Proposal),
     /// The receiver was replaced and must stop.
     Replaced,
@@ -107,9 +107,9 @@ pub enum Packet<S: Service> {
     },
     /// The updates that the receiver must have, according to its peer.
     Known {
-        /// The receiver holds at least this, or it has lost state.
+        /// The receiver has lost data if it lacks any of these updates.
         replica_ts: Timestamp,
-        /// The request that made the last of its own updates, if the peer still has the record.
+        /// The request that made the receiver's latest record, if the peer still has the record.
         newest: Option<RequestId>,
     },
 }
@@ -117,11 +117,11 @@ pub enum Packet<S: Service> {
 /// After which number a replica of a restored cluster wants to count updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// Names the backup; zero: the replica was never restored.
+    /// The identifier of the backup, or zero if the replica was never restored.
     pub backup: u64,
-    /// The number.
+    /// The number after which updates are counted.
     pub start: u64,
-    /// All have agreed on it, so updates may have followed.
+    /// Whether all replicas have agreed on `start`, so that updates may have followed.
     pub agreed: bool,
     /// The sender requests the same information in return.
     pub asks: bool,

@@ -78,7 +78,7 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Transfer(Direction::ToReplica, _) => KIND_TRANSFER_TO_REPLICA,
         Packet::Transfer(Direction::BetweenReplicas, _) => KIND_TRANSFER_TO_PEER,
         Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
-        // It is never sent. A request with data of another version of the service is read as this.
+        // This packet is never sent. It results from decoding a request of another version of the service.
         Packet::OtherVersion { .. } => KIND_QUERY,
         Packet::StatusRequest => KIND_STATUS_REQUEST,
         Packet::Declined { .. } => KIND_DECLINED,

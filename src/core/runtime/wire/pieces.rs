@@ -1,7 +1,7 @@
 //! Transfers an image in pieces that fit into datagrams. An image is an encoded replica or a long message.
 //!
 //! The receiver keeps a window of requested pieces in flight, and requests only the lost ones again. The
-//! window grows while pieces arrive and is halved after a loss. The giver needs no timer.
+//! window grows while pieces arrive and is halved after a loss. The sender needs no timer.
 
 use crate::runtime::DATAGRAM_BYTES_MAX;
 use crate::{Replica, Service};
@@ -33,21 +33,21 @@ const GROWTH_ONE_IN: u64 = 16;
 /// How long to wait for a piece before requesting it again, until the round-trip time is known.
 pub const COPY_ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// The shortest wait for a piece. It allows for a giver that writes to its disk.
+/// The shortest wait for a piece. It allows for a sender that writes to its disk.
 const ASK_EVERY_MIN: Duration = Duration::from_millis(20);
 
 /// The longest wait for a piece. The wait doubles while no piece arrives in time.
 pub const COPY_ASK_EVERY_MAX: Duration = Duration::from_secs(1);
 
-/// Requests without an answer after which a giver counts as gone.
+/// Requests without an answer after which a sender counts as gone.
 pub const COPY_TRIES_MAX: u32 = 20;
 
-/// How long a giver keeps an image that nobody asks for.
+/// How long a sender keeps an image that nobody asks for.
 pub const COPY_KEEP: Duration = Duration::from_secs(10);
 
 pub(in crate::runtime) type Name = [u8; COPY_DIGEST_BYTES];
 
-/// The name in a request for any image.
+/// The digest with which a receiver requests an image that it does not know yet.
 pub(in crate::runtime) const ANY: Name = [0; COPY_DIGEST_BYTES];
 
 const PART: u64 = COPY_PART_BYTES as u64;
@@ -87,7 +87,7 @@ pub struct Wanted {
 pub(in crate::runtime) struct Pieces {
     name: Name,
     total: u64,
-    /// All from the first byte on, without a gap.
+    /// The received bytes before the first gap.
     bytes: Vec<u8>,
     /// Pieces after a gap, by their offset.
     ahead: BTreeMap<u64, Vec<u8>>,
@@ -143,7 +143,7 @@ impl Pieces {
         }
     }
 
-    /// Notes that the giver sends the pieces of the first request by itself.
+    /// Notes that the sender sends the pieces of the first request by itself.
     pub fn expect_first(&mut self, now: Duration) {
         self.ask(now);
         self.asked.iter_mut().for_each(|asked| asked.is_timed = false);
@@ -175,7 +175,7 @@ impl Pieces {
         Some(Wanted { digest: self.name, first: first as u32, mask })
     }
 
-    /// Has the giver not answered for long?
+    /// Returns whether the sender has left too many requests unanswered.
     pub fn is_hopeless(&self) -> bool {
         self.tries > COPY_TRIES_MAX
     }
@@ -185,12 +185,12 @@ impl Pieces {
         self.bytes.len() as u64
     }
 
-    /// Handles a piece of the giver's present image. Returns the image when it is complete and genuine.
+    /// Handles a piece of the sender's present image. Returns the image when it is complete and genuine.
     pub fn take(&mut self, now: Duration, part: &CopyPart) -> Option<Vec<u8>> {
         if self.name == ANY {
             (self.name, self.total) = (part.digest, part.total);
         } else if part.digest != self.name && part.offset == 0 {
-            // The giver has made another image: it was restarted, or has not kept the old one.
+            // The sender has made another image: it was restarted, or has not kept the old one.
             *self = Self::default();
         }
         self.add(now, part);
@@ -261,7 +261,7 @@ impl Pieces {
     }
 }
 
-/// An image that is given out. Clones share its bytes.
+/// An image that is being sent. Clones share its bytes.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct Given {
     name: Name,
@@ -275,7 +275,7 @@ impl Given {
         Self { name: name(&image), image: Arc::new(image), asked: now }
     }
 
-    /// Of this replica as it is; none if it cannot be encoded or is too large.
+    /// Encodes the present state of a replica. Returns `None` if that fails or the image is too large.
     pub fn of<S: Service>(replica: &Replica<S>, now: Duration) -> Option<Self> {
         let image = postcard::to_allocvec(replica).ok()?;
         (image.len() as u64 <= COPY_BYTES_MAX).then(|| Self::new(image, now))

@@ -27,21 +27,21 @@ impl ServiceTypes {
         Self { version: S::VERSION, fingerprint: fingerprint::<S>() }
     }
 
-    /// Whether data of these types are data of the other ones.
+    /// Returns whether data of these types can be read as the other types.
     pub fn fits(self, other: Self) -> bool {
         let is_known = self.fingerprint != 0 && other.fingerprint != 0;
         self.version == other.version && (!is_known || self.fingerprint == other.fingerprint)
     }
 }
 
-/// The first version, of which nothing more is known.
+/// Version 1 with an unknown fingerprint.
 impl Default for ServiceTypes {
     fn default() -> Self {
         Self { version: 1, fingerprint: 0 }
     }
 }
 
-/// How deep types are looked into. A type may contain itself.
+/// Maximum depth to which a type is inspected, because types can be recursive.
 const DEPTH_MAX: usize = 12;
 
 /// How often a type is read. Each time, other variants of its enums are seen.
@@ -50,7 +50,8 @@ const PASSES_MAX: usize = 256;
 /// Returns a number for the shape of the types of a service. Another shape has the same number in one of four
 /// billion cases.
 pub fn fingerprint<S: Service>() -> u32 {
-    // Every session needs it, and making it takes up to a thousand readings of the types.
+    // The result is cached, because every session needs it and it takes up to a thousand passes over the
+    // types.
     static KNOWN: Mutex<BTreeMap<TypeId, u32>> = Mutex::new(BTreeMap::new());
     let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let found = known().get(&TypeId::of::<S>()).copied();
@@ -78,7 +79,7 @@ struct Shape {
     depth: usize,
 }
 
-/// The type does not accept made-up data, or contains itself. What was seen until then counts.
+/// The type does not accept made-up data, or contains itself. The shape up to this point counts.
 #[derive(Debug)]
 struct Stopped;
 
@@ -113,7 +114,7 @@ impl Shape {
         self.text += " ";
     }
 
-    /// Looks into something, unless it is too deep.
+    /// Inspects a nested type, unless it is too deep.
     fn inside<T>(
         &mut self,
         look: impl FnOnce(&mut Self) -> Result<T, Stopped>,

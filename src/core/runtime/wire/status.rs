@@ -1,4 +1,4 @@
-//! How a replica is, as operators see it.
+//! The status of a replica, for operators and clients.
 
 use crate::{
     ReplicaId, Timestamp,
@@ -9,9 +9,9 @@ use serde::Serialize;
 /// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Status {
-    /// The updates that it has received.
+    /// The updates that the replica has received.
     pub replica_ts: Timestamp,
-    /// The updates that it has applied.
+    /// The updates that the replica has applied.
     pub value_ts: Timestamp,
     /// The timestamp up to which log records were discarded.
     pub discarded: Timestamp,
@@ -27,7 +27,7 @@ pub struct Status {
     pub dropped: u64,
     /// The number of dropped datagrams with another version of the protocol or the service.
     pub other_versions: u64,
-    /// The meaning of its acknowledgements.
+    /// The durability of acknowledged updates.
     pub durability: Level,
     /// How many replicas hold an update when it is acknowledged.
     pub ack_replicas: u16,
@@ -35,15 +35,15 @@ pub struct Status {
     pub full: bool,
     /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.
     pub log_full: bool,
-    /// Whether it has refused an update within the last minute because its disk was full.
+    /// Whether the replica has refused an update within the last minute because its disk was full.
     pub was_full: bool,
     /// Whether the replica refuses updates until its peers have answered after a start.
     pub joining: bool,
-    /// Whether it leads the vote on ordered updates, as far as it knows.
+    /// Whether the replica leads the vote on ordered updates, as far as it knows.
     pub leads: bool,
-    /// Updates that it recorded for front ends since it started.
+    /// The number of client updates that the replica has recorded since its start.
     pub updates: u64,
-    /// Queries that it answered since it started.
+    /// The number of queries that the replica has answered since its start.
     pub queries: u64,
     /// How many of its updates each replica is not known to have, for the first
     /// [`LAGS_MAX`](crate::runtime::LAGS_MAX) replicas.
@@ -58,7 +58,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether it takes updates.
+    /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn condition(&self) -> Condition {
         Condition::of(self.joining, self.full, self.log_full)
     }

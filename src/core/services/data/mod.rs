@@ -44,8 +44,8 @@
 //! }
 //! ```
 //!
-//! There are no tombstones: a removal deletes exactly what its client had seen, and every replica applies it
-//! after that. So removed data takes no memory.
+//! There are no tombstones: a removal deletes exactly the changes that its client had seen, and every replica
+//! applies it after that. So removed data takes no memory.
 
 #[cfg(feature = "runtime")]
 mod json;
@@ -196,8 +196,8 @@ data_as_changes!([T: Datum] Register<T>, [] Sum);
 
 /// A map in which additions win over concurrent removals.
 ///
-/// A removal deletes what its client had seen of the entry. If another client changes the entry at the same
-/// time, the entry stays, with that change only.
+/// A removal deletes the changes of the entry that its client had seen. If another client changes the entry
+/// at the same time, the entry stays, with that change only.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(bound = "K: Datum + Ord, V: Data")]
 pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);
@@ -273,7 +273,7 @@ impl<K: Datum + Ord, V: Data> Data for Map<K, V> {
     }
 }
 
-/// Nothing: a [`Map`] to it is a set.
+/// The empty value, which turns a [`Map`] into a set.
 impl Data for () {
     fn forget(&mut self, _: &Timestamp) {}
 

@@ -34,18 +34,18 @@ use std::{collections::BTreeMap, ops::Bound};
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Store {
-    /// None of them is empty.
+    /// Invariant: no content is empty.
     keys: BTreeMap<String, Content>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Content {
     text: Register<String>,
-    /// Most keys have a text only. Then this takes no memory.
+    /// The values of other kinds. They are boxed to save memory, because most keys have only a text.
     other: Option<Box<Other>>,
 }
 
-/// More than one is not empty only after concurrent operations of several kinds.
+/// The values of a key other than texts. It has several only after concurrent operations of different kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Other {
     counter: Sum,
@@ -76,7 +76,7 @@ impl Service for Store {
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
-        // Absent if an update that had seen it by its first timestamp has replaced it.
+        // The key is missing if an update that covers the first timestamp has deleted it.
         let Some(content) = self.keys.get_mut(update.op.key()) else { return };
         content.text.merge_duplicate(update.id, update.ts);
         if let Some(other) = &mut content.other {
@@ -160,7 +160,7 @@ impl Store {
         entry: impl Fn(&String, &Content) -> T,
         size: impl Fn(&T) -> usize,
     ) -> Vec<T> {
-        // A key before the prefix is no reason to begin there.
+        // Ignore `after` if it is before the prefix.
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after.as_str()),
             _ => Bound::Included(prefix.as_str()),

@@ -180,9 +180,9 @@ pub enum StoreAnswer {
     /// Nothing if the key has no value, and several values after concurrent writes. The last one had seen the
     /// most updates.
     Values(Vec<StoreValue>),
-    /// Ascending.
+    /// The keys, in ascending order.
     Keys(Vec<String>),
-    /// Ascending by key.
+    /// The keys with their values, in ascending order.
     Entries(Vec<(String, Vec<StoreValue>)>),
 }
 

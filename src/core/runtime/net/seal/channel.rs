@@ -16,7 +16,7 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// Worthless datagrams that are looked at in one call: a flood of them must not stop the caller's timers.
+/// Maximum number of invalid datagrams to drop in one call, so that a flood cannot delay the caller's timers.
 const DROPPED_AT_ONCE: usize = 16;
 
 /// Encrypts outgoing and decrypts incoming datagrams. Without keys, it changes nothing.
@@ -26,7 +26,7 @@ pub struct Channel<T> {
     sealer: Option<Sealer>,
     dropped: BTreeMap<SealError, u64>,
     metrics: Option<Metrics>,
-    /// Addresses to which it sends, whose own datagrams it had to drop.
+    /// The reason for dropped datagrams, for each address to which this channel sends.
     obstacles: BTreeMap<SocketAddr, Obstacle>,
     buffer: Vec<u8>,
     reload: Option<(PathBuf, Arc<AtomicBool>)>,
@@ -73,7 +73,7 @@ impl<T: Transport> Channel<T> {
         &mut self.inner
     }
 
-    /// Datagrams that it dropped, by reason.
+    /// Returns the number of dropped datagrams for each reason.
     pub fn dropped(&self) -> &BTreeMap<SealError, u64> {
         &self.dropped
     }
@@ -113,7 +113,7 @@ impl<T: Transport> Transport for Channel<T> {
         }
     }
 
-    /// May return before the time with nothing: after something that was not for the caller.
+    /// Can return `None` before the timeout, after a datagram that was not for the caller.
     fn receive(
         &mut self,
         buffer: &mut [u8],
@@ -131,7 +131,7 @@ impl<T: Transport> Transport for Channel<T> {
                     return Ok(Some((length, from)));
                 }
                 Ok(Opened::Answer(answer, why)) => {
-                    // A lost one is asked for again.
+                    // If this answer is lost, the other side asks again.
                     let _ = self.inner.send(from, &answer);
                     why.into_iter().for_each(|why| self.count(why));
                 }

@@ -103,7 +103,7 @@ impl Cipher {
         Self { aes: Box::new(Aes256Gcm::new(&subkey.into())), cluster }
     }
 
-    /// The whole datagram.
+    /// Returns the sealed datagram, including its header.
     pub fn seal(&self, header: &Header, plain: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER + plain.len() + TAG);
         out.extend_from_slice(&header.bytes());
@@ -150,7 +150,7 @@ impl ProofKey {
         let info = format!("{generation} {boot} {address}");
         let mut proof = [0; 8];
         self.0.expand(info.as_bytes(), &mut proof).expect("8 bytes can be derived");
-        // Zero means that there is none.
+        // Zero means "no proof".
         u64::from_le_bytes(proof).max(1)
     }
 }

@@ -5,31 +5,31 @@ use std::fmt;
 /// Why a sealed datagram was dropped. Nothing was changed by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SealError {
-    /// It is not sealed.
+    /// The datagram is not sealed.
     Plain,
-    /// It is too long or too short.
+    /// The datagram is too long or too short.
     Length,
-    /// It names a key that is not in the ring.
+    /// The datagram names a key that is not in the ring.
     UnknownKey,
-    /// It was changed, or sealed with another key, for another cluster, or by someone of another kind.
+    /// The datagram was changed, or sealed for another key, cluster or direction.
     Forged,
-    /// It was received before, or it is older than the replay window.
+    /// The datagram was received before, or it is older than the replay window.
     Replayed,
     /// The holder of this key must not send this message.
     NotAllowed,
-    /// It was sent to an earlier start of this process, or by another address than it claims; the sender was
-    /// asked to prove the address.
+    /// The datagram was sent to an earlier start of this process, or from an address that is not validated.
+    /// The sender was asked to validate its address.
     Unproved,
-    /// It is for another process.
+    /// The datagram is for another process.
     NotForUs,
-    /// It is one of our own.
+    /// This process sent the datagram itself.
     Mine,
-    /// To send: there is no key, or the receiver never asked for anything.
+    /// An outgoing datagram cannot be sealed: there is no key, or the receiving client has sent no request.
     Unsealable,
 }
 
 impl SealError {
-    /// In a few words, for counters.
+    /// Returns a short label for counters.
     pub fn reason(self) -> &'static str {
         match self {
             Self::Plain => "not encrypted",

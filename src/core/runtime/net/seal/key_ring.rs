@@ -24,10 +24,10 @@ use std::{
 /// Maximum number of named keys in a key ring, including the revoked ones.
 pub const NAMED_KEYS_MAX: usize = 4_096;
 
-/// Keys of one ring.
+/// Maximum number of shared keys in a key ring.
 pub const KEYS_MAX: usize = 16;
 
-/// Bytes of a key ring's file that are looked at.
+/// Maximum number of bytes to read from the file of a key ring.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The entry for the key of one client in the key ring of the replicas, which derive the secret.
@@ -56,9 +56,9 @@ impl fmt::Debug for NamedKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyUse {
-    /// Replicas, with each other.
+    /// For datagrams between replicas.
     Peer,
-    /// Clients with replicas, and these with clients.
+    /// For datagrams between clients and replicas.
     Client,
 }
 
@@ -85,7 +85,7 @@ pub struct Key {
     pub(super) secret: [u8; 32],
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let primary = if self.primary { ", primary" } else { "" };
@@ -152,7 +152,7 @@ impl KeyRing {
         self.keys.iter().find(|key| key.used_by == used_by && key.primary)
     }
 
-    /// Adds a random key, and returns its number. The first of its use becomes primary.
+    /// Adds a random key, and returns its number. The first key of each kind becomes primary.
     pub fn add(&mut self, used_by: KeyUse) -> Result<u16, String> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no randomness: {error}"))?;
@@ -292,8 +292,8 @@ fn written_key(key: &Key) -> WrittenKey {
 /// The mode of a key ring that other users can read; none if it is private.
 ///
 /// Group `root` or the group of the service may read a ring that `root` owns, as for PostgreSQL's keys:
-/// Kubernetes delivers secrets so. systemd delivers credentials so too, in a directory that only the service
-/// can enter, and there the owner does not matter.
+/// Kubernetes delivers secrets this way. systemd delivers credentials this way too, in a directory that only
+/// the service can enter, and there the owner does not matter.
 #[cfg(unix)]
 fn mode_if_public(file: &File, path: &Path) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;

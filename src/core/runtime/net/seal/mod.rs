@@ -45,10 +45,11 @@ pub const SEAL_OVERHEAD: usize = HEADER + 1 + TAG - wire::HEADER_BYTES;
 /// IPv6 carries whole.
 pub const SEALED_BYTES_MAX: usize = wire::DATAGRAM_BYTES_MAX + SEAL_OVERHEAD;
 
-/// A hello and a challenge: a kind and a number. No datagram is shorter, so that none is answered by more.
+/// The size of a hello and of a challenge: a kind and a number. No datagram is shorter, so that a challenge
+/// never amplifies traffic.
 const HELLO_BYTES: usize = 9;
 
-/// Addresses of replicas that are remembered.
+/// Maximum number of replica addresses to remember.
 const ROUTES_MAX: usize = 1_024;
 
 const KIND_HELLO: u8 = 30;
@@ -60,7 +61,7 @@ const KIND_BITS: u8 = 5;
 pub enum Opened {
     /// A plain datagram, for the node.
     Plain(Vec<u8>),
-    /// Nothing for the node; this is to be sent back.
+    /// A datagram to send back. The node gets nothing.
     Answer(Vec<u8>, Option<SealError>),
 }
 
@@ -78,7 +79,7 @@ pub enum Party {
 struct Route {
     /// The other side's proof of our address; zero: none yet.
     proof: u64,
-    /// The last plain datagram to it, to be sent once there is a proof.
+    /// The last plain datagram for this address, to be sent once there is a proof.
     last: Vec<u8>,
 }
 
@@ -124,7 +125,7 @@ impl Sealer {
         }
     }
 
-    /// The keys that it has.
+    /// Returns the key ring.
     pub fn ring(&self) -> &KeyRing {
         &self.ring
     }

@@ -31,7 +31,7 @@ pub(super) struct Receiver {
 
 pub(super) struct Senders {
     secret: ProofKey,
-    /// Grows when proofs become void.
+    /// Increased to invalidate all earlier proofs.
     generation: u64,
     known: BTreeMap<Name, Sender>,
     clients: BTreeMap<SocketAddr, Receiver>,
@@ -59,7 +59,7 @@ impl Senders {
         }
     }
 
-    /// An authentic and fresh datagram came. `new` is its cipher, if the sender was not known.
+    /// Records an authentic and fresh datagram. `new` is its cipher, if the sender was not known.
     pub fn came(
         &mut self,
         name: Name,
@@ -83,7 +83,7 @@ impl Senders {
         let (key, class, boot) = name;
         if class == Class::Request {
             self.clients.insert(canonical(from), Receiver { key, boot });
-            // Some have moved: their former addresses are stale.
+            // Some clients have changed their address, so there are stale entries.
             if self.clients.len() > 2 * SENDERS_MAX {
                 self.keep_clients();
             }
@@ -94,7 +94,7 @@ impl Senders {
         self.clients.get(&canonical(to)).copied()
     }
 
-    /// How many are remembered, and how many addresses of clients.
+    /// Returns the number of remembered senders and of client addresses.
     #[cfg(test)]
     pub fn len(&self) -> (usize, usize) {
         (self.known.len(), self.clients.len())

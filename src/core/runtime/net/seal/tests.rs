@@ -70,7 +70,7 @@ fn answer(opened: Result<Opened, SealError>) -> Vec<u8> {
     }
 }
 
-/// Sends a plain datagram from `a` at port 1 to `b` at port 2, with all that this takes. Returns the datagram
+/// Sends a plain datagram from `a` at port 1 to `b` at port 2, including the handshake. Returns the datagram
 /// that arrived, sealed.
 fn deliver(a: &mut Sealer, b: &mut Sealer, plain: &[u8]) -> Vec<u8> {
     let sealed = a.seal(at(2), plain).unwrap();

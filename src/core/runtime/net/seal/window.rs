@@ -1,11 +1,11 @@
-//! Which datagrams of one sender came already.
+//! The replay window: which datagrams of one sender have arrived already.
 
 /// The number of later datagrams of the same sender that may overtake a datagram before it is dropped.
 pub const REPLAY_WINDOW: u64 = 1_024;
 
 const WORDS: usize = (REPLAY_WINDOW / 64) as usize;
 
-/// The highest number that came, and which of those just below did: a ring of bits.
+/// The highest received number, and a ring of bits for the numbers just below it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     /// One above the highest; zero before the first.
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Against a set of all that came.
+    /// Compares the window with a set of all received numbers.
     #[test]
     fn replay_window_accepts_recent_numbers_once() {
         let (mut window, mut came, mut state) = (Window::default(), BTreeSet::new(), 7u64);
