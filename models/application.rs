@@ -15,10 +15,10 @@ use chinwag::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The name of one operation of one client: its place among all updates of the model's scripts.
+/// The name of one operation of one client: its index among all updates of the model's scripts.
 pub type Tag = u8;
 
-/// Operations that a model may have: as many as a set of tags has bits.
+/// Maximum number of operations in a model: the number of bits in a set of tags.
 pub const TAGS_MAX: usize = 32;
 
 /// The tag of a leader's empty update. No client waits for it, so it counts as a member of every set.
@@ -29,7 +29,7 @@ const FENCE: Tag = Tag::MAX;
 pub struct Tags(pub u32);
 
 impl Tags {
-    /// The set of these.
+    /// Creates the set of these tags.
     pub fn of(tags: &[Tag]) -> Self {
         tags.iter().copied().collect()
     }
@@ -44,12 +44,12 @@ impl Tags {
         Self(self.0 | other.0)
     }
 
-    /// Is it a member?
+    /// Returns whether the set contains the tag.
     pub fn has(self, tag: Tag) -> bool {
         tag == FENCE || self.0 >> tag & 1 == 1
     }
 
-    /// Is all of it in the other?
+    /// Returns whether this set is a subset of `other`.
     pub fn within(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
@@ -94,7 +94,7 @@ pub enum Operations {
     Of(fn(Tag) -> Op),
     /// The operations of a bank account: see [`Serves::Bank`](crate::model::Serves::Bank).
     Bank(&'static str),
-    /// The operations of a user's model, again from the first one if there are more tags.
+    /// The operations of a user's model, repeated if there are more tags.
     User(&'static [UserOp]),
 }
 
@@ -119,7 +119,7 @@ impl Operations {
 /// The effect of an update on the value of the service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Act {
-    /// Transcript: nothing but to be executed.
+    /// No effect except for the order of execution.
     Note,
     /// Counter.
     Count(i64),
@@ -264,7 +264,7 @@ impl Service for Application {
 }
 
 impl Value {
-    /// The value of the service that this operation belongs to, if none has run yet.
+    /// Returns the initial value of the service to which this operation belongs.
     fn fresh(act: &Act) -> Self {
         match act {
             Act::Note | Act::Ordered | Act::Immediate => Value::Order,

@@ -1,8 +1,8 @@
 //! The models: purpose, bounds and expected result of each.
 //!
 //! The bounds of a model are its script lengths and its budgets, nothing else: within them the search is
-//! complete. Unlimited are the order, delay and (where the network repeats) number of deliveries, and the
-//! moments of gossip.
+//! complete. There is no bound on the order, the delay and (where the network repeats) the number of
+//! deliveries, or on the moments of gossip.
 
 mod corners;
 mod ordered;

@@ -1,6 +1,6 @@
 //! The observations of the clients in a model, for judges that see neither timestamps nor replicas.
 //!
-//! A model keeps histories if its `histories` is set; without, there is nothing to judge, and all is well.
+//! A model keeps histories only if `histories` is set. Otherwise the property holds trivially.
 
 use crate::{
     application::Tag,
@@ -21,7 +21,7 @@ pub type Word = (usize, usize);
 /// The observations of all clients.
 ///
 /// A client that tells another one several times tells more each time, and which of the messages arrived
-/// first is not known. It is taken for the first one, of which the least can be expected.
+/// first is not known. The judge assumes the first one, which requires the least.
 ///
 /// The view must have all clients, in their order.
 pub fn history(view: &View<'_>) -> History<Tag, Word> {

@@ -16,16 +16,16 @@ use chinwag::{
 pub enum Asks {
     /// Any replica for each request and repetition. The search tries all choices.
     Any,
-    /// Client `i` starts with the `i`-th of these and goes round when it loses patience.
+    /// Client `i` starts with the `i`-th of these and tries the next replica after a timeout.
     Home(&'static [u16]),
-    /// Client `i` sends its `n`-th request to the `n`-th manager of the `i`-th route, every time.
+    /// Client `i` sends its `n`-th request to the `n`-th replica of the `i`-th route, every time.
     Route(&'static [&'static [u16]]),
 }
 
-/// Which managers gossip to which of their own accord.
+/// The links along which replicas send gossip without being asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Links {
-    /// Each to each.
+    /// Each replica sends gossip to all others.
     Mesh,
     /// Each replica sends gossip to the next one, which relays it.
     Ring,
@@ -67,26 +67,26 @@ pub enum Expected {
 pub struct Model {
     /// The name of the model on the command line.
     pub name: &'static str,
-    /// Why it is in the catalogue.
+    /// Why the model is in the catalogue.
     pub purpose: &'static str,
     /// Replicas that take updates.
     pub writable: u16,
-    /// Replicas that do not.
+    /// Read-only replicas.
     pub read_only: u16,
     /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
     /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
     pub scripts: &'static [&'static str],
     /// The replicas that clients use.
     pub asks: Asks,
-    /// To how many managers an update is sent at once.
+    /// To how many replicas an update is sent at once.
     pub copies: u16,
-    /// How often each client loses patience.
+    /// How often each client may time out.
     pub retries: u8,
     /// How often each client loses its state and starts again.
     pub restarts: u8,
-    /// Is the first manager lost or restored from an old copy, and replaced by the last one?
+    /// Is the first replica lost or restored from an old copy, and replaced by the last one?
     pub replaces: bool,
-    /// Which managers were replaced before the start, in this order: each by a new one with the next number.
+    /// Which replicas were replaced before the start, in this order: each by a new one with the next number.
     pub gone: &'static [u16],
     /// How often replicas may replace a leader of ordered updates that does not answer.
     pub views: u8,
@@ -94,13 +94,13 @@ pub struct Model {
     pub takeovers: bool,
     /// Links that lose every message, as sender and receiver.
     pub broken_links: &'static [(u16, u16)],
-    /// How often each manager may crash; missing ones never.
+    /// How often each replica may crash. Replicas without an entry never crash.
     pub crashes: &'static [u8],
     /// The faults of the network.
     pub net: Net,
     /// The gossip partners.
     pub links: Links,
-    /// `G`, or 0.
+    /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
     pub batch: u32,
     /// Whether replicas request missing updates.
     pub pulls: bool,
@@ -117,11 +117,11 @@ pub struct Model {
     pub duties: bool,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,
-    /// Is it watched that a late duplicate is refused?
+    /// Whether ghost state records that a late duplicate was refused.
     pub late: bool,
     /// Reduction: replies that are waited for arrive at once.
     pub eager: bool,
-    /// Is it part of `--deep` only?
+    /// Whether only `--deep` verifies the model.
     pub deep: bool,
     /// The expected result.
     pub expected: Expected,
@@ -129,7 +129,7 @@ pub struct Model {
     pub pinned: (u64, usize),
 }
 
-/// The defaults of the catalogue: two managers, no faults.
+/// The defaults of the catalogue: two replicas, no faults.
 pub const PLAIN: Model = Model {
     name: "",
     purpose: "",
@@ -208,7 +208,7 @@ impl Model {
         self.net != Net::Once || !self.crashes.is_empty() || may_wait_in_vain || may_be_refused
     }
 
-    /// The parties: managers first, then clients.
+    /// The parties: replicas first, then clients.
     pub fn parties(&self, rules: &'static Rules, disk: Disk) -> Vec<Party> {
         let managers = self.group().places().map(|id| Party::Manager(self.manager(id, disk)));
         let lines = self.lines();

@@ -79,10 +79,10 @@ impl Plain {
         self.group.replicas.into()
     }
 
-    /// Hides two things. That the duplicating network remembers the last message it delivered; no behaviour
-    /// depends on it. And, unless the model counts copies, how many copies of an equal message the other one
-    /// holds: with one, as if the others were lost. That hides a behaviour only where a second delivery of an
-    /// equal message differs from a repetition, which `Net::Repeats` has; it is the engine's `Network::Once`.
+    /// Removes two details from the state. The first is the last delivered message, which the duplicating
+    /// network remembers although no behaviour depends on it. The second is the number of equal messages in
+    /// the other network, unless the model counts copies: one copy stays, as if the others were lost. This is
+    /// the engine's `Network::Once`. `Net::Repeats` covers repeated deliveries.
     fn tidy(&self, network: &mut Envelopes) {
         match network {
             Network::UnorderedDuplicating(_, last) => *last = None,
@@ -94,7 +94,7 @@ impl Plain {
         }
     }
 
-    /// The managers that an envelope may go to, if it is not addressed to one party.
+    /// The replicas that an envelope may go to, if it is not addressed to one party.
     fn takers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
             ANY_REPLICA => Some(0..self.managers()),
@@ -134,7 +134,7 @@ impl Plain {
         }
     }
 
-    /// Delivers a message. One that was addressed to any manager is first addressed to this one. One that
+    /// Delivers a message. One that was addressed to any replica is first addressed to this one. One that
     /// repeats is put back.
     fn deliver(&self, last: &PlainState, src: Id, dst: Id, msg: Msg) -> Option<PlainState> {
         let direct = Envelope { src, dst, msg };
@@ -163,7 +163,7 @@ impl Plain {
         Some(next)
     }
 
-    /// A crash and the start after it at one moment: how long a manager is down does not matter, since
+    /// A crash and the start after it at one moment: how long a replica is down does not matter, since
     /// messages wait or never come. Hides that stateright lets a crashed actor keep its volatile state until
     /// it recovers, which would multiply states without adding behaviour.
     fn crash(&self, last: &PlainState, id: Id) -> PlainState {
@@ -194,7 +194,7 @@ impl Plain {
         nexts.into_iter().all(|next| next == *state)
     }
 
-    /// Is this property's claim true of this state? Of witnesses: is it seen?
+    /// Returns whether the property holds in this state, or the witness occurs in it.
     pub fn judge(&self, property: &Property, state: &PlainState) -> bool {
         let all = || state.actor_states.iter().map(|local| &**local).enumerate();
         let holds = || (property.holds)(&View::of(&self.setting, all()));
@@ -242,7 +242,7 @@ impl stateright::Model for Plain {
         Some(next)
     }
 
-    /// All but those on fair continuations.
+    /// Returns all properties except those about fair continuations.
     fn properties(&self) -> Vec<stateright::Property<Self>> {
         let judged = PROPERTIES.iter().zip(CONDITIONS).filter(|(p, _)| p.scope != Scope::End);
         let property = |(p, condition): (&Property, Condition)| match p.kind {

@@ -1,7 +1,7 @@
 //! The reachability checks that each model must fulfil.
 //!
-//! Without them it would be checked of a model that, say, records go to two managers, and never of one where
-//! they did. `check` fails where a complete search sees none.
+//! Without them, a model could pass although the situation that it should test never occurs. `check` fails if
+//! a complete search misses one.
 
 /// The witnesses that a model must show.
 pub fn shown_by(model: &str) -> &'static [&'static str] {

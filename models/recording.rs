@@ -9,10 +9,10 @@ use crate::{
 };
 use serde_json::Value;
 
-/// Steps that are kept of a run. A longer one is cut there, and says so.
+/// Maximum number of steps to keep. A longer run is truncated, with a note.
 pub const STEPS_MAX: usize = 5_000;
 
-/// Steps that the diagram of a part of it has: more cannot be read.
+/// Maximum number of steps in a diagram, so that it stays readable.
 pub const DRAWN_MAX: usize = 99;
 
 /// A run, with the state of every party after each step.
@@ -30,7 +30,7 @@ pub struct Recording {
     pub judged: Judged,
     /// A one-line summary; nothing if it is not judged.
     pub headline: String,
-    /// Why, a sentence each.
+    /// The reasons for the verdict, one sentence each.
     pub why: Vec<String>,
     /// The differences between the expected and the actual output.
     pub beside: Beside,
@@ -45,12 +45,12 @@ pub struct Recording {
 /// The verdict for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Judged {
-    /// Nothing: it was not judged, or not to its end.
+    /// The run was not judged, or not to its end.
     #[default]
     Not,
     /// The result is as expected.
     Good,
-    /// A promise is broken that should not be, or something is otherwise than it should be.
+    /// A property is violated unexpectedly, or the output differs from the expected one.
     Bad,
 }
 
@@ -89,7 +89,7 @@ pub struct Moment {
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flying {
-    /// Names it in the run.
+    /// The identifier of the message in the run.
     pub id: u64,
     /// Its kind.
     pub kind: String,
@@ -114,7 +114,7 @@ impl Recording {
         }
     }
 
-    /// Did it have more steps than are kept?
+    /// Returns whether steps were left out.
     pub fn is_cut(&self) -> bool {
         self.notes.contains(&cut())
     }
@@ -122,7 +122,7 @@ impl Recording {
     /// Says that the last step broke these promises, and why: a sentence each.
     pub fn broken(&mut self, promises: Vec<String>, why: Vec<String>) {
         if self.is_cut() {
-            // It is not the last one that is kept.
+            // The violating step is not among the kept ones.
             self.notes.extend(promises.iter().map(|promise| format!("Violated later: {promise}")));
             self.why = why;
             return;

@@ -14,7 +14,7 @@ use chinwag::{
 pub enum Serves {
     /// The value is the order of execution. It has no law: the properties look at sets and orders.
     Transcript,
-    /// Adds up.
+    /// A counter.
     Counter,
     /// Updates alternate between adding and removing one element.
     Set,
@@ -25,7 +25,8 @@ pub enum Serves {
     /// A letter for each update, repeated as necessary: `d` deposits 10, `w` withdraws 10, and `i` adds
     /// 100 % interest.
     Bank(&'static str),
-    /// The first pays in 10, the second tries to take out 10, the third 5. Withdrawals are causal.
+    /// The first update deposits 10, the second tries to withdraw 10, and the third 5. Withdrawals are
+    /// causal.
     NaiveBank,
     /// A service that a user wrote, with the operations of all updates.
     User(&'static [UserOp]),

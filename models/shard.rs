@@ -2,15 +2,15 @@
 
 use std::{fmt, str::FromStr};
 
-/// Most shards of one piece of work.
+/// Maximum number of shards of one piece of work.
 pub const SHARDS_MAX: u64 = 10_000;
 
 /// One of several equal shares, written `2/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shard {
-    /// Which one, from 1.
+    /// The number of this shard, from 1.
     pub number: u64,
-    /// How many there are.
+    /// The total number of shards.
     pub of: u64,
 }
 

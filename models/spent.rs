@@ -10,7 +10,7 @@ pub(crate) fn hears(node: &chinwag::ReplicaManager, said: u16) -> bool {
     node.rules().accepts_epoch(said, node.group.epoch)
 }
 
-/// Has the manager got out of the message all that it ever will?
+/// Returns whether the message can never affect this replica again.
 pub(crate) fn is_spent(
     party: &Manager,
     local: &ManagerLocal,
@@ -21,7 +21,7 @@ pub(crate) fn is_spent(
     match (local.life, message) {
         (Life::Lost, _) | (Life::Restored, Message::Update(_)) => return true,
         (Life::Waits { .. }, _) | (_, Message::Tell { .. }) => return false,
-        // Not heard yet, or not any more.
+        // The replica ignores gossip of an earlier or a later epoch.
         (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
             return gossip.epoch < party.node_of(local).group.epoch;
         }
@@ -89,7 +89,8 @@ pub(crate) fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
         || number < state.next && !state.in_flight.contains_key(&number)
 }
 
-/// Has the client got out of the message all that it ever will? `from` is the telling client, if one tells.
+/// Returns whether the message can never affect this client again. `from` is the sender of a message between
+/// clients.
 pub(crate) fn is_stale(client: &ClientLocal, from: usize, message: &Message<Application>) -> bool {
     let state = &client.state;
     let settled = |id| is_settled(client, id);

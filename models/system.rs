@@ -16,7 +16,7 @@ use chinwag::{FrontEndId, Input, Message, Phase, ReplicaId, Rules, Sender, Timer
 pub struct System {
     /// The model.
     pub model: Model,
-    /// Managers first, then clients.
+    /// Replicas first, then clients.
     pub parties: Vec<Party>,
     setting: Setting,
     infos: Vec<PropertyInfo>,
@@ -27,9 +27,9 @@ pub struct System {
 pub enum Happens {
     /// A timer fires.
     Timer(Timer),
-    /// A manager crashes and starts again; or a client does, without its state.
+    /// A replica crashes and starts again; or a client does, without its state.
     Crash,
-    /// A manager is lost, replaced, or learns of it.
+    /// A replica is lost, replaced, or learns of it.
     Turn(Turn),
 }
 

@@ -18,10 +18,10 @@ use std::{
     sync::{PoisonError, RwLock},
 };
 
-/// Replicas of a user's model.
+/// Maximum number of replicas in a user's model.
 pub const REPLICAS_MAX: u16 = 5;
 
-/// Clients of a user's model.
+/// Maximum number of clients in a user's model.
 pub const CLIENTS_MAX: usize = 8;
 
 struct Described<S: Service> {

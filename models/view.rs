@@ -16,8 +16,7 @@ pub struct Setting {
     pub honest: bool,
     /// Whether gossip eventually connects all replicas.
     pub whole: bool,
-    /// Does the service keep its law? Of one that does not, only answers are compared, to show that they
-    /// differ.
+    /// Whether the service obeys its law. Otherwise only answers are compared, to show that they differ.
     pub lawful: bool,
     /// The updates that the clients ask for in all.
     pub asked: Tags,
@@ -31,7 +30,7 @@ pub struct Setting {
 pub struct View<'a> {
     /// The constants.
     pub setting: &'a Setting,
-    /// Replicas, each with its place: those that serve.
+    /// The serving replicas, each with its number.
     pub managers: Vec<(ReplicaId, &'a ManagerLocal)>,
     /// Replicas that have lost their state. Only the updates that they had received are relevant.
     pub lost: Vec<(ReplicaId, &'a ManagerLocal)>,
@@ -43,7 +42,7 @@ pub struct View<'a> {
 pub type Record = LogRecord<crate::application::Application>;
 
 impl<'a> View<'a> {
-    /// The view of these nodes; managers come first in the numbering of nodes.
+    /// The view of these nodes; replicas come first in the numbering of nodes.
     pub fn of(setting: &'a Setting, nodes: impl IntoIterator<Item = (usize, &'a Local)>) -> Self {
         let (managers, lost, clients) = (Vec::new(), Vec::new(), Vec::new());
         let mut view = Self { setting, managers, lost, clients };
@@ -60,7 +59,7 @@ impl<'a> View<'a> {
         view
     }
 
-    /// Every ordered pair of different managers, without those that are parted.
+    /// Every ordered pair of different replicas, without those that are parted.
     pub fn manager_pairs(
         &self,
     ) -> impl Iterator<Item = ((ReplicaId, &'a ManagerLocal), (ReplicaId, &'a ManagerLocal))> + '_
@@ -71,7 +70,8 @@ impl<'a> View<'a> {
         })
     }
 
-    /// One is replaced, and the other has recorded it: neither hears of the other any more.
+    /// Returns whether one replica is replaced and the other has recorded this, so that they ignore each
+    /// other.
     fn are_parted(&self, a: (ReplicaId, &ManagerLocal), b: (ReplicaId, &ManagerLocal)) -> bool {
         let between = |old: ReplicaId, other: &ManagerLocal| {
             self.setting.replaced == Some(old) && other.life == Life::Recorded
@@ -100,7 +100,7 @@ impl<'a> View<'a> {
         self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
-    /// Every client with every manager.
+    /// Every client with every replica.
     pub fn meetings(
         &self,
     ) -> impl Iterator<Item = (&'a ClientLocal, ReplicaId, &'a ManagerLocal)> + '_ {

@@ -148,7 +148,7 @@ for (case, clients), rows in found.items():
     rates = [rate for rate, _ in rows]
     rate, half = middle[case, clients]
     print(f"| {case} | {clients} | {rate:,.0f} | {min(rates):,.0f} | {max(rates):,.0f} | {half:,.0f} |")
-print("\n| ratio | clients | of the middles | aim |\n|---|---|---|---|")
+print("\n| ratio | clients | of the medians | aim |\n|---|---|---|---|")
 for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "redis set, always", 1.5),
                   ("query", "udp echo", 0.75), ("query", "redis get", None),
                   ("update, three replicas", "etcd put, three nodes", 3),

@@ -18,7 +18,7 @@ acknowledged() { cat acknowledged.* | wc -l; }
 # await SECONDS COMMAND...: repeats the command until it succeeds, and fails after this time.
 await() {
   local end=$((SECONDS + $1)); shift
-  until "$@"; do ((SECONDS < end)) || fail "not in time: $*"; sleep 0.02; done
+  until "$@"; do ((SECONDS < end)) || fail "timed out: $*"; sleep 0.02; done
 }
 answers() { "$chinwag" status --json 2>/dev/null | grep -q "\"replica\":$1,\"status\":{"; }
 more_than() { (($(acknowledged) > $1)); }

@@ -80,7 +80,7 @@ def soak(work, replicas, load):
         if ended and all(s and s["log"] == 0 for s in status) and len({str(s["value_ts"]) for s in status}) == 1:
             return rows
         if ended and now > ended + DRAIN_SECONDS:
-            sys.exit(f"not calm {DRAIN_SECONDS} s after the last update: {status}")
+            sys.exit(f"not idle {DRAIN_SECONDS} s after the last update: {status}")
 
 
 def ask(work):
@@ -147,9 +147,9 @@ def judge(rows):
         log = max(row[5 + i] or 0 for row in rows)
         print(f"rm{i}: {before:.0f} MiB at most before, {until:.0f} until all had caught up, {after:.0f} after; log {log:,} at most")
         grew |= after > 1.1 * until
-    print(f"{rows[-1][1]:,} updates in {rows[-1][0]:.0f} s; all hold the same, and all logs are empty")
+    print(f"{rows[-1][1]:,} updates in {rows[-1][0]:.0f} s; all replicas are equal, and all logs are empty")
     if grew:
-        sys.exit("memory grew although nobody was away")
+        sys.exit("memory grew although no replica was down")
 
 
 main()

@@ -189,7 +189,7 @@ fn transactions(recorder: &mut Recorder) -> Cluster {
     cluster
 }
 
-/// Returns whether it reads a value of another node's client. Each value names its writer.
+/// Returns whether the reply contains a value of another node's client. Each value names its writer.
 fn reads_of_others(node: usize, reply: &Value) -> bool {
     let accesses = reply["txn"].as_array().expect("a transaction is a list");
     let reads = accesses.iter().filter(|access| access[0] == "r");

@@ -23,7 +23,7 @@ pub const CRASH: Model = Model {
     ..BANK
 };
 
-/// With a majority that is not all.
+/// Three replicas, so that a majority need not include all of them.
 pub const THREE: Model = Model {
     name: "bank-three",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",

@@ -2,7 +2,7 @@
 
 use crate::model::{Asks, Model, Net, PLAIN};
 
-/// The old one is lost, restored and replaced at any moment.
+/// The old replica is lost, restored and replaced at any moment.
 pub const ANY_MOMENT: Model = Model {
     name: "replace",
     purpose: "a replica that is lost or returns from an old copy, and is replaced at any moment",
@@ -13,7 +13,7 @@ pub const ANY_MOMENT: Model = Model {
     ..PLAIN
 };
 
-/// With loss.
+/// A replacement with lost messages.
 pub const LOSS: Model = Model {
     name: "replace-loss",
     purpose: "the same with lost messages",
@@ -23,7 +23,7 @@ pub const LOSS: Model = Model {
     ..ANY_MOMENT
 };
 
-/// With requests that arrive again.
+/// A replacement with late duplicates of requests.
 pub const LATE: Model = Model {
     name: "replace-late",
     purpose: "the same with repeated requests, also after records and identifiers are discarded",
@@ -34,7 +34,7 @@ pub const LATE: Model = Model {
     ..ANY_MOMENT
 };
 
-/// With two that stay.
+/// A replacement with two remaining replicas.
 pub const TWO_STAY: Model = Model {
     name: "replace-two",
     purpose: "the same with two remaining replicas, which must both record the replacement",

@@ -8,8 +8,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Where a colour begins and ends, until the line is written. All other control characters are spelt out
-/// then, because names may come from a foreign file.
+/// Markers for the beginning and the end of a colour, until the line is written. All other control characters
+/// are escaped then, because names may come from a foreign file.
 const INK: [char; 2] = ['\u{f0000}', '\u{f0001}'];
 
 /// The first error of stdout: nothing is written there after it.
@@ -42,7 +42,7 @@ pub enum Ink {
     Dim,
 }
 
-/// Columns where there is no terminal to ask.
+/// The number of columns if the output is not a terminal.
 const WIDTH: usize = 100;
 
 impl Console {
@@ -66,8 +66,8 @@ impl Console {
         self.write(&visible(line).replace(INK[0], "\x1b[").replace(INK[1], "\x1b[0m"));
     }
 
-    /// If the reader of standard output closed it, the rest is not wanted, and the exit code still tells the
-    /// end.
+    /// If the reader has closed standard output, further lines are dropped. The exit code still reports the
+    /// result.
     fn write(&self, line: &str) {
         if self.is_aside {
             let _ = writeln!(stderr(), "{line}"); // Without a stderr there is nobody to tell.
@@ -76,7 +76,7 @@ impl Console {
         print(line);
     }
 
-    /// Why stdout is not whole, unless its reader went away.
+    /// Returns the reason why output was lost, unless the reader closed the pipe.
     pub fn lost(&self) -> Option<String> {
         let lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
         let lost = lost.as_ref().filter(|error| error.kind() != ErrorKind::BrokenPipe);
@@ -106,7 +106,7 @@ impl Console {
         let _ = writeln!(stderr(), "error: {}", visible(line)); // As above.
     }
 
-    /// The text in colour, if there are any.
+    /// Returns the text in colour, if colours are enabled.
     pub fn ink(&self, ink: Ink, text: &str) -> String {
         let code = match ink {
             Ink::Good => "32",

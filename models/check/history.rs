@@ -20,7 +20,7 @@ use std::{
 };
 
 /// Judges each file: exit 0 if all that was asked holds, 1 if something is violated, 2 if a file cannot be
-/// read, 3 if a limit forbade an answer.
+/// read, 3 if a limit prevented an answer.
 pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended {
     let mut all = Vec::new();
     let mut exits = Vec::new();

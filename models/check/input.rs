@@ -9,7 +9,7 @@ use std::{
 /// The name of standard input on the command line.
 pub const STANDARD_INPUT: &str = "-";
 
-/// The beginning of the names of files about this one.
+/// Returns the stem for the names of output files about this input.
 pub fn stem(path: &Path) -> String {
     match path.file_stem() {
         Some(stem) if stem != STANDARD_INPUT => stem.to_string_lossy().into_owned(),
@@ -20,11 +20,11 @@ pub fn stem(path: &Path) -> String {
 /// An expected text file: its description, and the maximum size.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// "a history".
+    /// The kind of file, such as "a history".
     pub what: &'static str,
-    /// Where there are such files, or how they come about.
+    /// Advice on where to find such a file, or how to create one.
     pub remedy: &'static str,
-    /// More is refused.
+    /// The maximum size, in bytes.
     pub bytes_max: u64,
 }
 
@@ -67,7 +67,7 @@ impl Wanted {
     }
 }
 
-/// Without its article.
+/// Removes the article from a description.
 fn bare(what: &str) -> &str {
     what.split_once(' ').map_or(what, |(_, rest)| rest)
 }

@@ -42,11 +42,11 @@ pub struct Wanted {
 /// The result of a search for a path.
 #[derive(Debug)]
 pub enum Way<T> {
-    /// The shortest one.
+    /// The shortest path.
     Found(T),
-    /// There is none: every state was looked at.
+    /// The complete search found no path.
     None,
-    /// A bound was met before that was known.
+    /// The search reached a bound before it found a path.
     Cut(End),
 }
 
@@ -79,12 +79,12 @@ impl Lab {
         }
     }
 
-    /// Is there no time left, or was it interrupted?
+    /// Returns whether the time is over or the user has interrupted the program.
     pub fn is_over(&self) -> bool {
         progress::is_interrupted() || self.deadline.is_some_and(|d| Instant::now() >= d)
     }
 
-    /// Seconds since it was opened.
+    /// Returns the seconds since the start.
     pub fn seconds(&self) -> f64 {
         self.started.elapsed().as_secs_f64()
     }

@@ -45,11 +45,11 @@ pub enum Exit {
     AsExpected = 0,
     /// A property is violated, or something else is not as expected.
     Violation = 1,
-    /// The command line, or a file that it names, makes no sense.
+    /// The command line, or a file that it names, is invalid.
     Usage = 2,
     /// A limit on time, memory or states was met, so there is no verdict.
     CutOff = 3,
-    /// A bug of the checker, an assertion of the protocol that failed, or all is well and could not be said.
+    /// A bug of the checker, a failed assertion of the protocol, or a result that could not be written.
     Internal = 4,
 }
 
@@ -113,7 +113,7 @@ fn run(cli: &Cli, console: &Console) -> Ended {
         return Err(Complaint(mistake));
     }
     if let Some(dir) = &common.trace_dir {
-        // Now, not after minutes of searching.
+        // Report this error before the search, which can take minutes.
         let cannot = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(cannot)?;
     }

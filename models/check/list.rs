@@ -14,7 +14,7 @@ use chinwag_models::{
     story,
 };
 
-/// Models with their bounds, properties with their sources, mutants with their fates.
+/// Models with their bounds, properties with their sources, mutants with their expected results.
 pub fn list(console: &Console, _: &Common) -> Ended {
     console.say(&console.ink(Ink::Bold, "Models"));
     for model in subject().models {

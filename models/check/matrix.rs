@@ -49,13 +49,14 @@ pub fn kills(all: &[Studied]) -> Vec<(&'static str, Vec<&'static str>)> {
         let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == sentence));
         (sentence, killed.map(|one| one.mutant.name).collect())
     };
-    // This one judges only the properties that users write. A service of `models/tests/user.rs` violates it.
+    // One property judges only the properties that users write. A service of `models/tests/user.rs` violates
+    // it.
     let is_of_a_bug =
         |promise: &properties::Promise| promise.sentence != properties::OF_THE_SERVICE;
     properties::promises().filter(is_of_a_bug).map(|promise| of(promise.sentence)).collect()
 }
 
-/// Prints the other side of the matrix.
+/// Prints the seeded bugs that each property finds.
 pub fn promises(console: &Console, all: &[Studied], kills: &[(&'static str, Vec<&'static str>)]) {
     console.say("");
     console.say(&console.ink(Ink::Bold, "Properties, and the seeded bugs that each one finds"));

@@ -1,4 +1,4 @@
-//! Studies the seeded bugs: each must be found out by the property that its row names.
+//! Studies the seeded bugs: each must be found by the property that its row names.
 
 use crate::{
     Complaint, Ended, Exit,
@@ -20,7 +20,7 @@ use std::time::Instant;
 /// Models with more states than this are not tried on mutants that should survive.
 const SURVIVAL_STATES_MAX: u64 = 300_000;
 
-/// Studies all of them and prints the kill matrix.
+/// Studies all seeded bugs and prints the kill matrix.
 pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     let lab = Lab::open(common);
     matrix::heading(console);
@@ -45,7 +45,7 @@ pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     Ok(exit)
 }
 
-/// Writes the counterexample to the property that finds out a mutant. Returns how many files that were.
+/// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.
 fn trace(lab: &Lab, one: &Studied, common: &Common) -> Result<usize, Complaint> {
     let killer = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
     let killer = killer.or(one.killers.first());
@@ -60,7 +60,7 @@ fn trace(lab: &Lab, one: &Studied, common: &Common) -> Result<usize, Complaint> 
     }
 }
 
-/// Shows how one of them is found out, or that it survives.
+/// Shows how one seeded bug is found, or that it survives.
 pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
     let mutant = names::mutant(name)?;
     match mutant.fate {
@@ -127,7 +127,7 @@ fn dies(lab: &Lab, mut one: Studied, model: &Model, by: &str, wanted: Wanted) ->
         }
         Err(Panicked(text)) => return Studied { problem: Some(text), ..one },
     }
-    // Another property was quicker; it may be violated farther on.
+    // Another property was violated first. The expected one may be violated at a greater depth.
     let Ok(property) = names::property(tables.system(), by) else {
         return Studied { problem: Some(format!("there is no property \"{by}\"")), ..one };
     };
@@ -144,7 +144,7 @@ fn dies(lab: &Lab, mut one: Studied, model: &Model, by: &str, wanted: Wanted) ->
     one
 }
 
-/// Nothing must find it out, in any model that is small enough and in which nothing is refuted anyway.
+/// Checks that no property finds the bug in any small model that is expected to hold.
 fn survives(lab: &Lab, mut one: Studied) -> Studied {
     let small = |m: &&Model| !m.deep && m.pinned.0 <= SURVIVAL_STATES_MAX;
     for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == Expected::Holds) {

@@ -17,7 +17,7 @@ pub fn model(name: &str) -> Result<&'static Model, Complaint> {
     found.ok_or_else(|| unknown("model", name, models.iter().map(|m| m.name).collect()))
 }
 
-/// The mutant of this name, or of which it is a part.
+/// Finds a seeded bug by its name or by a part of it.
 pub fn mutant(name: &str) -> Result<&'static Mutant, Complaint> {
     mutants::find(name)
         .ok_or_else(|| unknown("mutant", name, MUTANTS.iter().map(|m| m.name).collect()))
@@ -38,7 +38,7 @@ pub fn properties(system: &System) -> Vec<PropertyInfo> {
     system.properties().iter().copied().chain([silence]).collect()
 }
 
-/// The property with this sentence, or of whose sentence it is a part.
+/// Finds a property by its sentence or by a part of it.
 pub fn property(system: &System, words: &str) -> Result<PropertyInfo, Complaint> {
     let all = properties(system);
     let exact = all.iter().find(|p| p.name == words);

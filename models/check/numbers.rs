@@ -1,19 +1,19 @@
 //! Numbers on the command line: their limits and error messages.
 
-/// One at least: of none, nothing could be said.
+/// Parses an integer of at least 1.
 pub fn parse_some<N: Whole>(text: &str) -> Result<N, String> {
     let number = text.trim().parse().ok().filter(|number| *number != N::default());
     number.ok_or_else(|| format!("`{text}` is not a number from 1 to {}", N::MOST))
 }
 
-/// Any, from 0 on.
+/// Parses an integer of at least 0.
 pub fn parse_number<N: Whole>(text: &str) -> Result<N, String> {
     text.trim().parse().map_err(|_| format!("`{text}` is not a number from 0 to {}", N::MOST))
 }
 
-/// A type of numbers from 0 on.
+/// An unsigned integer type.
 pub trait Whole: std::str::FromStr + Default + PartialEq + std::fmt::Display {
-    /// The greatest.
+    /// The maximum value.
     const MOST: Self;
 }
 
@@ -29,7 +29,7 @@ impl Whole for usize {
     const MOST: Self = Self::MAX;
 }
 
-/// Seconds, whole or not.
+/// Parses a number of seconds, which may have a fraction.
 pub fn parse_seconds(text: &str) -> Result<f64, String> {
     let number = text.trim().parse::<f64>().ok().filter(|s| s.is_finite() && *s >= 0.0);
     number.ok_or_else(|| format!("`{text}` is not a number of seconds, such as 60 or 0.5"))
@@ -38,13 +38,13 @@ pub fn parse_seconds(text: &str) -> Result<f64, String> {
 /// Maximum number of threads. A larger number is probably a typing error.
 const THREADS_MAX: usize = 256;
 
-/// Threads; 0 stands for all that there are.
+/// Parses a number of threads. 0 means one per processor.
 pub fn parse_threads(text: &str) -> Result<usize, String> {
     let number = text.trim().parse::<usize>().ok().filter(|number| *number <= THREADS_MAX);
     number.ok_or_else(|| format!("`{text}` is not a number from 0 to {THREADS_MAX}"))
 }
 
-/// Bytes, with a unit or without.
+/// Parses a size in bytes, with an optional unit.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     if text.starts_with('-') {

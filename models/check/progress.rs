@@ -1,4 +1,4 @@
-//! The line that moves while a search runs, and how an interrupt stops it.
+//! The progress line of a search, and the handling of interrupts.
 
 use crate::console::{bytes, count};
 use chinwag_models::engine::Progress;
@@ -8,16 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The exit code of a process that was interrupted, as shells have it.
+/// The exit code of a process that was interrupted, by the convention of shells.
 const INTERRUPTED: i32 = 130;
 
-/// An interrupt that comes so soon after another one is the same.
+/// Two interrupts within this time count as one.
 const ECHO_MAX: Duration = Duration::from_millis(300);
 
 /// Set on an interrupt. Searches stop soon afterwards.
 pub static STOP: AtomicBool = AtomicBool::new(false);
 
-/// Was it interrupted?
+/// Returns whether the user has interrupted the program.
 pub fn is_interrupted() -> bool {
     STOP.load(Relaxed)
 }
@@ -30,7 +30,7 @@ pub struct Line {
 }
 
 impl Line {
-    /// Begins.
+    /// Starts the progress line.
     pub fn begin(name: &str, quiet: bool) -> Self {
         let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
         let style = ProgressStyle::with_template("{spinner} {wide_msg}");
@@ -66,7 +66,7 @@ pub fn mind_interrupts() {
     let mut first: Option<Instant> = None;
     let stop = move || {
         if STOP.swap(true, Relaxed) {
-            // Some send the same interrupt to the process and to its group.
+            // Some programs send the same interrupt to the process and to its group.
             if first.is_none_or(|first| first.elapsed() >= ECHO_MAX) {
                 std::process::exit(INTERRUPTED);
             }
@@ -75,7 +75,7 @@ pub fn mind_interrupts() {
         first = Some(Instant::now());
         eprintln!("\ninterrupted: stopping, partial results follow (Ctrl-C again ends at once)");
     };
-    // Someone else may mind them already: then there is nothing to do.
+    // An error means that a handler is already installed.
     let _ = ctrlc::set_handler(stop);
 }
 

@@ -79,7 +79,7 @@ pub fn read(file: &Path) -> Result<(String, Script), Complaint> {
 const SIMULATED: &str = ": it is one of `simulate`, which has another language: `simulate --plan FILE \
                          --record DIR` records it, and `check explore DIR` shows it";
 
-/// Does it have lines that only scenarios of the simulator have?
+/// Does the text have lines that only scenarios of the simulator have?
 fn is_of_the_simulator(text: &str) -> bool {
     let number = |word: &str| word.parse::<u64>().is_ok();
     text.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -134,7 +134,7 @@ fn say_difference(mismatch: &Mismatch, console: &Console) {
     console.say(&console.ink(Ink::Dim, "    (- expected, + printed)"));
 }
 
-/// The pictures of one that is not as it should be.
+/// Writes the diagrams of a failed scenario.
 fn write(
     file: &Path,
     played: &Played,

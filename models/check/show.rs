@@ -91,7 +91,7 @@ impl Shown {
     }
 }
 
-/// The command that finds the same again.
+/// The command that finds the same trace again.
 fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
     let mut command =
         format!("{} show {} {}", subject().command, model.name, quoted(property.name));
@@ -101,7 +101,7 @@ fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) ->
     command
 }
 
-/// The text as a shell takes it.
+/// Quotes the text for a shell.
 pub fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     if text.chars().all(plain) {
@@ -178,7 +178,7 @@ pub fn show(
     Ok(exit)
 }
 
-/// Says that a bound was met before anything else could be said.
+/// Reports that the search reached a bound before it had a result.
 fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
     let cut = console.ink(Ink::Warn, "CUT OFF:");
     console.say(&format!("{cut} {so_far} before that ({}).", table::bound(end)));
@@ -196,7 +196,7 @@ pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
     }
 }
 
-/// A violation is one, unless the model is there to show it.
+/// Returns the exit code for a run. A violation is a failure unless the model expects it.
 fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
     let expected = model.expected == Expected::Refuted(property.name);
     if run.is_counterexample() && !expected { Exit::Violation } else { Exit::AsExpected }

@@ -11,11 +11,11 @@ use chinwag_models::{
 pub struct Studied {
     /// The mutant.
     pub mutant: &'static Mutant,
-    /// The model in which it was studied; for one that should survive, all of them.
+    /// The model in which the bug was studied, or all models if it should survive.
     pub model: &'static str,
-    /// The property that should find it out; none if nothing should.
+    /// The property that should find the bug, or `None` if it should survive.
     pub named: Option<&'static str>,
-    /// The properties that did, with the length of the shortest way there.
+    /// The properties that found the bug, each with the length of its shortest counterexample.
     pub killers: Vec<(&'static str, usize)>,
     /// The difference from the expected result.
     pub problem: Option<String>,
@@ -28,7 +28,7 @@ pub struct Studied {
 }
 
 impl Studied {
-    /// The exit code that it calls for.
+    /// Returns the exit code for this result.
     pub fn exit(&self) -> Exit {
         match (&self.problem, self.cut) {
             (Some(_), _) => Exit::Violation,

@@ -17,7 +17,7 @@ pub struct Subject {
     pub command: String,
     /// The models that are checked if none is named.
     pub models: &'static [Model],
-    /// Whether they are those of a user's service.
+    /// Whether the models belong to a user's service.
     pub is_users: bool,
     /// Checks the traces in a directory.
     pub check_traces: fn(&Path) -> Result<Conformance, TraceError>,
@@ -61,7 +61,7 @@ impl Subject {
         })
     }
 
-    /// Makes it the subject of this process. Only the first one counts.
+    /// Sets the subject of this process. Only the first call has an effect.
     pub fn install(self) {
         let _ = SUBJECT.set(self);
     }

@@ -38,7 +38,7 @@ pub fn length(model: &Model, depth: usize) -> Option<String> {
 pub struct Vacuous {
     /// The witnesses that no model shows.
     pub unseen: Vec<&'static str>,
-    /// The promises that were judged only where their premise never came about.
+    /// The properties whose premise never occurred.
     pub untested: Vec<&'static str>,
 }
 
@@ -48,7 +48,7 @@ impl Vacuous {
         Self { unseen: unseen_anywhere(all), untested: untested_anywhere(all) }
     }
 
-    /// Was everything put to the test?
+    /// Returns whether all situations occurred and all properties were tested.
     pub fn is_empty(&self) -> bool {
         self.unseen.is_empty() && self.untested.is_empty()
     }
@@ -69,7 +69,7 @@ fn untested_anywhere(all: &[Verified]) -> Vec<&'static str> {
     promises.filter(|promise| !tested(promise)).collect()
 }
 
-/// Prints it.
+/// Prints the summary.
 pub fn summary(
     console: &Console,
     lab: &Lab,
@@ -170,16 +170,16 @@ fn numbers(console: &Console, lab: &Lab, all: &[Verified]) {
 /// The verdict for a run.
 #[derive(Debug)]
 pub struct Conclusion {
-    /// How the head is meant.
+    /// The colour of the heading.
     pub ink: Ink,
-    /// Two or three words.
+    /// The heading, in two or three words.
     pub head: &'static str,
     /// The explanation, in paragraphs.
     pub paragraphs: Vec<String>,
 }
 
 impl Conclusion {
-    /// Says it on the terminal.
+    /// Prints the verdict.
     pub fn print(&self, console: &Console) {
         console.say(&console.ink(self.ink, self.head));
         self.paragraphs.iter().for_each(|words| console.paragraph(words));

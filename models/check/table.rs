@@ -1,4 +1,4 @@
-//! One line a model.
+//! The table of results, with one line for each model.
 
 use crate::{
     cli::Cli,
@@ -86,7 +86,7 @@ pub fn line(console: &Console, one: &Verified) {
     }
 }
 
-/// Why nothing more is begun.
+/// Returns the reason why no further search starts.
 pub fn why_over() -> &'static str {
     bound(if progress::is_interrupted() { End::Stopped } else { End::Time })
 }

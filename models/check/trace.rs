@@ -11,8 +11,7 @@ use chinwag_models::trace::{Conformance, Refused, Summary};
 use serde_json::{Value, json};
 use std::{path::Path, time::Instant};
 
-/// Checks a directory: exit 0 if the run is one of the model's, 1 if not, 3 if the trace does not tell all of
-/// it.
+/// Checks a directory: exit 0 if the run is one of the model's, 1 if not, 3 if the trace is incomplete.
 pub fn trace(directory: &Path, common: &Common, console: &Console) -> Ended {
     let started = Instant::now();
     let verdict = (subject().check_traces)(directory);

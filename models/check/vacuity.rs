@@ -8,7 +8,7 @@ use chinwag_models::{
     properties::{Premise, SILENCE, premise_of},
 };
 
-/// Did the premise of a promise come about in this search?
+/// Returns whether the premise of a property occurred in this search.
 pub fn is_put_to_the_test(report: &Report, promise: &str) -> bool {
     match premise_of(promise) {
         Some(Premise::Seen(witness)) => report.finding(witness).is_some_and(|w| w.depth.is_some()),
@@ -34,7 +34,7 @@ fn unused(model: &Model, report: &Report) -> Vec<&'static str> {
     allowed(model).into_iter().filter(|kind| !happened(report, kind)).collect()
 }
 
-/// By the names that the engine counts them under.
+/// Lists the kinds of actions that a model allows, by the names of the engine's counters.
 fn allowed(model: &Model) -> Vec<&'static str> {
     let lines: Vec<Line> = model.lines().into_iter().flatten().collect();
     let says = |what: fn(&Line) -> bool| lines.iter().any(what);

@@ -20,13 +20,13 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// Was every state visited that should have been?
+    /// Returns whether the search was skipped or cut off by a bound.
     pub fn is_cut(&self) -> bool {
         let cut = |r: &Report| !matches!(r.end, End::Exhaustive | End::Violation);
         !self.panicked && self.report.as_ref().is_none_or(cut)
     }
 
-    /// Did the search end at a violation? Then there are states that it did not come to.
+    /// Returns whether the search stopped at a violation, and so left states unvisited.
     pub fn ended_early(&self) -> bool {
         self.report.as_ref().is_some_and(|report| report.end == End::Violation)
     }

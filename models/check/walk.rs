@@ -1,4 +1,4 @@
-//! Random walks: no proof of anything, but they go deep where a search cannot go wide.
+//! Random walks. They prove nothing, but reach greater depths than a complete search.
 
 use crate::{
     Complaint, Ended, Exit,
@@ -68,7 +68,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
     Ok(Exit::AsExpected)
 }
 
-/// The command that walks the same way.
+/// The command that repeats the walk.
 fn command(args: &WalkArgs, seed: u64) -> String {
     let mut command =
         format!("{} random {} --seed {seed} --steps {}", subject().command, args.model, args.steps);

@@ -8,7 +8,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-/// Operations that a history may have; a set of them is a machine word.
+/// Maximum number of operations in a history, so that a set of them fits into a machine word.
 pub const OPERATIONS_MAX: usize = 20;
 
 /// Steps of the search after which it gives up: a few seconds.
@@ -34,7 +34,7 @@ pub struct Exceeded;
 
 /// An operation of a history; those of a session stand together and in its order.
 pub struct Operation<'a, Op, Ret> {
-    /// Whose it is.
+    /// The session of the operation.
     pub session: usize,
     /// The invocation.
     pub op: &'a Op,
@@ -199,7 +199,7 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         Ok(false)
     }
 
-    /// The object after the operation, unless its return is `shown` and another one.
+    /// Returns the object after the operation, or `None` if `shown` is set and the return value differs.
     fn step(&self, number: usize, mut object: RefObj, shown: bool) -> Option<RefObj> {
         let Operation { op, ret, .. } = &self.operations[number];
         match ret {
@@ -226,7 +226,7 @@ impl<RefObj: Clone + PartialEq + Hash> Tried<RefObj> {
         Self(HashMap::new())
     }
 
-    /// Whether it was not there.
+    /// Adds a combination. Returns whether it is new.
     fn insert(&mut self, left: Set, object: &RefObj) -> bool {
         let mut hasher = DefaultHasher::new();
         object.hash(&mut hasher);

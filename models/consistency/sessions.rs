@@ -3,10 +3,10 @@
 //! polynomial.
 //!
 //! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated data"
-//! (PDIS 1994), read off answers instead of servers: they are the four session guarantees. Causal consistency
-//! implies them. Without messages between clients it is no more than them, and that no query reflects an
-//! update of the future (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004; `tests/agreement.rs`); with messages,
-//! which carry causality past the service, it is.
+//! (PDIS 1994), read off answers instead of servers. Causal consistency implies them. Without messages
+//! between clients it is equivalent to them and the rule that no query reflects an update of the future
+//! (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004; `tests/agreement.rs`). With messages, which carry
+//! causality outside the service, it is stronger.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -99,7 +99,7 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
         for (k, event) in events.iter().enumerate() {
             let SessionEvent::Update(update) = event else { continue };
             let shown = events[..k].iter().filter_map(as_answer).flatten();
-            // A client that was shown its own update before it asked for it is `causal`'s to report.
+            // `causal` reports a client that was shown its own update before it sent it.
             causes.extend(shown.filter(|s| *s != update).map(|before| (*before, *update)));
         }
     }
@@ -125,7 +125,8 @@ pub fn causal<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation
     Ok(())
 }
 
-/// All of the above. The first that is broken, session guarantees first, since they say more.
+/// Checks all guarantees and returns the first violation. Session guarantees come first, because they are
+/// more specific.
 pub fn all<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     read_your_writes(history)?;
     monotonic_reads(history)?;
@@ -177,7 +178,8 @@ fn as_sent<U, M: Copy>(event: &SessionEvent<U, M>) -> Option<M> {
     if let SessionEvent::Send(message) = event { Some(*message) } else { None }
 }
 
-/// Where each name was given. Panics if it was given twice: these histories are our own.
+/// Returns the position at which each name is introduced. Panics for a duplicate name, which is a bug in the
+/// caller.
 fn positions<U: Name, M: Name, N: Name>(
     history: &History<U, M>,
     name: impl Fn(&SessionEvent<U, M>) -> Option<N>,
@@ -191,7 +193,7 @@ fn positions<U: Name, M: Name, N: Name>(
     positions
 }
 
-/// Where an answer reflects the second of two updates, it reflects the first, and before it.
+/// Checks that an answer with the second of two updates has the first one before it.
 fn executed_in_order<U: Name, M: Name>(
     history: &History<U, M>,
     guarantee: &'static str,

@@ -6,10 +6,10 @@ use stateright::semantics::SequentialSpec;
 
 /// A [`Service`] that executes one operation after the other.
 ///
-/// Each update has all earlier ones in its past. That is the right specification for a service whose
-/// answers are those of *some* sequence: a transcript, a counter, a board. To one that shows concurrency
-/// ([`OrSet`](chinwag::services::OrSet), [`Store`](chinwag::services::Store)) it denies that
-/// there is any, and a history with siblings, say, is rightly not consistent with it.
+/// Each update has all earlier ones in its past. That is the right specification for a service whose answers
+/// are those of *some* sequence: a transcript, a counter, a board. For a service that shows concurrency
+/// ([`OrSet`](chinwag::services::OrSet), [`Store`](chinwag::services::Store)) it is too strict: it rejects a
+/// history with concurrent values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct ServiceSpec<S> {
     value: S,

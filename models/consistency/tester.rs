@@ -8,9 +8,9 @@ use std::{collections::BTreeMap, fmt::Debug, hash::Hash};
 /// The verdict for a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Consistency {
-    /// A causal order explains it.
+    /// A causal order explains the history.
     Consistent,
-    /// No causal order does, or a thread did two things at once.
+    /// No causal order explains the history, or a thread had two operations in progress.
     Inconsistent,
     /// [`OPERATIONS_MAX`](super::OPERATIONS_MAX) or [`STEPS_MAX`](super::STEPS_MAX) was reached.
     Undecided,
@@ -91,8 +91,8 @@ impl<T: Ord, RefObj> CausalConsistencyTester<T, RefObj>
 where
     RefObj: SequentialSpec + Clone + PartialEq + Hash,
 {
-    /// Judges the history so far. Exponential in its length: of three random sessions, a tenth of a
-    /// millisecond for 10 operations and 3 for 16 (at worst 5 and 200), in a release build.
+    /// Judges the history so far, in exponential time. With three random sessions, a release build takes 0.1
+    /// ms for 10 operations and 3 ms for 16 (at worst 5 ms and 200 ms).
     pub fn verdict(&self) -> Consistency {
         if !self.is_valid {
             return Consistency::Inconsistent;

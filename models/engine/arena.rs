@@ -90,7 +90,8 @@ impl<T: Stamped> Interner<T> {
         }
     }
 
-    /// The number of the value with this fingerprint that `is_same`; if there is none, of a new one.
+    /// Returns the number of the value that has this fingerprint and satisfies `is_same`. Adds the value if
+    /// it is new.
     pub fn intern(
         &self,
         stamp: u64,

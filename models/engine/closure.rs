@@ -30,7 +30,7 @@ pub struct DeadFlaw<S: System> {
 /// Why a message is not dead.
 #[derive(Debug)]
 pub enum DeadReason<S: System> {
-    /// Delivering it does this.
+    /// Delivering the message has this effect.
     HasEffect(Transition<S>),
     /// A step of the node leads to this state, in which it is not called dead.
     Revives(S::Local),

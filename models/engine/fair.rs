@@ -21,7 +21,7 @@ pub(super) enum FairStep {
     Ignored(u32),
 }
 
-/// Follows fair continuations, and remembers where they came along.
+/// Follows fair continuations, and remembers their states.
 #[derive(Default)]
 pub(super) struct Walker {
     state: Flat,
@@ -63,7 +63,8 @@ impl Walker {
                 take_fair_step(reader, &mut self.state, step);
             }
         };
-        // Only now: a state that is known while its continuation is being followed would hide a cycle.
+        // Record the states only at the end, because a state that is known while its continuation is being
+        // followed would hide a cycle.
         for fingerprint in &self.passed {
             known.insert(*fingerprint);
         }

@@ -12,7 +12,7 @@ pub(super) struct Flat {
 }
 
 impl Flat {
-    /// Replaces a node's state; whether it is a different one.
+    /// Replaces the state of a node. Returns whether it changed.
     pub fn set_node(&mut self, node: usize, id: u32, old_stamp: u64, new_stamp: u64) -> bool {
         let changed = self.nodes[node] != id;
         self.nodes[node] = id;

@@ -23,7 +23,7 @@ pub struct Counted {
     pub seen: BTreeMap<u32, usize>,
 }
 
-/// Explores everything; reductions are not its business.
+/// Explores all states, without reductions.
 pub fn explore<S: System>(system: &S, rules: ModelOptions) -> Counted {
     let mut world = World { locals: Vec::new(), net: Vec::new() };
     for node in 0..system.nodes() {

@@ -17,7 +17,7 @@ pub enum Network {
     Bag,
 }
 
-/// The rules of the game: network and reductions. They are part of the [`super::Tables`].
+/// The network and the reductions of a model. They are part of the [`super::Tables`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct ModelOptions {
     /// The behaviour of the network.

@@ -110,7 +110,8 @@ impl<'t, S: System> Reader<'t, S> {
 
     /// Returns the next eager message in the changed part, if any.
     ///
-    /// The one with the lowest stamp: numbers depend on the order in which threads met the messages.
+    /// Chooses the message with the lowest stamp, because numbers depend on the order in which threads found
+    /// the messages.
     pub fn eager(&mut self, state: &Flat, touched: Touched) -> Option<Jump> {
         if !self.tables.rules.eager {
             return None;
@@ -133,7 +134,7 @@ impl<'t, S: System> Reader<'t, S> {
         best.map(|(_, jump)| jump)
     }
 
-    /// Takes a step as the network has it, and buries the dead.
+    /// Takes a step by the rules of the network, and removes dead messages.
     pub fn take(&mut self, state: &mut Flat, jump: Jump) -> Touched {
         if let Jump::Deliver { post, node, .. } = jump {
             let stays = self.tables.posts.get(post).stays;

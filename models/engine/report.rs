@@ -36,7 +36,7 @@ pub enum End {
     Time,
     /// The bound on memory was met.
     Memory,
-    /// Someone had enough: [`super::Options::stop`].
+    /// The caller stopped the search: see [`super::Options::stop`].
     Stopped,
 }
 
@@ -66,7 +66,7 @@ impl Finding {
 /// The result of a search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
-    /// Why it ended.
+    /// Why the search ended.
     pub end: End,
     /// Distinct states.
     pub unique: u64,

@@ -126,7 +126,7 @@ impl<'a, S: System> Run<'a, S> {
         });
     }
 
-    /// Every now and then: checks the bounds on time and memory, and tells the progress.
+    /// Periodically checks the bounds on time and memory, and reports the progress.
     fn tick(&mut self) {
         if !self.watch.is_due() {
             return;

@@ -1,4 +1,4 @@
-//! How states, actions and traces read.
+//! Formats states, actions and traces as text.
 
 use super::system::{Envelope, Receivers, System};
 use super::trace::{Action, Snapshot, Stage, Trace};
@@ -16,7 +16,7 @@ impl Receivers {
 }
 
 impl<M: fmt::Debug> Envelope<M> {
-    /// The message with its way, on one line.
+    /// The message with its sender and receiver, on one line.
     pub fn describe<S: System<Message = M>>(&self, system: &S) -> String {
         let (src, to) = (system.node_name(self.src), self.to.describe(system));
         format!("{src} -> {to}: {:?}", self.message)
@@ -84,7 +84,7 @@ impl<S: System> Trace<S> {
                 Stage::Fair => "fair:".to_owned(),
             };
             let action = match &step.action {
-                // Nobody lost it: a fair continuation delivers everything once.
+                // The message was ignored, not lost, because a fair continuation delivers every message once.
                 Action::Drop(envelope) if step.stage == Stage::Fair => {
                     format!("ignored: {}", envelope.describe(system))
                 }

@@ -12,8 +12,8 @@ pub const SILENCE: u32 = 127;
 
 /// A system of communicating nodes: their behaviour and their properties.
 ///
-/// Every function is a function: same arguments, same result. The engine calls each at most a few times for
-/// the same arguments and remembers the results.
+/// All methods must be pure functions. The engine calls each at most a few times for the same arguments and
+/// remembers the results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The whole state of one node, ghosts and state-dependent budgets ("at most two crashes") included.
     type Local: Clone + Eq + Hash + Debug + Send + Sync + 'static;

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-/// Different kinds of actions that are counted apart; the rest counts as the last one.
+/// Maximum number of kinds of actions with a counter of their own. Further kinds share the last counter.
 const KINDS_MAX: usize = 64;
 /// Shards of the memo of facts.
 const FACT_SHARDS: usize = 64;

@@ -368,7 +368,7 @@ fn progress_and_memory_use_are_reported() {
 
 #[test]
 fn the_interned_model_can_be_served_and_its_steps_read_well() {
-    // Only that it compiles: the explorer takes a port.
+    // Checks only that this compiles, because running the explorer needs a port.
     let _serve = |model: Interned<Toy>| model.checker().serve("localhost:0");
 
     let model = Interned::new(Arc::new(Toy::new(2, &[1])), ModelOptions::plain(Network::Once));

@@ -33,7 +33,7 @@ impl Target {
     }
 }
 
-/// Something that happens.
+/// An action of a node or of the network.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Action<M, E> {
     /// A node takes a message.
@@ -89,7 +89,7 @@ impl<S: System> Eq for Snapshot<S> {}
 pub struct PathStep<S: System> {
     /// The action.
     pub action: Action<S::Message, S::Event>,
-    /// Why.
+    /// The reason why the step was taken.
     pub stage: Stage,
     /// The state before.
     pub before: Arc<Snapshot<S>>,
@@ -97,7 +97,7 @@ pub struct PathStep<S: System> {
     pub after: Arc<Snapshot<S>>,
 }
 
-/// A way from the start to a state, and if need be the fair continuation from there.
+/// A path from the start to a state, followed by its fair continuation if necessary.
 #[derive(Debug)]
 pub struct Trace<S: System> {
     /// The initial state.

@@ -27,7 +27,7 @@ impl Visited {
         Visited { shards: (0..SHARDS).map(|_| shard()).collect() }
     }
 
-    /// Adds a fingerprint; whether it was new.
+    /// Adds a fingerprint. Returns whether it is new.
     pub fn insert(&self, fingerprint: u64) -> bool {
         self.with(fingerprint, |shard, key| shard.insert(key))
     }

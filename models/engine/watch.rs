@@ -1,4 +1,4 @@
-//! Looks every now and then whether a bound on time or memory is met, or someone has had enough.
+//! Periodically checks the bounds on time and memory, and the stop flag.
 
 use super::options::Options;
 use super::report::{End, resident_bytes};
@@ -25,7 +25,7 @@ impl<'a> Watch<'a> {
         self.started.elapsed()
     }
 
-    /// Is it time to look again? Costs next to nothing.
+    /// Returns whether the next check is due. This call is cheap.
     pub fn is_due(&mut self) -> bool {
         let is_due = self.is_stopped() || self.looked.elapsed() >= TICK;
         if is_due {

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const EAGER_STEPS_MAX: usize = 1_000;
 /// States of a block, the unit in which work is shared.
 const BLOCK_STATES_MAX: usize = 512;
-/// Slots of a thread's list of recent states, which spares the shared set about half of the questions.
+/// Slots of a thread's list of recent states, which saves about half of the lookups in the shared set.
 const RECENT: usize = 1 << 15;
 
 /// Judges states, with its own view of the tables.

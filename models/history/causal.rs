@@ -11,8 +11,8 @@ use super::{
 };
 use std::ops::ControlFlow;
 
-/// Musts of a history: pairs of writes that causality leaves open and a read does not. A history with more is
-/// refused for causal convergence.
+/// Maximum number of *musts*: pairs of writes that a read orders although causality does not. A history with
+/// more is not judged for causal convergence.
 pub const MUSTS_MAX: usize = 100_000_000;
 
 /// The conflicts that follow from all reads.
@@ -122,7 +122,7 @@ fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
     explainer.stale(pattern, order, &stale, Derived::NOTHING, is_shortest)
 }
 
-/// No stale read is shown in fewer steps.
+/// Returns a lower bound for the number of steps that show a stale read.
 fn fewest(source: u32) -> u32 {
     if source == NONE { 1 } else { 2 }
 }
@@ -212,7 +212,7 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
     None
 }
 
-/// Do few musts contradict each other, or causality?
+/// Returns whether a small set of musts forms a cycle together with the causal order.
 fn musts_are_cyclic(order: &Order<'_>, musts: &[Must]) -> bool {
     let mut left = starts(musts);
     let follows =

@@ -1,4 +1,4 @@
-//! Puts a cycle into words: names its operations, and finds for each step that is not plain why it is forced.
+//! Explains a cycle: names its operations, and gives the reason for each derived step.
 
 use super::{
     names::{key_name, session_name, value_name},
@@ -9,7 +9,7 @@ use super::{
     walk::{Edge, Ground, Hop, Must, Walk},
 };
 
-/// Operations of one transaction that are named; of the rest only their number.
+/// Maximum number of operations to name in one transaction. The others are only counted.
 const OPERATIONS_SHOWN: usize = 8;
 
 /// Puts one violation together.
@@ -31,7 +31,7 @@ pub struct Derived<'a> {
     pub session: u32,
 }
 
-/// A read that is older than it may be.
+/// A read of an outdated value.
 pub struct Stale {
     /// From the write that was read to the newer one; nothing if the initial value was read.
     pub source: Vec<Edge>,
@@ -89,7 +89,7 @@ impl<'a> Explainer<'a> {
         self.finish(pattern, Some(&order.rank), is_shortest)
     }
 
-    /// A read that is older than it may be.
+    /// Explains a read of an outdated value.
     pub fn stale(
         mut self,
         pattern: Pattern,

@@ -16,7 +16,7 @@ const WRITTEN_INITIAL: &str = "reads of the usual initial value that count as re
 type Sources = HashMap<(u32, u32), (usize, usize)>;
 
 impl Recorder {
-    /// The history.
+    /// Builds the history.
     ///
     /// Fails if it has more than [`OPERATIONS_MAX`] operations, or if a value was written to a key twice:
     /// then nobody can tell which of the writes was read, and to decide is NP-hard.
@@ -159,7 +159,7 @@ impl Recorder {
         }
     }
 
-    /// Counts the evidence that no verdict is about.
+    /// Counts the parts of the recording that are not judged.
     fn count_unjudged(&mut self, took_place: &[bool]) {
         for (begun, took_place) in took_place.iter().enumerate() {
             let ops = &self.ops[self.range(begun)];

@@ -27,7 +27,8 @@ use super::{
 };
 use hashbrown::HashMap;
 
-/// Reads looked at for one history; then a guarantee that was not found broken is undecided.
+/// Maximum number of reads to examine in one history. After that, a guarantee without a violation is
+/// undecided.
 pub const GUARANTEE_STEPS_MAX: u64 = 500_000_000;
 
 /// The four guarantees.
@@ -133,7 +134,7 @@ impl Observed<'_> {
     }
 }
 
-/// One read, of which each guarantee is asked whether it is older than it may be.
+/// One read that is checked against each guarantee.
 struct Asked<'a> {
     order: &'a Order<'a>,
     read: Read,

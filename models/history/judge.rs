@@ -48,7 +48,7 @@ impl Judgement {
     }
 }
 
-/// Answers questions about a history, exactly; or says that a limit forbids it.
+/// Answers questions about a history exactly, or reports the limit that prevents an answer.
 pub fn judge(history: &History, questions: &[Question]) -> Judgement {
     let (reads, faults) = resolve(history);
     let links = Links::of(history, &reads);

@@ -18,11 +18,11 @@ use std::{
     collections::{BTreeSet, BinaryHeap},
 };
 
-/// Transactions of a history that is judged for causal memory. At worst the time is the
+/// Maximum number of transactions in a history that is judged for causal memory. At worst the time is the
 /// square of the operations, times the sessions that write, times all sessions.
 pub const MEMORY_TRANSACTIONS_MAX: usize = 200_000;
 
-/// Numbers compared for one history; then it is given up.
+/// Maximum number of comparisons for one history.
 pub const MEMORY_STEPS_MAX: u64 = 20_000_000_000;
 
 /// The result for causal memory.
@@ -58,7 +58,7 @@ struct View<'a> {
     clocks: Vec<u32>,
     differs: Vec<u32>,
     number: u32,
-    /// In the order of derivation, and by their first.
+    /// The musts in the order of derivation, and indexed by their first transaction.
     musts: Vec<Must>,
     from: HashMap<u32, Vec<u32>>,
     /// Transactions of the session whose past has grown since their reads were looked at.
@@ -183,7 +183,7 @@ impl<'a> View<'a> {
         all.filter(|next| self.is_in_past(*next)).collect()
     }
 
-    /// Takes the past of the first into that of the second. Says whether that is news.
+    /// Merges the past of the first transaction into that of the second. Returns whether it changed.
     fn put(&mut self, first: u32, second: u32) -> bool {
         let width = self.order.width;
         self.steps += width as u64;

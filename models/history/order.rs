@@ -14,7 +14,7 @@ pub const CLOCK_BYTES_MAX: u64 = 4 << 30;
 /// The causal order of a history without cycles.
 pub struct Order<'h> {
     pub history: &'h History,
-    /// By transaction.
+    /// The reads, sorted by transaction.
     pub reads: &'h [Read],
     pub links: Links,
     /// The column of each session that writes.
@@ -148,7 +148,7 @@ fn columns(history: &History) -> (Vec<u32>, usize) {
 }
 
 impl<'h> Order<'h> {
-    /// From an order of `Links::sorted`.
+    /// Builds the causal order from the result of `Links::sorted`.
     pub fn new(history: &'h History, reads: &'h [Read], links: Links, sorted: &[u32]) -> Self {
         let (columns, width) = columns(history);
         let mut rank = vec![0; sorted.len()];
@@ -177,7 +177,7 @@ impl<'h> Order<'h> {
         }
     }
 
-    /// How many transactions of each session that writes are before this one, or are it.
+    /// For each writing session, returns the number of its transactions up to and including this one.
     pub fn clock(&self, txn: u32) -> &[u32] {
         &self.clocks[txn as usize * self.width..][..self.width]
     }

@@ -5,10 +5,10 @@
 pub enum Question {
     /// Causal consistency, CC: each transaction is explained by some order of its causal past.
     Causal,
-    /// Causal memory, CM: and of each session all transactions by the same order.
+    /// Causal memory, CM: as CC, and one order explains all transactions of a session.
     CausalMemory,
-    /// Causal convergence, CCv: and all transactions of all sessions by the same order. Of transactional
-    /// stores others call this transactional causal consistency.
+    /// Causal convergence, CCv: as CC, and one order explains all transactions of all sessions. For
+    /// transactional stores, this is also called transactional causal consistency.
     CausalConvergence,
     /// A session reads its own writes, or newer ones.
     ReadYourWrites,

@@ -5,7 +5,7 @@ use super::names::Names;
 use hashbrown::HashMap;
 use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
-/// Operations of a history. Numbers are 32 bits wide, and a file of more is no test but an archive.
+/// Maximum number of operations in a history. Their numbers must fit into 32 bits.
 pub const OPERATIONS_MAX: usize = 16_000_000;
 
 /// Stands for no value (the initial one), no transaction (the initial state) and no column.
@@ -122,7 +122,7 @@ pub(super) struct Txn {
     pub line: u32,
     pub first: u32,
     pub end: u32,
-    /// Whether its reads say anything.
+    /// Whether the reads of the transaction are judged.
     pub reads: bool,
     /// For a transaction with an unknown outcome whose session continued: the transaction of that session
     /// that it comes after, or [`NONE`]. Such a transaction is kept as a session of its own, because it does
@@ -222,7 +222,8 @@ impl History {
         self.keys.len() - usize::from(self.loose > 0)
     }
 
-    /// Evidence that no verdict is about: a number and its kind, such as `3 events of the nemesis`.
+    /// Returns the parts of the recording that are not judged: a number and its kind, such as
+    /// `3 events of the nemesis`.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }

@@ -27,9 +27,9 @@ impl<K: Ord, V> Default for Store<K, V> {
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub enum Access<K, V> {
-    /// The operation.
+    /// Reads a key.
     Read(K),
-    /// Be this.
+    /// Writes a value to a key.
     Write(K, V),
 }
 
@@ -100,7 +100,7 @@ where
     K: Clone + Debug + Ord,
     V: Clone + Debug + PartialEq,
 {
-    /// Asks this. A read of `initial` is a read of the initial value, as is one of nothing.
+    /// Creates a tester for this question. A read of `initial` or of `None` is a read of the initial value.
     pub fn new(question: Question, initial: Option<V>) -> Self {
         Self { question, initial, sessions: BTreeMap::new(), is_valid: true }
     }

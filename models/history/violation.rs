@@ -73,7 +73,7 @@ impl Pattern {
 pub struct Violation {
     /// The pattern.
     pub pattern: Pattern,
-    /// The operations that it takes; everything below names them by index.
+    /// The operations involved. The other fields refer to them by index.
     pub operations: Vec<Operation>,
     /// The cycle: each must come before the next, and the last before the first. Empty if one read is enough.
     pub cycle: Vec<Link>,
@@ -99,11 +99,11 @@ pub struct Operation {
 /// One operation must come before another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Which.
+    /// The index of the earlier operation.
     pub from: usize,
-    /// Before which.
+    /// The index of the later operation.
     pub to: usize,
-    /// Why.
+    /// The reason for this order.
     pub why: Why,
 }
 
@@ -116,7 +116,7 @@ pub enum Why {
     Session,
     /// The second transaction read this write of the first one.
     Reads(String),
-    /// That reason.
+    /// The order is derived from the reason with this index.
     Must(usize),
 }
 

@@ -1,5 +1,5 @@
-//! Shortest ways through a history. A way along one session is one step, however far it goes: that is how
-//! people read it.
+//! Shortest paths through a history. Any distance along one session counts as one step, because it needs no
+//! explanation.
 
 use super::{
     order::{Links, Order},
@@ -22,10 +22,10 @@ pub struct Must {
     pub second: u32,
 }
 
-/// How one gets from a transaction to one after it.
+/// The kind of an edge between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hop {
-    /// The session did it later.
+    /// The order of one session.
     Session,
     /// A reads-from edge: the place among the reads.
     Reads(u32),
@@ -51,7 +51,7 @@ pub struct Ground<'a> {
     pub musts: Option<(&'a Order<'a>, &'a [Must])>,
 }
 
-/// Walks, again and again.
+/// The state of a breadth-first search, reused across searches.
 pub struct Walk<'a> {
     ground: Ground<'a>,
     /// The step by which a transaction was reached, in the round of that number.
@@ -113,7 +113,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The shortest way to something that is sought, if there is one of at most `far` steps.
+    /// The shortest path to a target, if there is one of at most `far` steps.
     pub fn shortest(
         &mut self,
         start: u32,
@@ -131,7 +131,7 @@ impl<'a> Walk<'a> {
         found.map(|end| self.way(start, end))
     }
 
-    /// The way by which the last exploration came to something.
+    /// Returns the path by which the last exploration reached `end`.
     pub fn way(&self, start: u32, end: u32) -> Vec<Edge> {
         let mut way = vec![self.reached[end as usize].1];
         while let Some(first) = way.last().filter(|step| step.from != start) {

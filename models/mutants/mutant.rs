@@ -10,9 +10,9 @@ pub struct Mutant {
     pub name: &'static str,
     /// The wrong assumption behind the bug.
     pub slip: &'static str,
-    /// The rules it goes by.
+    /// The rules with the bug.
     pub rules: &'static Rules,
-    /// The disk it writes to.
+    /// The behaviour of the disk and the driver.
     pub disk: Disk,
     /// The expected result.
     pub fate: Fate,
@@ -21,7 +21,7 @@ pub struct Mutant {
 /// The expected result of a search for the bug.
 #[derive(Clone, Copy, Debug)]
 pub enum Fate {
-    /// This property finds it out, in this model.
+    /// This property finds the bug, in this model.
     Dies {
         /// The model's name.
         model: &'static str,
@@ -33,8 +33,8 @@ pub enum Fate {
 }
 
 impl Mutant {
-    /// The model as this bug is studied in it. Steps are judged by themselves only for the bugs that nothing
-    /// else finds out: any other one breaks such a promise at once, which would hide its consequences.
+    /// Returns the model in which this bug is studied. Single steps are judged only for bugs that no other
+    /// property finds, because they would otherwise end the search before the consequences of a bug show.
     pub fn studied_in(&self, model: &Model) -> Model {
         let duties = matches!(self.fate, Fate::Dies { by, .. } if properties::is_of_a_step(by));
         Model { duties, ..model.clone() }

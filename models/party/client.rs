@@ -10,17 +10,17 @@ use chinwag::{
 /// The next action of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// Ask for an update.
+    /// Sends an update.
     Update(Tag),
     /// Sends an update that does not depend on requests in progress.
     Independent(Tag),
-    /// Ask a question, and wait for the answer.
+    /// Sends a query, and waits for the answer.
     Query,
-    /// Ask a question, and continue without the answer.
+    /// Sends a query, and continues without the answer.
     Ask,
-    /// Tell another client all that this one knows of.
+    /// Sends the timestamp of this client to another client.
     Tell(u64),
-    /// Wait until another client has told something.
+    /// Waits for a message from another client.
     Wait,
 }
 
@@ -31,18 +31,18 @@ pub struct Client {
     pub node: FrontEnd,
     /// The actions of the client, in order.
     pub script: Vec<Line>,
-    /// Where its requests go, by their numbers; anywhere if it has no route.
+    /// The replica for each request, by its number. Without a route, any replica.
     pub route: Option<&'static [u16]>,
-    /// How often it may lose patience.
+    /// How often the client may time out.
     pub retries: u8,
-    /// How often it may lose its state and start again, under the next incarnation.
+    /// How often the client may lose its state and start again, under the next incarnation.
     pub restarts: u8,
     /// The updates that the client claims to have seen at the start. This is only non-zero for a malicious
     /// client.
     pub seen: Timestamp,
     /// The operation for each tag.
     pub op: Operations,
-    /// Does it keep its whole history, for the testers that judge nothing else?
+    /// Whether the client keeps its whole history for the history checkers.
     pub keeps_history: bool,
     /// Whether the client gives up after some repetitions, because the updates that it has seen may be
     /// lost.
@@ -90,7 +90,7 @@ pub enum Happening {
     Heard(u64),
 }
 
-/// All that a client of a model is at a moment.
+/// The state of a client in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClientLocal {
     /// The state of the protocol.
@@ -258,7 +258,7 @@ impl Client {
         (local, self.routed(fx.sends))
     }
 
-    /// Replaces "any" by the manager that the client's route names.
+    /// Replaces "any" by the replica that the client's route names.
     fn routed(&self, sends: Vec<Sent>) -> Vec<Sent> {
         let Some(route) = self.route else { return sends };
         let to = |id: RequestId| {
@@ -272,7 +272,7 @@ impl Client {
         sends.into_iter().map(along).collect()
     }
 
-    /// Another client has told all that it knows of.
+    /// Handles a message from another client.
     pub fn hear(&self, next: &mut ClientLocal, from: u64, body: &[u8]) {
         let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
         next.told = next.told.or(Tags(u32::from_le_bytes(word)));

@@ -198,7 +198,8 @@ impl ClientStep<'_> {
         let open = |id: &RequestId| self.before.in_flight.contains_key(&id.serial.number);
         let mut seen: Timestamp = self.before.ts.clone();
         match self.input {
-            // Also a late one: another replica may have recorded the update under a further timestamp.
+            // A late reply counts too, because another replica may have recorded the update under a further
+            // timestamp.
             Input::Message(Sender::Replica(_), Message::UpdateReply { id, ts, .. })
                 if self.is_mine(*id) =>
             {
@@ -219,8 +220,8 @@ impl ClientStep<'_> {
         self.after.ts == seen && told && self.issued().all(|(_, sent)| sent.prev == seen)
     }
 
-    /// A retry timer runs for each request in progress, and for no other. Each ran before, and one that fired
-    /// does not run any more.
+    /// A retry timer runs for each request in progress, and for no other. The check assumes this before the
+    /// step, and that a timer stops when it fires.
     fn timers_run(&self) -> bool {
         let number = |timer: &Timer| match timer {
             Timer::Retry { number } => Some(*number),

@@ -18,10 +18,10 @@ pub enum Part {
     Gone,
 }
 
-/// Where a manager stands in it.
+/// The progress of a replica in a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Life {
-    /// Nothing has happened to it.
+    /// The replica runs with its original configuration and data.
     #[default]
     Up,
     /// The replica has recorded the replacement, or is the new one and has its copy.

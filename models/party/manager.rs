@@ -19,11 +19,11 @@ use std::{
 pub struct Manager {
     /// The protocol's node.
     pub node: ReplicaManager,
-    /// How often it may crash; [`FOREVER`] for any number of times.
+    /// How often the replica may crash; [`FOREVER`] for any number of times.
     pub crashes: u8,
     /// Records that fit in one message.
     pub records_per_gossip_max: usize,
-    /// Is it noted when an update that was forgotten is requested once more?
+    /// Whether ghost state records a repeated request for a forgotten update.
     pub watches_late: bool,
     /// The disk.
     pub disk: Disk,
@@ -36,7 +36,7 @@ pub struct Manager {
 /// A budget that is never used up.
 pub const FOREVER: u8 = u8::MAX;
 
-/// All that a replica of a model is at a moment.
+/// The state of a replica in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ManagerLocal {
     /// The state of the protocol.
@@ -47,7 +47,7 @@ pub struct ManagerLocal {
     pub unwritten: Vec<Change<Application>>,
     /// Crashes left.
     pub crashes: u8,
-    /// Where it stands in a replacement.
+    /// The progress in a replacement.
     pub life: Life,
     /// A copy of its disk that may come back.
     pub backup: Option<Box<Replica<Application>>>,

@@ -59,7 +59,7 @@ impl ManagerStep<'_> {
         self.node.group.is_writable(self.node.id)
     }
 
-    /// Does this say that the replica made more updates than it remembers?
+    /// Returns whether the timestamp counts more updates of this replica than the replica has.
     fn is_beyond(&self, ts: &Timestamp) -> bool {
         self.is_writable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
     }
@@ -95,7 +95,7 @@ impl ManagerStep<'_> {
             })
         };
         match self.input {
-            // It gets a position first.
+            // An ordered update gets its reply only after it has a position.
             Input::Message(_, Message::Update(update))
                 if Application::order(&update.op) != Order::Causal =>
             {

@@ -27,13 +27,13 @@ pub enum Party {
     Client(Client),
 }
 
-/// All that a party is at a moment.
+/// The state of a party.
 #[expect(clippy::large_enum_variant, reason = "one value a node: a box would only add a step")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Local {
-    /// A replica's.
+    /// The state of a replica.
     Manager(ManagerLocal),
-    /// A client's.
+    /// The state of a client.
     Client(ClientLocal),
 }
 
@@ -64,7 +64,7 @@ impl Party {
         }
     }
 
-    /// The rules that it goes by.
+    /// Returns the party with other rules.
     pub fn with_rules(self, rules: &'static Rules) -> Self {
         match self {
             Party::Manager(m) => {
@@ -82,7 +82,7 @@ impl Party {
 /// A message in a model.
 pub type Sent = (Destination, Message<Application>);
 
-/// A broken promise that shows only in the step that breaks it: a bit of `broken`.
+/// Violations that are visible only in the step that causes them, as bits of `broken`.
 pub mod broken {
     /// A reply to an update does not cover a record of it that the replier holds.
     pub const REPLY: u32 = 1;
@@ -140,7 +140,7 @@ pub mod broken {
     pub const UNSOUND: u32 = 1 << 26;
     /// A request got another reply than it was due, or none.
     pub const REPLIED: u32 = 1 << 27;
-    /// Not exactly the identifiers were forgotten that a discarded record acknowledges.
+    /// The forgotten identifiers differ from those that a discarded record acknowledges.
     pub const FORGOT: u32 = 1 << 29;
     /// A reply reports another decision or position than the record of its ordered update.
     pub const OUTCOME: u32 = 1 << 30;
@@ -183,7 +183,7 @@ impl Asked {
     }
 }
 
-/// How well a replica's disk and driver keep the driver's law.
+/// The behaviour of a replica's disk and driver: correct, or with a seeded bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Disk {
     /// All journal entries are durable before a message leaves.
@@ -199,6 +199,6 @@ pub enum Disk {
     NoBarrier,
     /// The leader replies to ordered updates as soon as it proposes them.
     Optimistic,
-    /// Something that a handler asks of its driver is never done.
+    /// The driver ignores one kind of effect.
     Drops(Asked),
 }

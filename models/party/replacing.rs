@@ -1,8 +1,8 @@
 //! A replica that loses its state, and the one that takes its place.
 //!
-//! Words between managers stand for the datagrams of the runtime's own (`src/core/runtime/host/joining.rs`,
-//! `copy.rs`): that a member has recorded the replacement, that the new replica wants a copy, and the copy,
-//! whole. That it comes in pieces which cannot be mixed is the runtime's business, and is tested there.
+//! Three messages stand for the runtime's own datagrams (`src/core/runtime/host/joining.rs`, `copy.rs`): a
+//! member has recorded the replacement, the new replica requests a copy, and the whole copy. The tests of the
+//! runtime cover its transfer in pieces.
 
 use super::{
     Manager, ManagerLocal, Sent, broken,
@@ -30,9 +30,9 @@ pub enum Turn {
     Lost,
     /// The replica starts with the configuration that contains the replacement.
     Records,
-    /// The new one asks the others once more whether they have recorded it.
+    /// The new replica asks the others again whether they have recorded the replacement.
     Asks,
-    /// The new one asks this member for its replica.
+    /// The new replica asks this member for a copy.
     Copies(ReplicaId),
 }
 
@@ -49,7 +49,7 @@ const ASKS: &[u8] = b"recorded?";
 const COPY: &[u8] = b"copy, please";
 
 impl Manager {
-    /// The constants that it goes by now.
+    /// Returns the current settings of the replica.
     pub fn node_of(&self, local: &ManagerLocal) -> &ReplicaManager {
         match (&self.part, local.life) {
             (Part::Stays(after), Life::Recorded) => after,
@@ -172,7 +172,7 @@ impl Manager {
         }
     }
 
-    /// Durable before anything else is sent.
+    /// Installs the copy, which is durable before any further message is sent.
     fn install(&self, next: &mut ManagerLocal, copy: &[u8]) {
         let Copy { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");

@@ -51,8 +51,8 @@ pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
     })
 }
 
-/// One key, one record; one timestamp, one record. Also of those that are lost: a number that a client may
-/// have seen is not given again.
+/// No two records have the same key or the same timestamp. This includes lost records, because a client may
+/// have seen their numbers.
 pub fn stamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
@@ -118,7 +118,7 @@ pub fn discarded_has_run(view: &View<'_>) -> bool {
     })
 }
 
-/// A reply covers every record of its update that the replying manager holds.
+/// A reply covers every record of its update that the replying replica holds.
 pub fn replies_cover(view: &View<'_>) -> bool {
     kept(view, broken::REPLY)
 }
@@ -144,7 +144,7 @@ pub fn alone_it_serves(view: &View<'_>) -> bool {
     kept(view, broken::AVAILABLE)
 }
 
-/// However often an update is requested of one manager, it makes one record of it.
+/// However often an update is requested of one replica, it makes one record of it.
 pub fn one_record_each(view: &View<'_>) -> bool {
     view.managers.iter().all(|(i, m)| {
         let own = || m.records().filter(|r| r.origin == *i).map(|r| r.update.id);
@@ -162,7 +162,7 @@ pub fn forgotten_stays_away(view: &View<'_>) -> bool {
     kept(view, broken::FORGOTTEN)
 }
 
-/// When one manager forgets an identifier, no other one has a record of it that has not been here.
+/// When a replica forgets an identifier, it has received every record of that update.
 pub fn forgotten_everywhere(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let known = |r: &crate::view::Record| a.received.contains_key(&r.key());

@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag::{LogRecord, Order, RecordKey, Replica, Request, RequestId, Service};
 
-/// After a step, no update waits whose past is reflected, and no query that could be answered.
+/// After a step, no update or query with met dependencies is still blocked.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
@@ -20,7 +20,7 @@ pub fn nothing_ready_waits(view: &View<'_>) -> bool {
     })
 }
 
-/// Two managers with one value timestamp have executed the same updates, and have the same value.
+/// Two replicas with one value timestamp have executed the same updates, and have the same value.
 pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let (x, y) = (&a.state.replica, &b.state.replica);
@@ -42,7 +42,8 @@ pub fn services_own(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
-/// When no message is in flight and nobody has a reason to send one, all hold and reflect the same.
+/// When no message is in flight and nobody has a reason to send one, all replicas have received and applied
+/// the same updates.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let (x, y) = (&a.state.replica, &b.state.replica);

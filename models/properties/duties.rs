@@ -47,12 +47,12 @@ kept! {
     logs_are_collected => COLLECTED;
 }
 
-/// Has no node broken this promise? Also of a single step of one that has lost its state since.
+/// Returns whether no node has violated this duty, including replicas that have lost their state since.
 fn kept_by_all(view: &View<'_>, promise: u32) -> bool {
     kept(view, promise) && view.lost.iter().all(|(_, m)| m.broken & promise == 0)
 }
 
-/// Has no node broken this promise that serves or asks now?
+/// Returns whether no client or serving replica has violated this duty.
 pub(super) fn kept(view: &View<'_>, promise: u32) -> bool {
     let managers = view.managers.iter().map(|(_, m)| m.broken);
     managers.chain(view.clients.iter().map(|c| c.broken)).all(|broken| broken & promise == 0)

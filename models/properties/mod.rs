@@ -30,7 +30,7 @@ pub enum Scope {
     End,
 }
 
-/// How a property is meant.
+/// Whether a property must always hold or sometimes occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The property holds at every moment (within its scope).
@@ -39,16 +39,16 @@ pub enum Kind {
     Sometimes,
 }
 
-/// A promise, or a witness.
+/// An invariant or a reachability check.
 #[derive(Clone, Copy, Debug)]
 pub struct Property {
     /// The promise in words.
     pub sentence: &'static str,
-    /// How it is meant.
+    /// The kind of the property.
     pub kind: Kind,
     /// The necessary part of the state.
     pub scope: Scope,
-    /// Does it hold of this view?
+    /// The predicate.
     pub holds: fn(&View<'_>) -> bool,
 }
 
@@ -63,7 +63,7 @@ macro_rules! properties {
     };
 }
 
-/// Everything that is promised, and every witness.
+/// All invariants and reachability checks.
 #[rustfmt::skip]
 pub const PROPERTIES: &[Property] = properties! {
     Always Node "replica state is well-formed"                                                   => bookkeeping::is_in_good_shape;
@@ -154,7 +154,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
-/// The promise that is judged by the engine and not of a view: there is no end without it.
+/// The property that the engine judges itself, because a run that violates it has no final state.
 pub const SILENCE: Promise = Promise { sentence: "gossip terminates" };
 
 /// The property that judges the `always(..)` of users' models.
@@ -174,7 +174,7 @@ pub fn promises() -> impl Iterator<Item = Promise> {
     table.chain([SILENCE])
 }
 
-/// Is it judged of each step by itself, by the handler's input and effects?
+/// Is the property judged for each step by itself, by the handler's input and effects?
 pub fn is_of_a_step(sentence: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");

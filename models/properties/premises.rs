@@ -3,13 +3,13 @@
 /// A situation that tests a property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Premise {
-    /// This witness.
+    /// This witness occurs.
     Seen(&'static str),
     /// An action of this kind.
     Happens(&'static str),
 }
 
-/// The premise of a promise; of a witness there is none.
+/// Returns the premise of a property. Witnesses have none.
 pub fn premise_of(promise: &str) -> Option<Premise> {
     PREMISES.iter().find(|(_, promises)| promises.contains(&promise)).map(|(premise, _)| *premise)
 }

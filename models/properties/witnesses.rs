@@ -8,12 +8,12 @@ use crate::{
 };
 use chinwag::RecordKey;
 
-/// A value reflects something.
+/// A replica has applied an update.
 pub fn an_update_ran(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| !m.order().is_empty())
 }
 
-/// Two managers have executed one update.
+/// Two replicas have executed one update.
 pub fn an_update_ran_at_two(view: &View<'_>) -> bool {
     let both = |a: Tags, b: Tags| a.0 & b.0 != 0;
     view.manager_pairs().any(|((_, a), (_, b))| both(a.ran(), b.ran()))
@@ -52,7 +52,7 @@ pub fn writes_after_it_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| c.causes.iter().any(|cause| cause.read != Tags::default()))
 }
 
-/// A client was shown something.
+/// An answer contained an update.
 pub fn an_answer_shows_an_update(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| c.last.as_ref().is_some_and(|seen| !seen.answer.order.is_empty()))
 }
@@ -67,12 +67,12 @@ pub fn a_query_waits(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| !m.state.waiting.is_empty())
 }
 
-/// Two managers reflect the same updates and ran them in different orders.
+/// Two replicas reflect the same updates and ran them in different orders.
 pub fn orders_differ(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| a.ran() == b.ran() && a.order() != b.order())
 }
 
-/// Two managers have applied the update at one position of the total order.
+/// Two replicas have applied the update at one position of the total order.
 pub fn an_ordered_update_ran_at_two(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
         let has_run = |m: &ManagerLocal, r: &Record| m.ran().has(r.update.op.tag);
@@ -86,7 +86,7 @@ pub fn an_immediate_update_ran_at_two(view: &View<'_>) -> bool {
         .any(|((_, a), (_, b))| immediate(a).any(|tag| a.ran().has(tag) && b.ran().has(tag)))
 }
 
-/// Two managers have each made a record of one update.
+/// Two replicas have each made a record of one update.
 pub fn recorded_twice(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
         let twin = |r: &crate::view::Record| {
@@ -101,7 +101,7 @@ pub fn a_record_is_discarded(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| *m.state.replica.discarded() != view.setting.group.zero())
 }
 
-/// An deduplication table has been collected.
+/// An identifier has left a deduplication table.
 pub fn an_identifier_is_forgotten(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| !m.forgotten.is_empty())
 }
@@ -116,7 +116,7 @@ pub fn told_before_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| !c.told.within(c.read.or(c.own)))
 }
 
-/// A value timestamp counts n updates of a manager, and one of the first n has not run.
+/// A value timestamp counts n updates of a replica, and one of the first n has not run.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
         let (value_ts, ran) = (a.state.replica.value_ts(), a.ran());
@@ -129,7 +129,7 @@ pub fn covered_out_of_order(view: &View<'_>) -> bool {
     })
 }
 
-/// All managers hold the same two updates or more, and there is nothing left to do.
+/// All replicas hold the same two updates or more, and there is nothing left to do.
 pub fn two_updates_are_everywhere(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.order().len() >= 2)
 }

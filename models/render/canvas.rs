@@ -17,7 +17,7 @@ const MARGIN: usize = 2;
 /// Emphasis of a piece of text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ink {
-    /// As it is.
+    /// No emphasis.
     #[default]
     Plain,
     /// Names and headings.

@@ -39,7 +39,7 @@ use serde_json::Value;
 /// its format does not allow. Invalid indices are not drawn.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// A headline, such as "a manager forgets an acknowledged update".
+    /// A headline, such as "a replica forgets an acknowledged update".
     pub title: String,
     /// The model, or the deployment, that the run belongs to, with its bounds.
     pub model: String,
@@ -49,7 +49,7 @@ pub struct Run {
     pub verdict: String,
     /// The kind of result.
     pub outcome: Ending,
-    /// Why, a sentence each, such as the two operations that conflict.
+    /// The explanation in sentences, such as the two operations that conflict.
     pub explain: Vec<String>,
     /// The participants, from left to right.
     pub lanes: Vec<Lane>,
@@ -59,7 +59,7 @@ pub struct Run {
     /// The steps from this index on repeat forever (the lasso of a liveness counterexample).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeats_from: Option<usize>,
-    /// How the short forms of its texts are read; nothing if they have none.
+    /// The legend for abbreviations, or an empty text if there are none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub notation: String,
     /// The command that replays the run.
@@ -142,7 +142,7 @@ pub enum StepKind {
     Action,
     /// An initial action of the participant. It is not counted.
     Start,
-    /// Something was done to it: it crashed, its clock jumped, its link was cut.
+    /// The participant suffered a fault: it crashed, its clock jumped, its link was cut.
     Fault,
     /// The network lost the message in `received`; no participant acted.
     Loss,
@@ -163,8 +163,8 @@ pub struct MessageRef {
 /// A message as its sender sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentMessage {
-    /// Names the message in the run. Received twice, it was duplicated; never, it was in flight at
-    /// the end.
+    /// The identifier of the message in the run. A duplicated message is received twice, and one that is
+    /// still in flight at the end is never received.
     pub id: u64,
     /// Index of the addressee; `None` when any participant may take it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -188,7 +188,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Where, for people.
+    /// Returns the readable name of the changed field.
     fn place(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.path)
     }

@@ -26,7 +26,8 @@ pub fn one_line(text: &str) -> String {
     safe.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-/// The text with control characters, and characters that reorder text, spelt out: `\u{1b}`. Lines stay lines.
+/// The text with control characters, and characters that reorder text, escaped: `\u{1b}`. Line breaks are
+/// kept.
 pub fn visible(text: &str) -> String {
     let is_hidden = |c: char| {
         c.is_control() && c != '\n' || is_invisible_format(c) || "\u{2028}\u{2029}".contains(c)

@@ -32,7 +32,7 @@ impl<F: Follower> Stage<F> {
         parts.join("; ")
     }
 
-    /// A party is there.
+    /// Records a new party.
     pub(super) fn joined(&mut self, node: usize) {
         let name = self.node_name(node);
         let local = &self.locals[node];
@@ -50,7 +50,7 @@ impl<F: Follower> Stage<F> {
         }
     }
 
-    /// A party did something, and these are its states before and after.
+    /// Records a step of a party, with its state before and after.
     pub(super) fn happened(&mut self, step: RunStep, before: &Local, sent: &[Packet]) {
         if self.chronicle.is_none() {
             return;
@@ -67,7 +67,7 @@ impl<F: Follower> Stage<F> {
         self.note(step, portrait);
     }
 
-    /// The network lost this.
+    /// Records the loss of a message.
     pub(super) fn lost(&mut self, packet: &Packet) {
         let action = format!("The network loses {}", label(&packet.message));
         let (lane, kind, received) = (packet.to, StepKind::Loss, Some(arrives(packet)));
@@ -75,7 +75,7 @@ impl<F: Follower> Stage<F> {
         self.note(step, serde_json::Value::Null);
     }
 
-    /// A replica stops, which changes nothing of it.
+    /// Records that a replica stops. Its state does not change.
     pub(super) fn stops(&mut self, node: usize) {
         let (action, kind) = ("stops".to_owned(), StepKind::Fault);
         self.note(

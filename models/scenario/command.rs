@@ -1,36 +1,36 @@
-//! A line of a scenario, read.
+//! Parses the lines of a scenario into commands.
 
 use crate::{application::Tag, model::Serves, party::Turn, user_service};
 use chinwag::{ReplicaId, Timestamp};
 
-/// Replicas of a scenario, and copies of an update.
+/// Maximum number of replicas in a scenario, and of copies of an update.
 pub const REPLICAS_MAX: u16 = 8;
 
-/// Clients of a scenario.
+/// Maximum number of clients in a scenario.
 pub const CLIENTS_MAX: usize = 8;
 
-/// One thing that a scenario says.
+/// A command of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Replicas that take updates.
     Replicas(u16),
-    /// Replicas that do not.
+    /// Read-only replicas.
     ReadOnly(u16),
     /// One log record fills a message.
     Fragments,
     /// Replicas request missing updates.
     Pulls,
-    /// Each manager gossips to the next only.
+    /// Each replica gossips to the next only.
     Ring,
-    /// Managers gossip along such links only, and this is one.
+    /// Adds a gossip link. Replicas then send gossip only along the listed links.
     Link(u16, u16),
     /// Replicas send gossip only when a peer asks for it.
     NoLinks,
-    /// `G`.
+    /// The number of updates after which gossip is sent at once.
     Batch(u32),
     /// The service.
     Service(Serves),
-    /// The seeded bug of this name is in.
+    /// Enables the seeded bug with this name.
     Bug(String),
     /// Checks only this property.
     Claim(String),
@@ -39,9 +39,9 @@ pub enum Command {
     Client {
         /// The name of the client.
         name: String,
-        /// The manager it prefers; none for one whose requests any may take.
+        /// The preferred replica, or `None` if any replica may take the requests.
         home: Option<u16>,
-        /// To how many managers each update goes.
+        /// To how many replicas each update goes.
         copies: u16,
         /// The updates that the client claims to have seen. This is only non-zero for a malicious client.
         claims: Option<Timestamp>,
@@ -57,16 +57,16 @@ pub enum Command {
         /// Is the exchange over before the next command? Otherwise the request stays in flight.
         whole: bool,
     },
-    /// The client loses patience with all that is unanswered.
+    /// The unanswered requests of a client time out.
     Retry {
         /// The client.
         client: String,
-        /// Only with the request of this number.
+        /// Limits the timeout to the request with this number.
         number: Option<u64>,
-        /// And turns to this manager.
+        /// The replica that the client tries next.
         via: Option<u16>,
     },
-    /// The client loses all it knew, and comes back.
+    /// The client restarts without its state.
     Restart(String),
     /// The gossip timer fires.
     Gossip {
@@ -74,7 +74,7 @@ pub enum Command {
         from: u16,
         /// The receiver.
         to: u16,
-        /// Does it arrive before the next command?
+        /// Whether the gossip arrives before the next command.
         whole: bool,
     },
     /// The timer of the vote on ordered updates fires at this replica.
@@ -87,17 +87,17 @@ pub enum Command {
     DeliverAll,
     /// Everything in flight is lost.
     DropAll,
-    /// A manager stops.
+    /// A replica stops.
     Halt(u16),
-    /// A manager that had stopped starts again from its disk.
+    /// A replica that had stopped starts again from its disk.
     Start(u16),
-    /// Both at once.
+    /// A replica stops and restarts at once.
     Crash(u16),
     /// Copies the disk of a replica.
     BackUp(u16),
-    /// The manager stops, and starts from that copy.
+    /// The replica stops, and starts from that copy.
     Restore(u16),
-    /// The first manager may be replaced by the last one, which is no member before.
+    /// The first replica may be replaced by the last one, which is no member before.
     Replaces,
     /// An event in a replacement.
     Turn(u16, Turn),
@@ -119,11 +119,11 @@ pub enum Asked {
     Update(Tag),
     /// An update that does not depend on requests in progress.
     Independent(Tag),
-    /// An answer.
+    /// A query.
     Query,
-    /// To tell another client all it knows.
+    /// A message with the client's timestamp to another client.
     Tell(String),
-    /// To be told something by another one.
+    /// A wait for a message from another client.
     Wait,
 }
 
@@ -136,7 +136,7 @@ pub struct Pick {
     pub from: String,
     /// The receiver.
     pub to: String,
-    /// Which of those.
+    /// Selects among several matching messages.
     pub which: Which,
     /// Does a copy stay in flight?
     pub again: bool,
@@ -160,9 +160,9 @@ impl Pick {
 /// A kind of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An update on its way to a manager.
+    /// An update on its way to a replica.
     Update,
-    /// A query on its way to a manager.
+    /// A query on its way to a replica.
     Query,
     /// A reply to a client.
     Reply,
@@ -310,7 +310,7 @@ fn service_of(model: &str) -> Result<Serves, String> {
     Ok(Serves::User(operations))
 }
 
-/// All that is unanswered of `c1`, or the one request `c1#0`.
+/// Parses a retry: `c1` means all unanswered requests of this client, and `c1#0` means one request.
 fn retry(request: &str, via: Option<u16>) -> Result<Command, String> {
     let Some((client, number)) = request.split_once('#') else {
         return Ok(Command::Retry { client: request.into(), number: None, via });
@@ -368,7 +368,7 @@ fn pick(words: &[&str]) -> Result<Pick, String> {
     Ok(Pick { kind, from: from.into(), to: to.into(), which, again })
 }
 
-/// How many come before the `2nd`.
+/// Parses an ordinal such as `2nd` into an index from 0.
 fn nth(word: &str) -> Option<usize> {
     let endings = ["st", "nd", "rd", "th"];
     let digits = endings.iter().find_map(|ending| word.strip_suffix(ending))?;

@@ -3,10 +3,10 @@
 use super::Mismatch;
 use similar::{Algorithm, ChangeTag};
 
-/// Pairs of lines that are compared; of longer texts nothing is taken for shared.
+/// Maximum number of line pairs to compare. Longer texts count as having no common lines.
 const PAIRS_MAX: usize = 4_000_000;
 
-/// Whose a line is.
+/// The texts that contain a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
     /// The line is in both texts.
@@ -18,7 +18,7 @@ pub enum Whose {
 }
 
 impl Mismatch {
-    /// All lines in their order, with whose they are. As many as possible are of both.
+    /// Returns all lines in order, each with the texts that contain it. As many as possible are common lines.
     pub fn lines(&self) -> Vec<(Whose, &str)> {
         let texts = [&self.expected, &self.printed];
         let [a, b] = texts.map(|of| of.iter().map(String::as_str).collect::<Vec<_>>());

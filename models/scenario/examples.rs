@@ -9,7 +9,7 @@ macro_rules! scenarios {
     };
 }
 
-/// All of them. `tests/scenarios.rs` compares with the directory.
+/// All scenarios. `tests/scenarios.rs` compares this list with the directory.
 pub const SCENARIOS: &[Named] = scenarios!(
     "c01_covered_is_not_counted"
     "c02_executed_table"

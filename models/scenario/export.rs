@@ -113,7 +113,7 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
 fn client(model: &Model, index: usize) -> String {
     let home = match model.asks {
         Asks::Home(homes) => homes[index].to_string(),
-        // Which of them takes a request is said where it arrives.
+        // The command that delivers a request names its replica.
         Asks::Any | Asks::Route(_) => "any".into(),
     };
     let copies = if model.copies > 1 { format!(" copies {}", model.copies) } else { String::new() };
@@ -256,7 +256,7 @@ impl Writer<'_> {
         Pick { kind, from, to, which, again }.written()
     }
 
-    /// Are all parties as the model has them, and is the same in progress?
+    /// Checks that the parties and the messages in flight equal those of the model.
     ///
     /// Other messages here are useless or are lost in this step: second copies, which the network of the
     /// model does not have.
@@ -331,7 +331,8 @@ fn is_this(packet: &Packet, envelope: &Letter) -> bool {
     packet.from == envelope.src && packet.message == envelope.message
 }
 
-/// How many copies of a message are in flight. One that stays may be for fewer than it was.
+/// How many copies of a message are in flight. A repeating message can have fewer receivers after its first
+/// delivery.
 fn count(letter: &Letter, model: &Snapshot) -> usize {
     let all = letter.to.receivers();
     let within = |other: &Letter| {

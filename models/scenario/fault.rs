@@ -34,11 +34,11 @@ impl<F: Follower> Stage<F> {
         .map(drop)
     }
 
-    /// A manager stops, and starts again with the copy that was put away.
+    /// A replica stops, and starts again with the saved copy of its disk.
     pub fn restore(&mut self, node: usize) -> Result<(), Stop> {
         self.has_its_own(node)?;
         let has_backup = self.manager(node).is_some_and(|local| local.backup.is_some());
-        // One that is to be replaced may come back with an empty directory as well.
+        // A replica that is to be replaced may come back with an empty directory as well.
         if !has_backup && !self.model.replaces {
             return Err(Stop::Unusable("there is no backup: use `backup` first".into()));
         }
@@ -63,7 +63,7 @@ impl<F: Follower> Stage<F> {
         }
     }
 
-    /// The first manager may be replaced. Hosts of a scenario are not: their configurations stay.
+    /// The first replica may be replaced. Hosts of a scenario are not: their configurations stay.
     pub fn may_replace(&mut self) -> Result<(), Stop> {
         if self.follower.has_datagrams() {
             return Err(Stop::Unusable(

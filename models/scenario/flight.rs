@@ -13,7 +13,7 @@ use crate::{
 use chinwag::{Destination, Input, Message};
 
 impl<F: Follower> Stage<F> {
-    /// As it goes on its way.
+    /// Turns a sent message into a packet in flight.
     pub fn packet(&mut self, from: usize, (to, message): Sent) -> Packet {
         let managers = self.managers();
         let may = match to {
@@ -34,7 +34,7 @@ impl<F: Follower> Stage<F> {
         Packet { id: self.sent, from, to, may, message }
     }
 
-    /// Where the message that is meant is among those in flight.
+    /// Returns the index of the selected message among those in flight.
     pub fn find(&self, pick: &Pick) -> Result<Option<usize>, Stop> {
         let (from, to) = (self.node(&pick.from)?, self.node(&pick.to)?);
         let mut fit = self.fitting(pick.kind, from, to);
@@ -45,7 +45,7 @@ impl<F: Follower> Stage<F> {
         })
     }
 
-    /// Where such messages are, oldest first.
+    /// Returns the indices of the matching messages, oldest first.
     pub fn fitting(
         &self,
         kind: Kind,
@@ -58,7 +58,7 @@ impl<F: Follower> Stage<F> {
         all.filter(move |(_, packet)| fits(packet)).map(|(place, _)| place)
     }
 
-    /// Takes these out, if they are in flight.
+    /// Removes a packet from the network. Returns whether it was in flight.
     pub fn take(&mut self, packet: &Packet) -> bool {
         let place = self.flight.iter().position(|other| other == packet);
         place.map(|place| self.flight.remove(place)).is_some()

@@ -23,16 +23,16 @@ pub trait Beside {
     /// The storage of the hosts.
     type Storage: Storage;
 
-    /// How datagrams look.
+    /// Returns the encoding of datagrams.
     fn codec(&self) -> Codec;
 
-    /// Lets [`STEP`] pass. Since the start.
+    /// Advances the clock by [`STEP`]. Returns the time since the start.
     fn pass_time(&mut self) -> Duration;
 
-    /// This replica's.
+    /// Returns the host of this replica.
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
 
-    /// Carries a datagram from a party's place to a host. As it comes there, and from where.
+    /// Carries a datagram from a party to a host. Returns the received bytes and their source address.
     fn carry_in(
         &mut self,
         to: ReplicaId,

@@ -27,10 +27,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 pub struct Live {
     hosts: Vec<Member>,
-    /// One for each manager, then one for each client.
+    /// The sockets of the scenario: one for each replica, then one for each client.
     doors: Vec<UdpSocket>,
     now: Duration,
-    /// Datagrams that came through a door so far.
+    /// The number of datagrams that these sockets have received.
     pub datagrams: usize,
 }
 
@@ -46,7 +46,7 @@ impl Follower for &mut Live {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
         let config = HostConfig {
             node: node.clone(),
-            // All are this very program. (`simulator/src/follow.rs` has the version before.)
+            // All hosts run in this program, so their versions are equal.
             codec: Codec::new(ClusterId(1), node.group),
             gossip_every: GOSSIP_EVERY,
             grace: Duration::ZERO,
@@ -135,7 +135,7 @@ impl Beside for Live {
         self.hosts[id.index()].host.as_mut().expect("a host is absent only while it is opened")
     }
 
-    /// From its sender's door.
+    /// Sends the datagram from the socket of its sender.
     fn carry_in(
         &mut self,
         to: ReplicaId,
@@ -148,7 +148,7 @@ impl Beside for Live {
         receive(socket).map_err(told("a host's socket"))
     }
 
-    /// To its receiver's door.
+    /// Sends the datagram to the socket of its receiver.
     fn carry_out(
         &mut self,
         from: ReplicaId,

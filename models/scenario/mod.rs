@@ -1,7 +1,7 @@
 //! Scenarios as text: commands and their output. Every safety property is judged after each step.
 //!
 //! A scenario runs on the parties of the models. A [`Follower`] may do the same steps elsewhere, for instance
-//! on hosts with sockets ([`Live`]), and must come to the same. `models/scenarios/README.md` has the
+//! on hosts with sockets ([`Live`]), and must reach the same states. `models/scenarios/README.md` has the
 //! language. Nothing is left to chance: no message moves and no timer fires unless the scenario says so.
 
 mod chronicle;
@@ -44,10 +44,10 @@ use chinwag::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::STAN
 ///
 /// An error describes a difference from the model, and the scenario then fails.
 pub trait Follower {
-    /// A replica is there, with nothing stored. They come in order.
+    /// Starts a replica without data. Replicas start in the order of their numbers.
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String>;
 
-    /// A replica took an input; the model's then sent this and was in this state.
+    /// Gives an input to a replica, and compares its messages and its state with those of the model.
     fn step(
         &mut self,
         id: ReplicaId,
@@ -66,7 +66,7 @@ pub trait Follower {
     /// no updates until its peers have answered.
     fn restore(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String>;
 
-    /// A replica took an input that tells that it has lost state: it must stop.
+    /// Gives a replica an input that reveals lost data. The replica must stop.
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String>;
 
     /// Do its messages travel as bytes, so that a record must be large to fill one?

@@ -33,7 +33,7 @@ impl<F: Follower> Run<F> {
         self
     }
 
-    /// This line comes next.
+    /// Sets the line to which the next recorded steps belong.
     pub(super) fn line(&mut self, line: &str) {
         if let Some(chronicle) = &mut self.stage.chronicle {
             chronicle.line = line.into();
@@ -190,7 +190,7 @@ impl<F: Follower> Run<F> {
         self.stage.act(node, "loses its state and restarts", anew).map(drop)
     }
 
-    // ---- managers ----
+    // ---- replicas ----
 
     fn gossip(
         &mut self,
@@ -281,7 +281,7 @@ impl<F: Follower> Run<F> {
             let replies: Vec<_> =
                 comes.into_iter().filter(|c| request(&c.message) == id && id.is_some()).collect();
             if !replies.is_empty() {
-                // The reply tells as much.
+                // The reply shows the same information.
                 out.truncate(shown);
             }
             for reply in replies {

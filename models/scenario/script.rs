@@ -11,7 +11,7 @@ const COLUMNS_MAX: usize = 2_000;
 pub struct Script {
     /// The paragraphs of the scenario.
     pub blocks: Vec<Block>,
-    /// Seeded bugs that it finds out, each with the property that they break, or "the output differs".
+    /// Seeded bugs that the scenario finds, each with the property that they break, or "the output differs".
     pub mutants: Vec<(String, String)>,
 }
 
@@ -73,7 +73,7 @@ impl Script {
         Ok(script)
     }
 
-    /// Runs it as far as it goes.
+    /// Runs the scenario until it ends or must stop.
     ///
     /// Returns the script with its actual output, and the reason for an early end, if any. A violated
     /// property ends the script and is part of the output.
@@ -81,12 +81,12 @@ impl Script {
         self.play(&mut Run::new(by, follower))
     }
 
-    /// Does it say nothing to be done?
+    /// Returns whether the scenario has no command.
     pub fn has_no_command(&self) -> bool {
         self.blocks.iter().all(|block| block.commands().next().is_none())
     }
 
-    /// Does it say itself which seeded bug is in?
+    /// Returns whether the scenario itself enables a seeded bug.
     pub fn has_its_own_bug(&self) -> bool {
         let mut lines = self.blocks.iter().flat_map(|block| &block.lines);
         lines.any(|(_, line)| line.starts_with("bug "))
@@ -130,7 +130,7 @@ impl Script {
         Ok((printed, None))
     }
 
-    /// The first line whose commands print something else in the other one, with both.
+    /// Describes the first difference between the outputs of two scripts.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let show = |lines: &[String]| lines.join("\n  ");
         let differs = self.mismatches(other).into_iter().next();
@@ -141,7 +141,7 @@ impl Script {
         shown.or_else(|| missing().then(|| "it ended early".into()))
     }
 
-    /// Every paragraph that prints something else in the other one.
+    /// Returns all paragraphs whose output differs in the other script.
     pub fn mismatches(&self, other: &Self) -> Vec<Mismatch> {
         let pairs = self.blocks.iter().zip(&other.blocks);
         let differ = pairs.filter(|(a, b)| a.expected != b.expected);

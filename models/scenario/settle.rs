@@ -14,7 +14,7 @@ use chinwag::{Input, ReplicaId, Timer};
 /// Maximum number of rounds in which every party sends its messages. The longest scenario needs a few.
 const ROUNDS_MAX: usize = 50;
 
-/// Messages that arrive without a timer in between.
+/// Maximum number of deliveries without a timer in between.
 const DELIVERIES_MAX: usize = 2_000;
 
 impl<F: Follower> Stage<F> {
@@ -30,7 +30,8 @@ impl<F: Follower> Stage<F> {
         Err(Stop::Violated(vec![SILENCE]))
     }
 
-    /// All arrives and all timers with a reason fire, until there are no more; then it is judged as an end.
+    /// Delivers all messages and fires all needed timers until the cluster is idle. Then judges the final
+    /// state.
     ///
     /// Clients repeat unanswered requests, unless they are patient.
     pub(super) fn settle(&mut self, patiently: bool) -> Result<usize, Stop> {

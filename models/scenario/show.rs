@@ -106,7 +106,7 @@ pub(super) fn message_line<F: Follower>(stage: &Stage<F>, packet: &Packet) -> St
     format!("{from} -> {to} {}", words(stage, &packet.message))
 }
 
-/// All that a node knows.
+/// Prints the state of a node.
 pub(super) fn node<F: Follower>(stage: &Stage<F>, node: usize, out: &mut Vec<String>) {
     match &stage.locals[node] {
         Local::Manager(local) => manager(stage, local, out),

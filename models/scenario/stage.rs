@@ -22,7 +22,7 @@ use std::ops::Range;
 /// The violated property if messages never end. The engine judges it, so it has no predicate.
 pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
 
-/// Messages in flight at once.
+/// Maximum number of messages in flight.
 const FLIGHT_MAX: usize = 1_000;
 
 /// Characters of the key of an update that fills a message: two do not fit one datagram.
@@ -39,7 +39,7 @@ pub(super) struct Chronicle {
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
-    /// Names it. A copy has the same.
+    /// The identifier of the message, which its copies share.
     pub id: u64,
     pub from: usize,
     /// The receiver, unless the scenario names another one.
@@ -49,19 +49,19 @@ pub(super) struct Packet {
     pub message: Message<Application>,
 }
 
-/// The parties, managers first, and all between them.
+/// The parties, replicas first, and the messages between them.
 #[derive(Debug)]
 pub(super) struct Stage<F> {
     pub model: Model,
     pub fragments: bool,
-    /// Along which managers gossip, if not along all.
+    /// The gossip links, or `None` for a full mesh.
     pub links: Option<Vec<(u16, u16)>>,
     pub parties: Vec<Party>,
     pub locals: Vec<Local>,
     /// The party of the last step, and its previous state.
     pub previous: Option<(usize, Local)>,
     pub flight: Vec<Packet>,
-    /// Managers that have stopped.
+    /// Replicas that have stopped.
     pub halted: Vec<bool>,
     /// Names of clients, in order.
     pub clients: Vec<String>,
@@ -101,7 +101,7 @@ impl<F: Follower> Stage<F> {
         }
     }
 
-    /// The managers, once all is said about them.
+    /// Starts the replicas, after their setup is complete.
     pub fn begin(&mut self) -> Result<(), Stop> {
         if !self.parties.is_empty() {
             return Ok(());
@@ -179,7 +179,7 @@ impl<F: Follower> Stage<F> {
         Ok(())
     }
 
-    /// The node of this name: a client's, or a manager's number.
+    /// The node of this name: a client's, or a replica's number.
     pub fn node(&self, name: &str) -> Result<usize, Stop> {
         let client = self.clients.iter().position(|client| client == name);
         let manager = name.trim_start_matches("rm").parse().ok();
@@ -281,7 +281,7 @@ impl<F: Follower> Stage<F> {
 
     // ---- the judge ----
 
-    /// Judges all that is promised of these scopes.
+    /// Judges all properties of these scopes.
     pub fn judge(&self, scopes: &[Scope]) -> Result<(), Stop> {
         let setting = self.setting();
         let whole = |scope| setting.whole || !matches!(scope, Scope::Idle | Scope::End);
@@ -316,7 +316,7 @@ impl<F: Follower> Stage<F> {
         format!("{client}{:?}", id.serial)
     }
 
-    /// Sets one thing up, before anyone is there.
+    /// Changes a setting. This is possible only before any party has started.
     pub fn set_up(&mut self, set: impl FnOnce(&mut Self)) -> Result<(), Stop> {
         if !self.parties.is_empty() {
             return Err(Stop::Unusable("this command must come before the first client".into()));
@@ -329,7 +329,7 @@ impl<F: Follower> Stage<F> {
         self.model.links = Links::Ring;
     }
 
-    /// This seeded bug is in.
+    /// Enables the seeded bug with this name.
     pub fn break_by(&mut self, name: &str) -> Result<(), Stop> {
         let known = MUTANTS.iter().find(|mutant| mutant.name == name);
         let mutant = known.ok_or_else(|| {

@@ -37,7 +37,7 @@ impl Script {
             Some(Stop::Differs(why) | Stop::Unusable(why)) => return Err(why),
         };
         let why = broken.iter().enumerate().flat_map(|(number, sentence)| {
-            // The first one determines the title.
+            // The first violated property determines the title.
             let of = if number == 0 { String::new() } else { format!("“{sentence}”: ") };
             run.why(sentence).into_iter().map(move |reason| format!("{of}{reason}"))
         });

@@ -64,7 +64,7 @@ fn describe_manager(local: &ManagerLocal) -> Value {
     shown
 }
 
-/// Where a manager stands in the replacement of one, if there is one.
+/// Describes the progress of a replica in a replacement.
 fn standing(life: Life) -> String {
     match life {
         Life::Up => String::new(),
@@ -100,7 +100,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> Stri
     }
 }
 
-/// The first record that the value lacks of this past.
+/// Returns the first dependency that the value lacks.
 pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
     chinwag::rules::first_beyond(prev, value_ts)
 }

@@ -269,7 +269,7 @@ fn minus(these: Tags, others: Tags) -> Tags {
     Tags(these.0 & !others.0)
 }
 
-/// One culprit is enough; how many more there are is worth a word.
+/// Keeps the first explanation, and mentions the number of further ones.
 fn first_of(found: Vec<String>) -> Vec<String> {
     found.into_iter().take(2).collect()
 }

@@ -30,7 +30,7 @@ use crate::{
 use chinwag::{Limits, Message};
 use steps::Telling;
 
-/// Something that happens in a model.
+/// An action of a model.
 pub type Action = engine::Action<Message<crate::application::Application>, Happens>;
 
 /// A state of a model.
@@ -39,7 +39,7 @@ pub type Snapshot = engine::Snapshot<System>;
 /// The subject of a story.
 #[derive(Clone, Copy, Debug)]
 pub struct About<'a> {
-    /// The seeded bug, if one is in.
+    /// The seeded bug, if one is enabled.
     pub mutant: Option<&'a Mutant>,
     /// The property that the trace violates, or the witness that it shows; none for a mere recording.
     pub property: Option<&'a PropertyInfo>,
@@ -191,7 +191,7 @@ fn lanes(names: &[String], starts: &[&Local]) -> Vec<Lane> {
     names.iter().zip(starts).map(lane).collect()
 }
 
-/// How the short forms of a story are read.
+/// Returns the legend for the abbreviations in a story.
 pub fn notation(writable: u16) -> String {
     let counts: Vec<_> = (0..writable).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(

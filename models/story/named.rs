@@ -2,7 +2,7 @@
 
 use crate::render::Change;
 
-/// The fields whose names say too little, and how they are called where people read.
+/// Readable names for the fields whose own names are unclear.
 const FIELDS: &[(&str, &str)] = &[
     ("value_ts", "value timestamp"),
     ("replica_ts", "replica timestamp"),
@@ -23,7 +23,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("retries_left", "retries left"),
 ];
 
-/// Fields of which no reader learns anything that the step does not say.
+/// Fields that are omitted, because they only repeat the description of the step.
 const SILENT: &[&str] = &["script_line"];
 
 /// Replaces the names of fields with readable ones. A changed list element counts as one removed and one

@@ -10,7 +10,7 @@ type Operation = (RegisterOp<u8>, RegisterRet<u8>);
 
 const OPERATIONS: usize = 4;
 
-/// An event is before the others of its own set; transitive and without cycles.
+/// For each event, the set of events before it. The relation is transitive and has no cycles.
 type Pasts = [u32; OPERATIONS];
 
 #[test]

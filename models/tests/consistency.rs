@@ -158,7 +158,7 @@ fn registers_are_judged_as_in_the_literature() -> Result<(), String> {
     tester.on_invret(1, Write('b'), WriteOk)?.on_invret(1, Read, ReadOk('a'))?;
     assert!(tester.is_consistent());
 
-    // Having settled for the other's value, one's own comes back: causally consistent, no causal memory.
+    // A writer reads the other's value and then its own again: causally consistent, but not causal memory.
     for (level, expected) in [(Level::Causal, true), (Level::CausalMemory, false)] {
         let mut tester = CausalConsistencyTester::at(level, Register('0'));
         tester.on_invret(0, Write('a'), WriteOk)?.on_invret(0, Read, ReadOk('b'))?;
@@ -224,7 +224,8 @@ fn a_history_that_is_too_large_is_undecided() -> Result<(), String> {
     tester.on_invret(0, Read, ReadOk('0'))?;
     assert_eq!(tester.verdict(), Consistency::Undecided);
 
-    // Ten concurrent updates in an order that none of 10! shows: the other limit.
+    // Ten concurrent updates with an answer that none of the 10! orders explains. This reaches the limit on
+    // steps.
     let mut history: History<u8> = (0..10).map(|update| vec![u(update)]).collect();
     history.push(vec![q([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9])]);
     assert_ne!(verdict(&history, Level::Causal), Consistency::Consistent);

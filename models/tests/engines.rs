@@ -1,6 +1,6 @@
-//! Every engine's opinion of the same small models: a plain stateright `ActorModel`, the interned model, both
+//! Compares all engines on the same small models: a plain stateright `ActorModel`, the interned model, both
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
-//! they agree on every count, every verdict and every shortest way.
+//! they agree on every count, every verdict and every shortest path.
 
 use super::small;
 use chinwag_models::{engine::Interned, model::Model, plain::Plain};
@@ -18,7 +18,7 @@ fn plain(model: &Model, (_, rules, disk): Bug) -> Plain {
     Plain::new(model, rules, disk)
 }
 
-/// Does a checker of stateright's agree? On the shortest way it has no opinion (see `explore`).
+/// Checks that a checker of stateright agrees, except for the lengths of paths (see `explore`).
 fn confirms<M: stateright::Model>(opinion: &Opinion, checker: &impl Checker<M>) -> bool
 where
     M::State: std::fmt::Debug + Clone + PartialEq + std::hash::Hash,

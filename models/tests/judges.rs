@@ -1,4 +1,4 @@
-//! Judges of the same thing: nodes and pairs one by one, or all at once.
+//! Judging nodes and pairs one by one gives the same result as judging the whole state.
 
 use super::small;
 use chinwag_models::{

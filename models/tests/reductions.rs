@@ -56,7 +56,7 @@ fn dropping_dead_or_moot_messages_hides_nothing() {
     assert!(compared > 300, "{compared}");
 }
 
-/// Where a client waits as long as it takes, no request gets lost and no manager forgets, it makes no
+/// Where a client waits as long as it takes, no request gets lost and no replica forgets, it makes no
 /// difference when a reply comes: nothing else can happen to its client before.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]

@@ -33,7 +33,7 @@ pub(super) struct Chronicle {
     messages: u64,
     /// The state of each replica, as [`in_lines`] returns it.
     lines: Vec<Value>,
-    /// Steps that are left out: timers with nothing to tell, which are most of an idle cluster's.
+    /// The number of omitted steps: timers that send nothing, which are most steps of an idle cluster.
     idle: u64,
 }
 

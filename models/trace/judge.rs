@@ -58,7 +58,7 @@ impl<S: Service> Judge<S> {
         Self { alike, ..self }
     }
 
-    /// After a step of one replica that journalled this.
+    /// Judges a step of one replica and its changes to the journal.
     pub fn step(
         &mut self,
         players: &[Player<S>],
@@ -119,7 +119,8 @@ impl<S: Service> Judge<S> {
         Ok(())
     }
 
-    /// Updates ran: each for the first time, after its past, and the value's timestamp says so.
+    /// Checks that each newly applied update ran once and after its dependencies, and that the value
+    /// timestamp covers it.
     fn ran(&mut self, player: &Player<S>, me: ReplicaId) -> Judged {
         let Some(state) = &player.state else { return Ok(()) };
         let order = &state.replica.value().order;
@@ -167,7 +168,8 @@ impl<S: Service> Judge<S> {
         })
     }
 
-    /// At the end: if all hold the same, all have run the same and are equal. Says whether they do.
+    /// Checks the final state: if all replicas have the same records, they must have applied them and be
+    /// equal. Returns whether they have the same records.
     pub fn end(&self, players: &[Player<S>]) -> Result<bool, String> {
         let states: Option<Vec<_>> = players.iter().map(|p| p.state.as_ref()).collect();
         let Some(states) = states else { return Ok(false) };

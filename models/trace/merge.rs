@@ -25,7 +25,7 @@ type Asked = (Sender, Vec<u8>);
 struct Merge<'a, S: Service> {
     trace: &'a Trace<Witnessed<S>>,
     players: Vec<Player<S>>,
-    /// For each replica: its boots, and where it is.
+    /// For each replica, the steps of all its starts.
     queues: Vec<Vec<Place>>,
     next: Vec<usize>,
     /// Marks the traces that lack some of the sent messages.
@@ -45,7 +45,7 @@ struct Merge<'a, S: Service> {
     shows: fn(&S) -> String,
 }
 
-/// A step, and whether a crash took it before it was journalled.
+/// A step, and whether a crash lost it before it was journalled.
 #[derive(Clone, Copy)]
 struct Place {
     boot: usize,
@@ -185,7 +185,8 @@ impl<'a, S: Service> Merge<'a, S> {
             chronicle.step(node, step, state, (said, place.lost, value));
         }
         if place.lost {
-            // It never left the process: nothing was sent, and the next start does not know of it.
+            // The step had no effect outside the process: nothing was sent, and the next start does not know
+            // of it.
             self.summary.lost += 1;
             return Ok(());
         }

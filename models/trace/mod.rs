@@ -57,7 +57,7 @@ pub struct Summary {
     /// Whether every property was judged after each step. With too many updates, only those in `judge.rs`
     /// are judged.
     pub all_properties: bool,
-    /// Do all replicas hold the same at the end? Only then it is judged whether they are equal.
+    /// Whether all replicas have the same records at the end. Only then are their values compared.
     pub quiescent: bool,
     /// The reasons why the trace is incomplete. Empty for a complete trace.
     pub missing: Vec<String>,
@@ -115,12 +115,12 @@ pub enum Conformance {
 }
 
 impl Conformance {
-    /// Is it an execution, and whole?
+    /// Returns whether the trace is accepted and complete.
     pub fn is_whole(&self) -> bool {
         matches!(self, Self::Accepted(summary) if summary.missing.is_empty())
     }
 
-    /// Is it no execution?
+    /// Returns whether the trace is not an execution of the model.
     pub fn is_refused(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
@@ -130,7 +130,7 @@ impl Conformance {
 ///
 /// # Errors
 ///
-/// The files are no traces of one cluster.
+/// The files are not the traces of one cluster.
 pub fn check_directory<P: Services>(directory: &Path) -> Result<Conformance, TraceError> {
     match read_directory::<P>(directory, false)? {
         Read::Checked(verdict) => Ok(verdict),
@@ -143,7 +143,7 @@ pub fn check_directory<P: Services>(directory: &Path) -> Result<Conformance, Tra
 ///
 /// # Errors
 ///
-/// The files are no traces of one cluster.
+/// The files are not the traces of one cluster.
 pub fn record_directory<P: Services>(directory: &Path) -> Result<Recording, TraceError> {
     match read_directory::<P>(directory, true)? {
         Read::Recorded(recording) => Ok(*recording),
@@ -158,7 +158,7 @@ pub const MODELS_SERVICE: &str = "of the models";
 struct Ways<S> {
     /// Compares two values. For the application of the models, the order of application does not matter.
     alike: fn(&S, &S) -> bool,
-    /// For people.
+    /// Formats a value.
     shows: fn(&S) -> String,
 }
 

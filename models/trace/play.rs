@@ -19,13 +19,13 @@ pub struct Objection {
 }
 
 impl Objection {
-    /// In words alone.
+    /// Creates an objection without a list of differences.
     pub fn new(why: impl Into<String>) -> Self {
         Self { why: why.into(), differences: Vec::new() }
     }
 }
 
-/// A replica as the replay has it.
+/// A replica in a replay.
 pub struct Player<S: Service> {
     /// The settings of the replica.
     pub node: ReplicaManager,
@@ -34,7 +34,7 @@ pub struct Player<S: Service> {
     pub state: Option<ManagerState<Witnessed<S>>>,
     /// The summary of `state`.
     summary: Option<TraceState>,
-    /// The replica before a batch that a crash took.
+    /// The replica before a batch that was lost in a crash.
     kept: Option<Replica<Witnessed<S>>>,
 }
 
@@ -54,7 +54,7 @@ impl<S: Service> Player<S> {
         sound::bytes_of(&self.codec, from, message).map_err(why)
     }
 
-    /// From here on, until the next start, nothing was journalled.
+    /// Saves the replica for the next start, because the following steps did not reach the journal.
     pub fn keep(&mut self) {
         if self.kept.is_none() {
             let empty = || Replica::empty(self.node.group.writable.into());
@@ -63,7 +63,7 @@ impl<S: Service> Player<S> {
         }
     }
 
-    /// Takes a step, if it comes out as it was recorded.
+    /// Replays a step. Fails if the result differs from the recorded one.
     pub fn step(
         &mut self,
         step: &TraceStep<Witnessed<S>>,
@@ -252,7 +252,7 @@ fn compare_states(was: &TraceState, is: &TraceState, differences: &mut Vec<Diffe
     compare("updates since the last batch", &was.unsent, &is.unsent, differences);
     compare("digest of the blocked queries", &was.queries, &is.queries, differences);
     if differences.is_empty() {
-        // Else it differs as well, and says nothing.
+        // After any other difference, the digest differs too and adds no information.
         compare("digest of the stored state", &was.replica, &is.replica, differences);
     }
 }

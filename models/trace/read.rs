@@ -1,4 +1,4 @@
-//! Trace files into starts and steps.
+//! Parses trace files into starts and steps.
 
 use chinwag::{
     Group, Service,
@@ -14,10 +14,10 @@ use std::{
     path::Path,
 };
 
-/// Bytes of all files of a directory that are read.
+/// Maximum total size of the trace files in a directory, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 32;
 
-/// Files of a directory that are read.
+/// Maximum number of trace files in a directory.
 pub const BOOTS_MAX: usize = 10_000;
 
 /// The error for an incomplete first line. A recorder never leaves such a file.
@@ -42,7 +42,7 @@ pub struct Boot<S: Service> {
     pub header: TraceHeader,
     /// The steps. The first is in line 2.
     pub steps: Vec<TraceStep<S>>,
-    /// How it ends.
+    /// How the recording ends.
     pub end: End,
 }
 
@@ -60,7 +60,7 @@ pub enum End {
     GaveUp(String),
 }
 
-/// Why files are no trace.
+/// The reason why files are not a valid trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceError {
     /// The file or directory, with the line if there is one.
@@ -70,7 +70,7 @@ pub struct TraceError {
 }
 
 impl TraceError {
-    /// About a file or directory.
+    /// Creates an error about a file or directory.
     pub fn of(path: &Path, problem: impl fmt::Display) -> Self {
         Self { place: path.display().to_string(), problem: problem.to_string() }
     }
@@ -93,7 +93,7 @@ impl<S: Service> Trace<S> {
     ///
     /// # Errors
     ///
-    /// A file cannot be read, or is no trace.
+    /// A file cannot be read, or is not a trace.
     pub fn read(directory: &Path) -> Result<Self, TraceError> {
         let mut boots = Vec::new();
         let mut left = FILE_BYTES_MAX;
@@ -106,11 +106,11 @@ impl<S: Service> Trace<S> {
         Ok(Self { boots })
     }
 
-    /// Are these the logs of one cluster, with none missing between two others?
+    /// Checks that the files are the recordings of one cluster, without gaps.
     ///
     /// # Errors
     ///
-    /// They are not.
+    /// The files belong to different clusters, or one is missing.
     pub fn validate(&self) -> Result<(), TraceError> {
         let Some(first) = self.boots.first() else {
             let problem = "there is no trace; `chinwag cluster --record DIR` makes one";
@@ -141,9 +141,9 @@ impl<S: Service> Boot<S> {
     ///
     /// # Errors
     ///
-    /// It is no trace: a file has its name once its first line is whole.
+    /// The file is not a trace. A recorder names a file only after its first line is complete.
     pub fn parse(file: &str, text: &str) -> Result<Self, TraceError> {
-        // Without the end of its line, the last line may not be all that was to be written.
+        // A last line without a newline may be incomplete.
         let Some(end) = text.rfind('\n') else { return Err(TraceError::at(file, 1, CUT_HEADER)) };
         let mut lines = (1..).zip(text[..end].split('\n'));
         let (_, first) = lines.next().unwrap_or_default();
@@ -220,7 +220,7 @@ impl<S: Service> Boot<S> {
     }
 }
 
-/// Services of two clusters have no steps in common: say so before one cannot be read.
+/// Reports files of different services, before their steps cause a less helpful parse error.
 fn one_service(files: &[(String, String)]) -> Result<(), TraceError> {
     let mut first: Option<(&str, String)> = None;
     for (file, text) in files {
@@ -258,7 +258,7 @@ pub fn service_of(directory: &Path) -> Result<String, TraceError> {
     }
 }
 
-/// The trace files of a directory with their texts: those with the name of one.
+/// Reads all files of a directory that are named like trace files.
 fn files(directory: &Path, left: &mut u64) -> Result<Vec<(String, String)>, TraceError> {
     let wrong = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => {
@@ -303,7 +303,7 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
             String::from_utf8(bytes).map_err(|error| TraceError::of(path, error))?
         }
     };
-    // An editor may have put a byte order mark before it.
+    // An editor may have put a byte order mark before the text.
     let text = match text.strip_prefix('\u{feff}') {
         Some(rest) => rest.to_owned(),
         None => text,

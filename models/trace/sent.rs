@@ -41,7 +41,7 @@ impl<S: Service> Sent<S> {
         }
     }
 
-    /// After a step, a replica holds this.
+    /// Records the replica timestamp after a step.
     pub fn holds(&mut self, from: ReplicaId, replica_ts: &Timestamp) {
         self.held.insert((from, replica_ts.clone()));
     }

@@ -135,7 +135,7 @@ impl Shadow {
         }
     }
 
-    /// Why the last step breaks a promise. Updates have the names that they have here.
+    /// Explains why the last step violates a property. Updates are named by their tags.
     fn why(&self, sentence: &str, view: &View<'_>) -> Vec<String> {
         let mut before = self.locals.clone();
         if let Some((node, local)) = &self.previous {

@@ -1,4 +1,4 @@
-//! A message of a trace is let through if the wire lets it through: handlers may assert the rest.
+//! Checks the messages of a trace as the decoder does, because handlers assert these conditions.
 
 use chinwag::{
     Group, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Update,

@@ -7,10 +7,11 @@ use crate::{
 };
 use std::rc::Rc;
 
-/// Terms that one call may evaluate.
+/// Maximum number of terms that one call may evaluate.
 pub const STEPS_MAX: u64 = 20_000_000;
 
-/// Nested evaluations. In a release build, the stack of a thread (2 MiB) has room for several times as many.
+/// Maximum depth of nested evaluations. In a release build, the stack of a thread (2 MiB) has room for
+/// several times as many.
 pub const DEPTH_MAX: u64 = 1_000;
 
 /// The remaining part of the limits.

@@ -7,10 +7,10 @@ use crate::{
 use serde_json::Value as Json;
 use std::{collections::HashMap, rc::Rc};
 
-/// Bytes of a file of extracted functions.
+/// Maximum size of a file of extracted functions, in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// Terms of a program. A `TermId` has room for many times as many.
+/// Maximum number of terms in a program. A `TermId` has room for many times as many.
 pub const TERMS_MAX: usize = 1 << 20;
 
 /// An expression of the extracted language. Variables are numbered from the innermost one.

@@ -32,7 +32,7 @@ if [[ ${#missing[@]} -gt 0 ]]; then
     echo "proofs/smt/check.sh: SKIPPED, NOTHING WAS CHECKED: missing: ${missing[*]}" >&2
     exit 0
   fi
-  command -v apt-get >/dev/null || fail "missing: ${missing[*]}; and so is apt-get; install them"
+  command -v apt-get >/dev/null || fail "missing: ${missing[*]}; install them by hand, because apt-get is missing too"
   sudo=
   if [[ $(id -u) != 0 ]]; then
     command -v sudo >/dev/null || fail "run this as root, or: apt-get install ${missing[*]}"
@@ -54,7 +54,7 @@ python3 -B "$here/generate.py" "$build/obligations"
 index=$here/obligations.md
 [[ $update == no ]] || cp "$build/obligations/index.md" "$index"
 diff -u "$index" "$build/obligations/index.md" >&2 ||
-  fail 'generate.py writes another index than is checked in; if the change is meant: check.sh --update'
+  fail 'generate.py writes an index that differs from the checked-in one; if the change is intended, run check.sh --update'
 cd "$build/obligations"
 files=(*.smt2)
 [[ ${#files[@]} -ge 100 ]] || fail "only ${#files[@]} obligations were found"
@@ -92,7 +92,7 @@ awk 'BEGIN { form = "%-52s %-8s %-8s %5s   %-8s %5s%s\n"
     printf form, "obligation", "expected", "z3", "s", "cvc5", "s", "" }
   { printf form, $1, $2, $3, $4, $5, $6, ($3 == $2 && $5 == $2) ? "" : "   WRONG" }' "$build/table"
 wrong=$(awk '$3 != $2 || $5 != $2' "$build/table" | wc -l)
-[[ $wrong == 0 ]] || fail "$wrong obligations have another verdict than expected, marked WRONG above"
+[[ $wrong == 0 ]] || fail "$wrong obligations have an unexpected verdict, marked WRONG above"
 awk '{ n[$2]++; z += $4; c += $6 } $1 ~ /^(replace-)?control-/ { k++ } $1 ~ /^(replace-)?happens-/ { h++ }
   END { printf "proofs/smt/check.sh: %d proved, %d controls refuted, ", n["unsat"], k
     printf "%d steps seen to happen, ", h

@@ -170,7 +170,7 @@ pub struct Node<S: Service> {
     pub due: Option<u64>,
     /// The replica does nothing before this time.
     pub idle_until: u64,
-    /// Each step takes the first time, until the second one.
+    /// The duration of each step, and the time until which it applies.
     pub slow: (u64, u64),
     /// Whether the host may stop with an error, because a power loss or a failed sync was scheduled.
     pub may_stop: bool,

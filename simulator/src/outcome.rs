@@ -52,7 +52,7 @@ pub struct Counts {
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunResult {
-    /// How it ended.
+    /// How the run ended.
     pub end: End,
     /// A hash of all events.
     pub digest: u64,

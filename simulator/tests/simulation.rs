@@ -107,7 +107,7 @@ fn each_later_fault_finds_a_bug_of_its_own() {
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
         for seed in (0..12).chain([seed]) {
             let mut without = Plan::of_seed(seed, false);
-            // A replacement also ends processes of clients.
+            // A replacement also restarts the client processes.
             let ends = |other| kind == Kind::Renew && other == Kind::Replace;
             without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
             let there = |who: u16| u64::from(who) < without.set.replicas;

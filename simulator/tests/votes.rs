@@ -311,7 +311,8 @@ fn run_replacing(
         cluster.broken().map_or(Ok(()), Err)?;
     }
     if replaces != Replaces::Nobody {
-        // Updates that depend on lost ones of the old replica wait forever, so it never becomes idle.
+        // Updates that depend on lost ones of the old replica wait forever, so the cluster never becomes
+        // idle.
         return Ok(cluster.outcomes.len());
     }
     for _ in 0..50_000 {
@@ -372,7 +373,7 @@ fn a_replacement_replica_takes_over_the_votes_of_all_members() {
     assert!(found.is_some(), "the votes of one member are enough");
 }
 
-/// An ordered update whose dependencies never arrive (C22) does not delay others. A replica also votes for no
+/// An ordered update whose dependencies never arrive does not delay others. A replica also votes for no
 /// proposal whose dependencies it lacks, because they could be lost forever with the leader.
 #[test]
 fn missing_dependencies_delay_nothing_else() {

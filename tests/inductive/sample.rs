@@ -59,7 +59,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// The state after it, if these rules are followed.
+    /// Returns the state after the input, under these rules.
     pub fn after(&self, rules: &'static Rules) -> ManagerState<Ran> {
         let (acting, mut fx) = (self.manager.clone().with_rules(rules), Effects::default());
         let mut after = self.before.clone();

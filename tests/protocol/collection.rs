@@ -1,4 +1,4 @@
-//! When a replica may discard log records and identifiers: C11, C13, C14, C23.
+//! When a replica may discard log records and identifiers. See `docs/corner-cases.md`.
 
 use crate::common::*;
 use chinwag::{
@@ -7,8 +7,8 @@ use chinwag::{
 };
 use std::sync::Arc;
 
-/// C11: a copy of a request arrives after its record and its identifier were removed. It arrives at a replica
-/// that had never received it from the client.
+/// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
+/// had never received it from the client.
 #[test]
 fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {
@@ -32,7 +32,7 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
     }
 }
 
-/// C11: while some replica does not know the acknowledgement, it would record a copy of the request. So all
+/// While some replica does not know the acknowledgement, it would record a copy of the request. So all
 /// replicas keep the identifier.
 #[test]
 fn identifier_stays_while_a_replica_could_record_it_again() {
@@ -59,7 +59,7 @@ fn identifier_stays_while_a_replica_could_record_it_again() {
     cluster.assert_converged();
 }
 
-/// C11: even if messages of the client are lost repeatedly, the replicas keep only the identifier of its last
+/// Even if messages of the client are lost repeatedly, the replicas keep only the identifier of its last
 /// update.
 #[test]
 fn lost_replies_leave_nothing_behind() {
@@ -78,7 +78,7 @@ fn lost_replies_leave_nothing_behind() {
     assert_eq!(cluster.replica(rm(0)).executed().len(), 1);
 }
 
-/// C13: an unreachable replica makes all others keep their logs, and receives all records when it returns.
+/// An unreachable replica makes all others keep their logs, and receives all records when it returns.
 #[test]
 fn record_is_kept_for_an_unreachable_replica() {
     let mut cluster = Cluster::of(3);
@@ -118,7 +118,7 @@ fn blocked_record_stays_in_the_log() {
     cluster.assert_converged();
 }
 
-/// After the last update, every replica learns that all replicas hold it (C14).
+/// After the last update, every replica learns that all replicas hold it.
 #[test]
 fn logs_drain_on_a_mesh() {
     for replicas in 1..=5 {
@@ -145,7 +145,7 @@ fn ring(both_ways: bool, relays: bool) -> Cluster {
 }
 
 /// On a ring, a replica learns about distant replicas only if its neighbours relay their tables, and if a
-/// replica with a log keeps asking (C14). Otherwise, nobody tells rm0 the later news of rm1.
+/// replica with a log keeps asking. Otherwise, nobody tells rm0 the later news of rm1.
 #[test]
 fn logs_drain_on_a_ring_with_relays() {
     for both_ways in [false, true] {
@@ -163,7 +163,7 @@ fn logs_drain_on_a_ring_with_relays() {
     }
 }
 
-/// C14, reversed: relaying is necessary.
+/// Without relaying, a replica on a ring never learns that distant replicas have its records.
 #[test]
 fn logs_do_not_drain_on_a_ring_without_relays() {
     let mut cluster = ring(true, false);
@@ -178,7 +178,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
     }
 }
 
-/// C14: when every replica knows that all have the records, no timer causes a message.
+/// When every replica knows that all have the records, no timer causes a message.
 #[test]
 fn gossip_stops_when_peers_are_up_to_date() {
     let mut cluster = Cluster::of(3);
@@ -192,7 +192,7 @@ fn gossip_stops_when_peers_are_up_to_date() {
     assert_eq!(cluster.messages(), before);
 }
 
-/// C23: all logs would grow without limit if read-only replicas sent no acknowledgements.
+/// All logs would grow without limit if read-only replicas sent no acknowledgements.
 #[test]
 fn logs_drain_with_read_only_replicas_too() {
     for read_only in 1..=3 {
@@ -207,7 +207,7 @@ fn logs_drain_with_read_only_replicas_too() {
     }
 }
 
-/// C23, C13: a record stays in the log until the read-only replica has it.
+/// A record stays in the log until the read-only replica has it.
 #[test]
 fn a_record_is_kept_for_a_read_only_replica() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
@@ -226,8 +226,8 @@ fn a_record_is_kept_for_a_read_only_replica() {
     cluster.assert_converged();
 }
 
-/// C13: a read-only replica discards without asking the others of its kind. After a crash, it must not treat
-/// this as an acknowledgement and relay it, or rm0 discards a record that rm3 never had.
+/// A read-only replica discards without asking the others of its kind. After a crash, it must not treat this
+/// as an acknowledgement and relay it, or rm0 discards a record that rm3 never had.
 #[test]
 fn restarted_read_only_replica_acknowledges_nothing_for_others() {
     let group = Group::of(2).and_read_only(2);

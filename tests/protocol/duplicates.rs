@@ -1,4 +1,4 @@
-//! Repeated requests, and replicas or clients that lose their state: C10, C12, C16, C17, C18, C20, C21, C24.
+//! Repeated requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
 
 use crate::common::*;
 use chinwag::rules::{Known, Repeat};
@@ -21,7 +21,7 @@ fn recorded_twice() -> (Cluster, usize, RequestId) {
     (cluster, ann, id)
 }
 
-/// C10: without the second record, a client that has received both timestamps would wait at rm2 forever.
+/// Without the second record, a client that has received both timestamps would wait at rm2 forever.
 #[test]
 fn update_with_two_records_is_applied_once() {
     let (mut cluster, ann, id) = recorded_twice();
@@ -41,7 +41,7 @@ fn update_with_two_records_is_applied_once() {
     cluster.assert_converged();
 }
 
-/// C10 and C12: when the client repeats the update, the replica replies with the timestamps of both records.
+/// When the client repeats the update, the replica replies with the timestamps of both records.
 #[test]
 fn reply_to_a_copy_covers_all_records() {
     let (mut cluster, _, id) = recorded_twice();
@@ -59,7 +59,7 @@ fn reply_to_a_copy_covers_all_records() {
     assert_eq!(cluster.events.len(), last);
 }
 
-/// C12a: without a reply to the copy, the client would be blocked forever.
+/// Without a reply to the copy, the client would be blocked forever.
 #[test]
 fn repeated_request_gets_a_new_reply() {
     let mut cluster = Cluster::of(1);
@@ -74,7 +74,7 @@ fn repeated_request_gets_a_new_reply() {
     assert_eq!(cluster.stamp(id), Some(ts([1])));
 }
 
-/// C16: every gossip message contains the blocked record again, but the log contains it once.
+/// Every gossip message contains the blocked record again, but the log contains it once.
 #[test]
 fn repeated_blocked_record_is_stored_once() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
@@ -106,7 +106,7 @@ fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
     Update { id, acknowledged: serial, prev, op: format!("a{number}") }
 }
 
-/// C17: a client knows five updates of a replica that has none. The replica must not assign the number of the
+/// A client knows five updates of a replica that has none. The replica must not assign the number of the
 /// first one to a new update.
 #[test]
 fn replica_detects_its_lost_state_from_a_request() {
@@ -121,8 +121,8 @@ fn replica_detects_its_lost_state_from_a_request() {
     assert_eq!((*id, *reason), (update.id, Refusal::MissingDependency));
 }
 
-/// C17: every replica may reject the request in this way. Without the timer, the request would circulate at
-/// the speed of the network.
+/// All replicas may reject a request with impossible dependencies. Without the timer, the request would
+/// circulate at the speed of the network.
 #[test]
 fn client_waits_for_its_timer_after_a_rejection() {
     let mut cluster = Cluster::of(2);
@@ -139,8 +139,8 @@ fn client_waits_for_its_timer_after_a_rejection() {
     assert_eq!((cluster.count("update"), cluster.records_of(id).len()), (2, 0));
 }
 
-/// C17, C18: the same happens if a peer knows more updates of the replica. The replica ignores the rest of
-/// the gossip.
+/// A peer knows more updates of the replica than the replica itself. The replica ignores the rest of the
+/// gossip.
 #[test]
 fn replica_detects_its_lost_state_from_gossip() {
     let (party, mut state, mut fx) = amnesiac();
@@ -155,7 +155,7 @@ fn replica_detects_its_lost_state_from_gossip() {
     assert!(fx.journal.is_empty() && fx.sends.is_empty());
 }
 
-/// C20: without waiting, the query would carry an old timestamp, even to the same replica.
+/// Without waiting, the query would carry an old timestamp, even to the same replica.
 #[test]
 fn a_query_waits_behind_the_updates_of_its_session() {
     let mut cluster = Cluster::of(2);
@@ -170,7 +170,7 @@ fn a_query_waits_behind_the_updates_of_its_session() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// C20: a client does not wait for outstanding requests if its update does not depend on them.
+/// A client does not wait for outstanding requests if its update does not depend on them.
 #[test]
 fn an_independent_update_waits_for_nothing() {
     let mut cluster = Cluster::of(2);
@@ -190,7 +190,7 @@ fn an_independent_update_waits_for_nothing() {
     cluster.assert_converged();
 }
 
-/// C21: a client that has lost its state must not use its earlier request numbers again.
+/// A client that has lost its state must not use its earlier request numbers again.
 #[test]
 fn restarted_client_has_a_new_identity() {
     let mut cluster = Cluster::of(2);
@@ -207,8 +207,7 @@ fn restarted_client_has_a_new_identity() {
     cluster.assert_converged();
 }
 
-/// C21: a restarted client ignores a reply to its previous incarnation, although the request numbers are
-/// equal.
+/// A restarted client ignores a reply to its previous incarnation, although the request numbers are equal.
 #[test]
 fn restarted_client_ignores_earlier_replies() {
     let mut cluster = Cluster::of(2);
@@ -226,7 +225,7 @@ fn restarted_client_ignores_earlier_replies() {
     assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
 }
 
-/// C21b: a repeated request is equal to the first one in every respect.
+/// A repeated request is equal to the first one in every respect.
 #[test]
 fn a_repeated_update_keeps_its_dependencies() {
     let mut cluster = Cluster::of(2);
@@ -243,8 +242,8 @@ fn a_repeated_update_keeps_its_dependencies() {
     assert_eq!(cluster.network.iter().filter(|p| p.message == first).count(), 2);
 }
 
-/// C21c: an answer must contain the updates that its client knew when it sent the query, and not those that
-/// it learned later.
+/// An answer must contain the updates that its client knew when it sent the query, and not those that it
+/// learned later.
 #[test]
 fn outstanding_query_gets_no_new_dependencies() {
     let mut cluster = Cluster::of(2);
@@ -260,7 +259,7 @@ fn outstanding_query_gets_no_new_dependencies() {
     assert_eq!(cluster.clients[ann].state.ts, ts([0, 1]), "and it forgets nothing");
 }
 
-/// C24: equal queries of two clients with equal dependencies are two queries.
+/// Equal queries of two clients with equal dependencies are two queries.
 #[test]
 fn equal_queries_of_two_clients_are_both_answered() {
     let mut cluster = Cluster::of(2);
@@ -278,7 +277,7 @@ fn equal_queries_of_two_clients_are_both_answered() {
     assert_eq!(cluster.clients[bob].answers, [["a"], ["a"]]);
 }
 
-/// C24: the client repeats a query that was waiting at a replica when it crashed.
+/// The client repeats a query that was waiting at a replica when it crashed.
 #[test]
 fn query_lost_in_a_crash_is_repeated() {
     let mut cluster = Cluster::of(2);
@@ -297,7 +296,7 @@ fn query_lost_in_a_crash_is_repeated() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// C12: a finished request needs no reply, because its client has already received one.
+/// A finished request needs no reply, because its client has already received one.
 #[test]
 fn a_finished_request_is_not_answered() {
     let known = Known { finished: true, executed: true, waiting: false };

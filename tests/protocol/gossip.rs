@@ -1,4 +1,4 @@
-//! Timestamps and gossip: C4, C5, C6, C7, C8, C15, C28, and pulls.
+//! Timestamps, gossip and pulls. See `docs/corner-cases.md`.
 
 use crate::common::*;
 use chinwag::{
@@ -6,7 +6,7 @@ use chinwag::{
     Replica, ReplicaManager, RequestId, Routing, Sender, Serial, Timer, Update,
 };
 
-/// An answer must not claim records that the replica holds but has not applied (C4).
+/// An answer must not claim records that the replica holds but has not applied.
 #[test]
 fn a_client_never_learns_of_an_update_that_waits() {
     let mut cluster = Cluster::of(2);
@@ -20,8 +20,8 @@ fn a_client_never_learns_of_an_update_that_waits() {
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 0]), "not [0,1]");
 }
 
-/// C4: if the timestamp of a reply covered all records of the replica, the client would wait for updates that
-/// it has never seen.
+/// If the timestamp of a reply covered all records of the replica, the client would wait for updates that it
+/// has never seen.
 #[test]
 fn update_depends_only_on_seen_updates() {
     let mut cluster = Cluster::of(3);
@@ -33,7 +33,7 @@ fn update_depends_only_on_seen_updates() {
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 1, 0]));
 }
 
-/// C4: in a lexicographic order, [0,1] would come before [1,0].
+/// In a lexicographic order, [0,1] would come before [1,0].
 #[test]
 fn a_query_waits_for_a_concurrent_update_too() {
     let mut cluster = Cluster::of(2);
@@ -48,7 +48,7 @@ fn a_query_waits_for_a_concurrent_update_too() {
     assert_eq!(cluster.clients[bob].answers, [["a", "b"]]);
 }
 
-/// C5: the replica accepts new records that are concurrent with all its own. They arrive before the timestamp
+/// The replica accepts new records that are concurrent with all its own. They arrive before the timestamp
 /// that counts them.
 #[test]
 fn concurrent_records_are_taken() {
@@ -64,7 +64,7 @@ fn concurrent_records_are_taken() {
     assert_eq!(cluster.ran(rm(2)), ["from 2", "from 0", "from 1"]);
 }
 
-/// Gossip in flight contains the records and the timestamp of the moment at which it was sent (C6, C28).
+/// Gossip in flight contains the records and the timestamp of the moment at which it was sent.
 #[test]
 fn gossip_in_flight_does_not_change() {
     let mut cluster = Cluster::of(2);
@@ -80,7 +80,7 @@ fn gossip_in_flight_does_not_change() {
     assert!(cluster.has_reason(rm(0), rm(1)), "b is still news");
 }
 
-/// A replica repeats a record until the peer acknowledges it, because messages can be lost (C7).
+/// A replica repeats a record until the peer acknowledges it, because messages can be lost.
 #[test]
 fn lost_gossip_is_repeated_with_all_its_records() {
     let mut cluster = Cluster::of(2);
@@ -152,7 +152,7 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
     (managers, states)
 }
 
-/// C7: a replica asks again for a lost receipt.
+/// A replica asks again for a lost receipt.
 #[test]
 fn a_lost_acknowledgement_is_repeated() {
     let mut cluster = Cluster::of(2);
@@ -205,7 +205,7 @@ fn fragments() -> (Cluster, Vec<Packet>) {
     (cluster, packets.collect())
 }
 
-/// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap (C8).
+/// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap.
 #[test]
 fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
     let (cluster, packets) = fragments();
@@ -226,7 +226,7 @@ fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
     }
 }
 
-/// C8: fragments that arrive in order have the same effect as one message.
+/// Fragments that arrive in order have the same effect as one message.
 #[test]
 fn fragments_in_order_have_the_effect_of_the_message() {
     let (mut cluster, packets) = fragments();
@@ -237,7 +237,7 @@ fn fragments_in_order_have_the_effect_of_the_message() {
     assert_eq!(cluster.state(rm(2)).known_by_peer[0], ts([2, 2, 0]));
 }
 
-/// C15: old gossip that arrives after newer gossip changes nothing, especially not the timestamp table.
+/// Old gossip that arrives after newer gossip changes nothing, especially not the timestamp table.
 #[test]
 fn late_gossip_takes_nothing_back() {
     let mut cluster = Cluster::of(2);
@@ -326,7 +326,7 @@ fn a_late_pull_does_no_harm() {
 }
 
 /// An update that was lost with its replica blocks only the clients that have seen it, and no replica claims
-/// to have it (C19).
+/// to have it.
 #[test]
 fn lost_update_blocks_only_sessions_that_saw_it() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.batch = 1);

@@ -95,8 +95,8 @@ fn a_replica_that_must_not_pull_waits_for_gossip() {
     }
 }
 
-/// All peers have heard from this replica, so none of them would acknowledge the records in its log by itself
-/// (C14).
+/// All peers have heard from this replica, so none of them would acknowledge the records in its log by
+/// itself.
 #[test]
 fn read_only_replica_gossips_until_its_log_is_empty() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());

@@ -1,5 +1,5 @@
-//! A replica that is replaced by a new one (C17, C18): the members of the group, the initial state, the
-//! accepted senders, and copies of a foreign replica.
+//! A replica that is replaced by a new one: the members of the group, the initial state, the accepted
+//! senders, and copies of a foreign replica.
 //!
 //! The models `replace*` check all orders of these steps.
 

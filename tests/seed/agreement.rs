@@ -124,7 +124,7 @@ fn accepting_an_update_moves_the_replicas_own_entry_only() {
 
     cluster.post(ann, "b");
 
-    assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "not [1,1]: see C9");
+    assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "only its own entry grows");
 }
 
 /// Row 29. The observer `common::ghost` checks this at every step. Here the updates are concurrent.

@@ -38,7 +38,8 @@ fn results_match_the_golden_vectors() {
     assert!(place("u4") > place("u2"));
 }
 
-/// Plays the master interleaving until rm2 holds all updates except `a`.
+/// Plays the *master interleaving*, a run that combines the first three cases of `docs/corner-cases.md`,
+/// until rm2 holds all updates except `a`.
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster = Cluster::build(chinwag::Group::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
@@ -55,8 +56,8 @@ pub fn master_interleaving() -> (Cluster, usize) {
     (cluster, ann)
 }
 
-/// (M): a value timestamp does not tell which updates were applied, and the order within a set of stable
-/// updates matters.
+/// A value timestamp does not tell which updates were applied, and the order within a set of stable updates
+/// matters.
 #[test]
 fn the_master_interleaving_runs_in_causal_order() {
     let (mut cluster, _) = master_interleaving();
@@ -69,8 +70,8 @@ fn the_master_interleaving_runs_in_causal_order() {
     cluster.assert_converged();
 }
 
-/// (M) with a query that waits for u1: the replica answers it only after it has applied all updates that
-/// became stable.
+/// The master interleaving with a query that waits for u1: the replica answers it only after it has applied
+/// all updates that became stable.
 #[test]
 fn query_is_answered_after_all_stable_updates() {
     let (mut cluster, ann) = master_interleaving();

@@ -21,11 +21,11 @@ use std::{
     time::Duration,
 };
 
-/// Steps of one random walk.
+/// Maximum number of steps of one random walk.
 const WALK_STEPS_MAX: usize = 100;
-/// Models, with a bug or without, whose tables are kept.
+/// Maximum number of models, with or without a seeded bug, whose tables are cached.
 const GROUNDS_MAX: usize = 6;
-/// Counterexamples that are kept.
+/// Maximum number of cached counterexamples.
 const FOUND_MAX: usize = 200;
 /// How long a search for a counterexample may take.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ struct Ground {
 /// Answers the requests of the page.
 pub struct Explorer {
     threads: usize,
-    /// The latest last.
+    /// The cached models, oldest first.
     grounds: Mutex<VecDeque<Arc<Ground>>>,
     /// Places that searches led to: the model, the bug and the property, and the answer.
     found: Mutex<VecDeque<(Place, Value)>>,
@@ -80,7 +80,7 @@ impl Explorer {
     /// The way from the start to the violation of a property, or to a witness.
     pub fn find(&self, place: &Place) -> Result<Value, Complaint> {
         let asked = Place { path: Vec::new(), at: None, ..place.clone() };
-        // Held while it searches: one search at a time is enough for two processors.
+        // Keep the lock during the search, so that only one search runs at a time.
         let mut found = locked(&self.found);
         if let Some((_, answer)) = found.iter().find(|(known, _)| *known == asked) {
             return Ok(answer.clone());
@@ -97,7 +97,7 @@ impl Explorer {
         let ground = self.ground(place)?;
         let words = place.until.as_deref().unwrap_or_default();
         let property = names::property(ground.model.tables().system(), words)?;
-        // Its own tables: those of a search are large, and are not needed afterwards.
+        // Use separate tables, because those of a search are large and are not needed afterwards.
         let (model, mutant) = (names::model(&place.model)?, ground.mutant);
         let tables = lab::tables(model, mutant);
         let options = Options {
@@ -157,7 +157,7 @@ impl Explorer {
         Ok(json!({ "place": Place { path, until: None, at: None, ..walk.place.clone() } }))
     }
 
-    /// The place to which these steps lead, and the fair continuation if it takes that.
+    /// The place to which these steps lead, and the fair continuation if the violation needs one.
     fn place(
         &self,
         ground: &Ground,
@@ -191,13 +191,13 @@ impl Explorer {
         Ok(ground)
     }
 
-    /// Forgets all tables: one that saw a panic is not to be used again.
+    /// Forgets all tables, because tables must not be used after a panic.
     pub fn forget(&self) {
         locked(&self.grounds).clear();
     }
 }
 
-/// Goes to a place.
+/// Replays the steps that lead to a place.
 fn scene(ground: &Ground, place: &Place) -> Result<Scene, Complaint> {
     let (model, tables) = (&ground.model, ground.model.tables());
     let whole = journey::follow(model, &place.path)?;

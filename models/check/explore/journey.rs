@@ -21,7 +21,7 @@ pub struct Choice {
     pub next: InternedState<System>,
 }
 
-/// Where a list of numbers leads.
+/// The result of following a list of step numbers.
 pub struct Journey {
     /// The steps that were chosen.
     pub actions: Vec<Action>,
@@ -51,7 +51,7 @@ pub fn follow(model: &Interned<System>, path: &[usize]) -> Result<Journey, Compl
 }
 
 impl Journey {
-    /// Takes a step that is possible at its end.
+    /// Appends a step that is possible in the last state.
     pub fn take(&mut self, choice: Choice) {
         self.actions.push(choice.action);
         self.texts.push(choice.text);

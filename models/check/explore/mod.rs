@@ -41,7 +41,7 @@ const FIRST_MODEL: &str = "pair";
 struct Opening {
     /// A description in one line.
     about: String,
-    /// The part of the address that leads there.
+    /// The URL fragment of this page.
     hash: String,
     /// The model for stateright's explorer.
     model: &'static Model,

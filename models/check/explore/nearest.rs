@@ -15,7 +15,7 @@ use std::{
 
 /// States after which the search gives up: a person waits for it.
 const STATES_MAX: usize = 200_000;
-/// Time after which it gives up.
+/// Time after which the search gives up.
 const TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The result of a search for the nearest violation.
@@ -32,7 +32,7 @@ pub enum Nearest {
 pub fn violation(model: &Interned<System>, from: &InternedState<System>) -> Nearest {
     let started = Instant::now();
     let mut known = HashSet::from([from.fingerprint()]);
-    // Each with the place of the state before it, and the step between them.
+    // Each state with the index of its predecessor and the step between them.
     let mut found: Vec<(InternedState<System>, usize, Option<Action>)> =
         vec![(from.clone(), 0, None)];
     let mut at = 0;

@@ -23,7 +23,7 @@ use std::{io, net::TcpListener};
 
 const BAD_REQUEST: u16 = 400;
 
-/// Where the page is.
+/// The settings of the page.
 pub struct Setting {
     /// The port of stateright's explorer.
     pub beside: u16,

@@ -11,7 +11,7 @@ use chinwag_models::{
 };
 use serde_json::{Value, json};
 
-/// A place that was gone to.
+/// A place in a model, after replaying its steps.
 pub struct Scene {
     /// The steps so far.
     pub trace: Trace<System>,
@@ -124,7 +124,7 @@ fn party(name: &str, before: &Local, after: &Local) -> Value {
 
 type Letters = [Envelope<chinwag::Message<chinwag_models::application::Application>>];
 
-/// The messages in flight, the new ones marked, and those that are no longer.
+/// Lists the messages in flight and those that have just left the network. New ones are marked.
 fn messages(before: &Letters, after: &Letters, names: &[String]) -> Value {
     let row = |letter: &Envelope<_>, mark: &str| {
         let kind = chinwag::Message::kind(&letter.message);

@@ -1,10 +1,9 @@
-//! Where one is: a model, a bug or none, and the steps. An address of the page says it, and so does a
-//! request.
+//! A place in the explorer: a model, an optional seeded bug, and a path. Each URL and each request names one.
 
 use chinwag_models::{model::Model, mutants::Mutant};
 use serde::{Deserialize, Serialize};
 
-/// Steps of a path.
+/// Maximum number of steps in a path.
 pub const PATH_MAX: usize = 500;
 
 /// A place in a model, as the address of the page contains it.
@@ -13,16 +12,17 @@ pub const PATH_MAX: usize = 500;
 pub struct Place {
     /// The model's name.
     pub model: String,
-    /// The name of the bug that is in.
+    /// The name of the enabled seeded bug.
     #[serde(default)]
     pub mutant: Option<String>,
     /// The numbers of the steps.
     #[serde(default)]
     pub path: Vec<usize>,
-    /// The property that they violate, if need be after a fair continuation; or the witness that they show.
+    /// The property that the steps violate, possibly after a fair continuation, or the witness that they
+    /// reach.
     #[serde(default)]
     pub until: Option<String>,
-    /// How many steps to show; all of them if it does not say.
+    /// How many steps to show. The default is all.
     #[serde(default)]
     pub at: Option<usize>,
 }
@@ -64,6 +64,6 @@ pub struct Walk {
     pub place: Place,
     /// The seed of the random choices.
     pub seed: u64,
-    /// How far.
+    /// The maximum number of steps.
     pub steps: usize,
 }

@@ -23,22 +23,22 @@ pub const OPENED: &str = "opened";
 pub struct Spot {
     /// The scenario, or [`OPENED`].
     pub run: String,
-    /// The bug that is in, of a scenario.
+    /// The enabled seeded bug, for scenarios only.
     #[serde(default)]
     pub mutant: Option<String>,
-    /// How many steps to show; all of them if it does not say.
+    /// How many steps to show. The default is all.
     #[serde(default)]
     pub at: Option<usize>,
-    /// The format of a file to save; none to look at it.
+    /// The format of a file to save, or `None` to show the run.
     #[serde(default)]
     pub format: Option<String>,
 }
 
 /// The run from the command line.
 pub enum Opened {
-    /// A scenario's text, which can be played with a bug in.
+    /// A scenario's text, which can be played with a seeded bug.
     Scenario(String, Script),
-    /// A run as it was.
+    /// A recorded run.
     Recording(Box<Recording>),
 }
 
@@ -88,7 +88,7 @@ pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> 
     }
 }
 
-/// Plays a scenario, by the protocol unless otherwise.
+/// Plays a scenario with the rules of `by`. The default is the correct protocol.
 pub fn record(title: &str, script: &Script, by: Option<By>) -> Result<Recording, Complaint> {
     if by.is_some() && script.has_its_own_bug() {
         let why = "the scenario already names a seeded bug: remove its line `bug ..` first";
@@ -167,7 +167,8 @@ fn without_words(run: render::Run) -> render::Run {
     render::Run { lanes, steps, outcome, ..render::Run::default() }
 }
 
-/// The messages in flight, the new ones marked, and those that are no longer. Null where it is not known.
+/// Lists the messages in flight and those that have just left the network. New ones are marked. Returns null
+/// if the messages are unknown.
 fn messages(recording: &Recording, at: usize) -> Value {
     let flight = |at: usize| match at.checked_sub(1).map(|last| &recording.moments[last]) {
         None => Some([].as_slice()),

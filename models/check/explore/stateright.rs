@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-/// Serves it on this port of the loopback until the process ends.
+/// Serves the explorer on this port of the loopback until the process ends.
 pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads: usize) {
     let explored = Chinwag { inner: Interned::over(lab::tables(model, mutant)), mutant };
     explored.checker().threads(threads).serve((Ipv4Addr::LOCALHOST, port));

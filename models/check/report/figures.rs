@@ -106,7 +106,7 @@ fn staleness() -> String {
 
 fn lines(x_name: &str, y_name: &str, series: &[Series]) -> String {
     let svg = chart(x_name, y_name, Scale::Linear, series).unwrap_or_else(|why| escape(&why));
-    // Only a file of its own needs the name space.
+    // Only a standalone SVG file needs the namespace.
     svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "")
 }
 

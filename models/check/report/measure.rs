@@ -16,7 +16,7 @@ pub const UPDATES_PER_INTERVAL: usize = 10;
 /// Gossip intervals of a measured run.
 const INTERVALS: usize = 40;
 
-/// A cluster whose network delivers everything at once, in order, and one client at each of some managers.
+/// A cluster whose network delivers everything at once, in order, and one client at each of some replicas.
 struct Cluster {
     managers: Vec<(ReplicaManager, ManagerState<Counter>)>,
     clients: Vec<(FrontEnd, FrontEndState<Counter>)>,
@@ -44,7 +44,7 @@ impl Cluster {
         Cluster { managers, clients, network: VecDeque::new(), messages: 0 }
     }
 
-    /// One update of each client, and all that comes of it.
+    /// Sends one update from each client, and delivers all resulting messages.
     fn update(&mut self) {
         for client in 0..self.clients.len() {
             self.step_client(client, Input::Request(Request::Update(1)));
@@ -62,7 +62,7 @@ impl Cluster {
         self.deliver();
     }
 
-    /// How many updates a manager's value reflects.
+    /// How many updates a replica's value reflects.
     fn ran(&self, manager: usize) -> usize {
         self.managers[manager].1.replica.value().answer(&()) as usize
     }
@@ -106,7 +106,7 @@ impl Cluster {
     }
 }
 
-/// Messages for each update, while every manager of `replicas` takes full batches of `batch`.
+/// Messages for each update, while every replica of `replicas` takes full batches of `batch`.
 pub fn messages_per_update(replicas: u16, batch: u32) -> f64 {
     let mut cluster = Cluster::new(replicas, replicas, |manager| manager.batch = batch);
     let rounds = 2 * batch as usize;
@@ -119,7 +119,7 @@ pub fn messages_by_formula(replicas: u16, batch: u32) -> f64 {
     2.0 + f64::from(replicas - 1) / f64::from(batch)
 }
 
-/// How long updates of one of three managers take to another, on average, in gossip intervals.
+/// How long updates of one of three replicas take to another, on average, in gossip intervals.
 pub fn latency(batch: u32) -> f64 {
     let mut cluster = Cluster::new(3, 1, |manager| manager.batch = batch);
     let (mut waited, mut arrived) = (0, 0);
@@ -139,13 +139,13 @@ pub fn latency(batch: u32) -> f64 {
 /// The gossip partners in the measurement of delays.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
-    /// Each to each.
+    /// Each replica sends gossip to all others.
     Mesh,
-    /// Each to the next.
+    /// Each replica sends gossip to the next one.
     Ring,
 }
 
-/// By how many updates the last of four managers is behind the first, on average, if the first takes one
+/// By how many updates the last of four replicas is behind the first, on average, if the first takes one
 /// update at a time and gossip goes out after every `interval` of them.
 pub fn staleness(shape: Shape, interval: usize) -> f64 {
     let mut cluster = Cluster::new(4, 1, |manager| {

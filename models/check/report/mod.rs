@@ -30,7 +30,7 @@ pub const VERIFIED: &str = "report.html";
 /// The page of the mutants.
 pub const MUTANTS: &str = "mutants.html";
 
-/// Is there a place for the page? Asked now, not after minutes of searching.
+/// Checks that the page can be written, before a search that can take minutes.
 pub fn prepare(common: &Common) -> Result<(), Complaint> {
     let Some(dir) = &common.report else { return Ok(()) };
     let cannot = |error| complaint(dir, error);
@@ -102,7 +102,7 @@ fn bugs(has_page: bool) -> String {
     }
 }
 
-/// The diagram of one, with its reasons.
+/// The diagram of a counterexample, with its explanation.
 fn counterexample(run: &Run) -> String {
     let diagram = format!("<div class=\"wide\">{}</div>", render::svg(run));
     section("Counterexample", &format!("{}: {}.", run.claim, run.verdict), &diagram)
@@ -184,7 +184,7 @@ fn promises(all: &[Verified]) -> String {
     )
 }
 
-/// The models that put a promise to the test. One that was cut off did so as far as it came.
+/// Lists the models that tested a property. An incomplete search counts as far as it got.
 fn tested_in(all: &[Verified], promise: &str) -> String {
     let tested = all.iter().filter(|one| {
         one.report.as_ref().is_some_and(|report| {

@@ -1,4 +1,4 @@
-//! The frame of a page, tables, and how text is kept from being markup.
+//! HTML helpers: the frame of a page, tables and escaping.
 
 use crate::{console::Ink, summary::Conclusion};
 

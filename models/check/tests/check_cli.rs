@@ -188,7 +188,7 @@ fn help_lists_the_accepted_options_only() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn mutants_write_their_counterexamples_when_asked() {
     let dir = directory("mutants-traces");
-    // That is enough for some of them.
+    // This time is enough for some of the seeded bugs.
     let output = check(&["mutants", "--timeout", "4", "--trace-dir", &dir.to_string_lossy()]);
 
     assert!(stdout(&output).contains(" files to "), "{}", stdout(&output));

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// The program at work.
+/// A running explorer process.
 struct Explorer {
     child: Child,
     port: u16,
@@ -33,7 +33,7 @@ fn explorer(args: &[&str]) -> Explorer {
     let (place, opening) = address.split_once("/#").expect("the address says what is shown");
     let port = place.rsplit(':').next().and_then(|port| port.parse().ok());
     let opening = opening.split(' ').next().unwrap_or_default().to_owned();
-    // Read on, or the program is told that nobody listens.
+    // Keep reading, so that the program does not get a broken pipe.
     std::thread::spawn(move || lines.for_each(drop));
     Explorer { child, port: port.expect("the address has a port"), opening }
 }

@@ -55,7 +55,7 @@ fn report_is_self_contained_and_matches_the_summary() {
     let (_, verdict) = said.split_once("AS EXPECTED.").expect("there is a verdict");
     let words = verdict.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(page.contains(&words), "the page lacks: {words}");
-    // A diagram stands on the page's ground, a dark one too.
+    // A diagram must also be readable on a dark page.
     let colours = [".wide svg { background: #1d2228", ".wide svg [fill='#1b1f24']"];
     assert!(
         colours.iter().all(|colour| page.contains(colour)),

@@ -1,5 +1,5 @@
-//! Reads forms of EDN into the JSON that says the same: keywords and symbols become strings, lists arrays,
-//! sets objects with the field `#set`, and tags are dropped. Deliberately no more than histories need.
+//! Reads forms of EDN into equivalent JSON: keywords and symbols become strings, lists arrays, sets objects
+//! with the field `#set`, and tags are dropped. Deliberately no more than histories need.
 
 use super::values::Syntax;
 use serde_json::{Map, Number, Value};

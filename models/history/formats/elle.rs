@@ -26,7 +26,7 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
     Ok(events.recorder)
 }
 
-/// Both begin with a map. JSON puts quotation marks around its fields.
+/// EDN and JSON both begin with a map. JSON puts quotation marks around its fields.
 fn is_json(text: &str) -> bool {
     let begins = |c: char| c.is_whitespace() || "[{,".contains(c);
     text.contains('{') && text.trim_start_matches(begins).starts_with('"')

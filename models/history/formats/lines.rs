@@ -96,7 +96,7 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
 }
 
 impl Line {
-    /// Records it as the line of that number.
+    /// Records the operations of this line under the given line number.
     pub fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), Mistake> {
         let outcome = match self.outcome {
             Told::Committed => Outcome::Committed,

@@ -12,7 +12,7 @@ mod values;
 use super::record::{History, Mistake, OPERATIONS_MAX, Recorder};
 use std::str::FromStr;
 
-/// Bytes of a file. It is read as a whole.
+/// Maximum size of a file in bytes, because it is read as a whole.
 pub const FILE_BYTES_MAX: u64 = 4 << 30;
 
 /// A format of histories.
@@ -100,7 +100,7 @@ pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History
     }
 }
 
-/// Lines that hold something, with their numbers.
+/// Returns the non-empty lines with their numbers.
 fn lines_of(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.lines().map(str::trim));
     lines.filter(|(_, line)| !line.is_empty())
@@ -120,8 +120,8 @@ fn mistake(line: usize, what: impl Into<String>) -> Mistake {
     Mistake { line, what: what.into() }
 }
 
-/// The reason of `serde_json`, without the line: that is counted from the beginning of the file.
-/// The line of an error. `serde_json` names the next line, and no column, for a line break within a string.
+/// Returns the line of an error. `serde_json` names the next line, and no column, for a line break within a
+/// string.
 fn json_line(error: &serde_json::Error) -> usize {
     error.line().saturating_sub(usize::from(error.column() == 0))
 }

@@ -247,7 +247,7 @@ fn an_operation_without_an_answer_may_take_effect_late() {
     }
     assert_eq!(signs(&[event("ok", 0, "[:w x 1]"), second, newer, older].concat())[..1], *"-");
 
-    // It still comes after the earlier operations of its session.
+    // The transaction still comes after the earlier operations of its session.
     let late = |read: &str| {
         let before = event("ok", 0, "[:w y 1]") + &event("info", 0, "[:w x 1]");
         before + &event("ok", 0, "[:w z 1]") + &event("ok", 1, "[:r x 1]") + &event("ok", 1, read)
@@ -312,7 +312,7 @@ fn the_tester_judges_transactions_for_stateright() -> Result<(), String> {
     }
     let mut tester = Tester::new(Question::Causal, None);
     tester.on_invoke(0, vec![Access::Write('x', 1), Access::Write('y', 1)])?;
-    // It has not returned, and was seen.
+    // The write has not returned, but a read has seen it.
     tester.on_invret(1, vec![Access::Read('x')], vec![Some(1)])?;
     assert!(holds(&tester));
     tester.on_invret(1, vec![Access::Read('y')], vec![None])?;

@@ -34,7 +34,7 @@ fn judged(small: &Small) -> [bool; 3] {
     by_definition
 }
 
-/// No shorter cycle, and no shorter way to show a stale read, is there.
+/// Checks that no shorter cycle or path shows the violation.
 fn is_shortest(small: &Small, violation: &Violation) {
     let n = small.len();
     let plain = distances(small, |_, _| false);

@@ -1,4 +1,4 @@
-//! Draws the ways of messages.
+//! Draws the arrows of messages.
 
 use std::fmt::Write;
 
@@ -100,7 +100,7 @@ fn along(out: &mut String, arrow: &Arrow) {
     let lines = wrap_at_most(words, columns, 2);
     let half = lines.iter().map(|line| width(line)).max().unwrap_or(0) as f64 * NOTE_SIZE * 0.29;
     let centre = match straight {
-        // Down there it is alone in its band.
+        // Near the end of the arrow, the label is alone in its band.
         true if steep => (1.0 - (half + 24.0) / length).max(0.62),
         true => 0.62,
         false => 0.5,

@@ -41,7 +41,7 @@ pub struct CycleArrow {
     pub to: usize,
     /// Why, in a few words.
     pub label: String,
-    /// Neither session nor read says so; it is concluded.
+    /// Whether the order is derived, and does not come directly from a session or a read.
     pub is_concluded: bool,
     /// Whether the arrow is part of the cycle, not of the reason for another arrow.
     pub is_in_cycle: bool,

@@ -1,8 +1,8 @@
 //! Decides where everything of the SVG diagram goes, in pixels; draws nothing.
 //!
-//! A step is a box on its participant's lifeline; later steps begin lower. The band above a step
-//! that takes a message is free of boxes, it belongs to the arrow of that message. So do the gaps
-//! between the columns.
+//! A step is a box on its participant's lifeline; later steps begin lower. The band above a step that takes a
+//! message is free of boxes, because it belongs to the arrow of that message. So do the gaps between the
+//! columns.
 
 use super::super::flights::{Flight, flights};
 use super::super::words::{one_line, shorten, wrap_at_most};
@@ -30,7 +30,7 @@ const BAND: f64 = 46.0;
 /// Height of the band above a step that begins a new part of the run.
 pub const PART_BAND: f64 = 62.0;
 
-/// The way of one message.
+/// The route of one message.
 pub struct Arrow {
     pub points: Vec<(f64, f64)>,
     pub label: String,

@@ -91,7 +91,7 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
     y
 }
 
-/// Names and lifelines. Managers have corners, front ends are round.
+/// Names and lifelines. Replicas have corners, front ends are round.
 fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
     for (index, lane) in run.lanes.iter().enumerate() {
         let (x, y) = (layout.x(index), layout.top);
@@ -180,7 +180,7 @@ fn step_box(
     }
 }
 
-/// The coloured ground of the lines that tell the violation.
+/// The coloured background of the lines that describe the violation.
 fn violation_banner(out: &mut String, placed: &StepBox, left: f64, wide: f64) {
     if let Some(first) = placed.lines.iter().find(|line| line.kind == LineKind::Violation) {
         let top = placed.top + first.y - NOTE_SIZE - 6.0;
@@ -199,7 +199,7 @@ fn bolt(out: &mut String, x: f64, y: f64) {
     );
 }
 
-/// How short forms are read, and the replay command. Returns the height of the whole picture.
+/// Draws the legend for abbreviations and the replay command. Returns the height of the whole picture.
 fn footer(out: &mut String, run: &Run, layout: &Layout) -> f64 {
     let mut y = layout.bottom + 16.0;
     if run.steps.is_empty() {

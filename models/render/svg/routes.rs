@@ -1,4 +1,4 @@
-//! Finds the ways of messages between the boxes.
+//! Finds the routes of messages between the boxes.
 
 use super::super::words::one_line;
 use super::super::{Run, StepKind};
@@ -21,7 +21,7 @@ impl Layout {
                 (Some(from), Some(sent_at)) if self.x(from) != target.x => {
                     self.route(run, flight, from, sent_at, *end, all)
                 }
-                // Sent by the receiver itself: the actions tell.
+                // A message to its own sender needs no arrow, because the actions describe it.
                 (Some(_), Some(_)) => return None,
                 (Some(from), None) if self.x(from) != target.x => {
                     let away = (self.x(from) - target.x).signum() * (self.spacing / 2.0 + 20.0);

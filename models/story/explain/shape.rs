@@ -205,7 +205,7 @@ pub fn gone_down(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     found
 }
 
-/// Each manager before the last step and after it.
+/// Each replica before the last step and after it.
 pub fn both<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
@@ -216,7 +216,7 @@ pub fn both<'v>(
     })
 }
 
-/// The managers that broke this promise in the last step.
+/// The replicas that broke this promise in the last step.
 fn newly<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,

@@ -174,7 +174,7 @@ pub fn not_durable(view: &View<'_>) -> Vec<String> {
     told.collect()
 }
 
-/// The record that came in the last step, of an update that its manager had forgotten.
+/// The record that came in the last step, of an update that its replica had forgotten.
 pub fn taken_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, before, now) in both(was, view) {

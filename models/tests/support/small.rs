@@ -111,8 +111,8 @@ pub struct Opinion {
 /// A breadth-first search as it is in the textbook: level by level, states compared by value and kept in
 /// `seen`.
 ///
-/// Why not stateright's: that one reports, of all states that violate a property, the last it met instead of
-/// the first (`checker/bfs.rs` inserts at each), so its ways are not the shortest, also not with one thread.
+/// Stateright's search is unsuitable, because it reports the last violating state instead of the first (see
+/// its `checker/bfs.rs`). So its paths are not the shortest, even with one thread.
 pub fn explore<M: stateright::Model>(model: &M, mut look: impl FnMut(&M::State)) -> Opinion
 where
     M::State: Eq + Hash + Clone,

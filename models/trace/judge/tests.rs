@@ -1,5 +1,5 @@
-//! The judge, and the shadow that asks every property, against seeded bugs: a replay with the rules of a
-//! mutant agrees with its own steps, so nobody but these can find out that the rules are wrong.
+//! Tests the judge and the shadow with seeded bugs. A replay with faulty rules agrees with its own steps, so
+//! only these two can detect the bug.
 
 use super::{Judge, Player, ReplicaId};
 use crate::{
@@ -25,7 +25,7 @@ const STEPS: usize = 400;
 struct Run {
     players: Vec<Player<Counter>>,
     judge: Judge<Counter>,
-    /// Judges in the judge's place, if it is there.
+    /// If present, the shadow judges the run instead of the judge.
     shadow: Option<Shadow>,
     flying: Vec<(Sender, ReplicaId, Message<S>)>,
     clients: [Timestamp; CLIENTS],
@@ -155,7 +155,7 @@ impl Run {
         }
     }
 
-    /// Everything once more, until nothing is left to say, and then the end.
+    /// Repeats all messages until the cluster is idle, and then judges the final state.
     fn settle(&mut self) -> Result<bool, String> {
         for _ in 0..20 {
             for (from, to, message) in std::mem::take(&mut self.flying) {
@@ -241,7 +241,7 @@ fn the_shadow_finds_out_rules_that_are_wrong_by_many_properties() {
     }
 }
 
-/// Runs with every property judged after each step, of rules that are right.
+/// The number of runs with correct rules in which every property is judged after each step.
 const SHADOWED: u64 = 10;
 
 const FOUND: [(&str, &str); 13] = [

@@ -25,11 +25,12 @@ pub struct Compared {
 /// The kinds of actions in which a replica takes a step.
 const MANAGERS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer", "crash"];
 
-/// The same for the models with ordered updates.
+/// The kinds of such actions in the models with ordered updates.
 const VOTING: [&str; 7] =
     ["forward", "new view", "joined", "propose", "accepted", "chosen", "vote timer"];
 
-/// The same for the models of replacement. Copies are compared too, but their actions have no fixed name.
+/// The kinds of such actions in the models of replacement. Copies are compared too, but their actions have no
+/// fixed name.
 const REPLACING: [&str; 3] = ["restored", "replacement recorded", "copy asked for"];
 
 /// Searches a model and compares every step that a replica took in it.

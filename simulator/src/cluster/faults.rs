@@ -134,8 +134,8 @@ impl<J: Judge> Cluster<J> {
         self.at(until, Scheduled::Start(id));
     }
 
-    /// Sends it from an unknown client, without the simulated network. The replica must reject it and not
-    /// change.
+    /// Sends an update with false dependencies from an unknown client, without the simulated network. The
+    /// replica must reject it and not change.
     fn boast(&mut self, id: ReplicaId, more: u64) {
         let knows = self.nodes[id.index()].knows;
         let (group, codec) = (self.common.group(knows), self.common.codec(knows));

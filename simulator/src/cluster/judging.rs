@@ -30,7 +30,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    /// How many requests clients have left to ask, or to be answered.
+    /// Returns the number of requests that are not sent or not answered yet.
     pub fn left(&self) -> usize {
         self.callers.iter().map(Caller::left).sum()
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Destination {
-    /// One replica manager.
+    /// One replica.
     Replica(ReplicaId),
     /// Any replica. The model checker tries all of them, and a deployed client selects the fastest one.
     AnyReplica,
@@ -23,7 +23,7 @@ pub enum Destination {
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Sender {
-    /// A replica manager.
+    /// A replica.
     Replica(ReplicaId),
     /// A front end.
     FrontEnd(FrontEndId),

@@ -22,7 +22,7 @@ pub const GOSSIP_LOG_MAX: usize = 16_384;
 /// no room for more in one message.
 pub const GOSSIP_ANSWER_MAX: usize = 2_048;
 
-/// The limits of a replica manager or front end. Deployed ones use [`Limits::STANDARD`].
+/// The limits of a replica or front end. Deployed ones use [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Independent updates that a front end has in progress at once.

@@ -165,7 +165,7 @@ impl Timestamp {
     }
 }
 
-/// Builds a timestamp from its entries, in the order of the replica managers.
+/// Builds a timestamp from its entries, in the order of the replicas.
 impl FromIterator<u64> for Timestamp {
     fn from_iter<I: IntoIterator<Item = u64>>(entries: I) -> Self {
         Self(entries.into_iter().chain([0]).collect())

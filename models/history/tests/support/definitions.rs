@@ -117,7 +117,7 @@ pub fn external_reads(small: &Small, k: usize) -> Vec<(u8, Option<usize>)> {
     external
 }
 
-/// No way leads there.
+/// The distance between transactions without a path.
 pub const FAR: usize = 1_000;
 
 /// The length of the shortest way between any two transactions, at least 1: over sessions, reads and other

@@ -13,7 +13,7 @@ pub enum Kind {
     /// Any of the concurrent writes that arrived is read: causally consistent, if transactions are single
     /// operations.
     Wavering,
-    /// As arrival, and writes arrive before their causes: nothing is promised.
+    /// As `Arrival`, but writes can arrive before their causes, so no guarantee holds.
     Sloppy,
 }
 
@@ -61,7 +61,7 @@ pub const FUTURE: Bug = &[
     (1, 'w', "bug-x", Some("1")),
 ];
 
-/// A history in the making.
+/// The parameters of a generated history.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub kind: Kind,
@@ -97,7 +97,7 @@ impl Plan {
         all
     }
 
-    /// Ready to be judged.
+    /// Generates the history.
     pub fn history(&self) -> History {
         let mut recorder = Recorder::new();
         for (number, transaction) in (1..).zip(self.transactions()) {
@@ -122,7 +122,7 @@ struct Entry {
     past: Vec<u32>,
 }
 
-/// A clock, and whose it is.
+/// A logical time and its session.
 type Stamp = (u64, usize);
 
 struct World {
@@ -211,7 +211,7 @@ impl World {
         if open.is_empty() { None } else { Some(open[self.below(open.len())]) }
     }
 
-    /// Everything of everyone arrives.
+    /// Delivers all entries of all sessions to this one.
     fn hear_all(&mut self, session: usize) {
         let all: Vec<u32> = self.logs.iter().map(|log| log.len() as u32).collect();
         self.take_all(session, &all);

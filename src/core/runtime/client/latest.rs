@@ -49,7 +49,7 @@ impl<S: Service> Session<S> {
     pub(super) fn prepare_query(&mut self, now: Duration) -> CatchUp {
         self.forget_statuses();
         (self.is_idle, self.events) = (true, Vec::new());
-        // Count this as a round of asking all replicas, so that the next one also looks their names up.
+        // Count this as asking all replicas, so that a repeated question also looks their names up.
         self.asks_all = true;
         let end = now + self.setup.give_up_after;
         CatchUp { since: now, end, ask_at: now, target: None, order: None, done: false }
