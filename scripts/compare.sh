@@ -142,7 +142,7 @@ for line in open(sys.argv[1]):
     case, clients, rate, half = line.rstrip("\n").split("\t")
     found.setdefault((case, int(clients)), []).append((float(rate), float(half)))
 middle = {key: tuple(map(statistics.median, zip(*rows))) for key, rows in found.items()}
-print("| case | clients | a second: middle | least | most | half within, us |")
+print("| case | clients | median per second | minimum | maximum | median latency, us |")
 print("|---|---|---|---|---|---|")
 for (case, clients), rows in found.items():
     rates = [rate for rate, _ in rows]

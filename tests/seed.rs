@@ -1,4 +1,4 @@
-//! The statements of the literature on the gossip architecture, in their order.
+//! The statements of the literature on the gossip architecture. Row numbers refer to `docs/protocol.md`.
 //!
 //! [`ABSENT`] lists the rows that this version does not implement. Where chinwag differs from the source, the
 //! test says `Deviates:`.

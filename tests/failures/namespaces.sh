@@ -1,9 +1,9 @@
-# Replicas with a network stack each, joined by a bridge; what cuts them off is the kernel.
+# Replicas with separate network stacks, joined by a bridge. The kernel causes the partitions.
 #
 #   unshare --kill-child -rnmpf bash namespaces.sh CHINWAG DIRECTORY
 #
-# Prints what was acknowledged, a line for each element, then `all: ` and what each replica answers.
-# All of it is in namespaces that end with this process. Nothing leaves the machine: there is no way out.
+# Prints each acknowledged element on a line, then `all: ` and the answer of each replica.
+# The namespaces end with this process, and have no route to other machines.
 set -euo pipefail
 chinwag=$1
 cd "$2"
@@ -45,7 +45,7 @@ add() {
 }
 answer() { inside "$1" "$chinwag" query --config cluster.toml --session "client$1" --replica "$2" | tr '\n' ' '; }
 
-# Until every replica answers the same, asked from beside each.
+# Waits until all replicas give the same answer to a client in their own namespace.
 agree() {
   for _ in $(seq 200); do
     if [[ $(answer 0 0) == "$(answer 1 1)" && $(answer 1 1) == "$(answer 2 2)" ]]; then return; fi
@@ -58,7 +58,7 @@ agree() {
 for id in 0 1 2; do add $id $id "whole-$id"; done
 agree whole
 
-# rm0 is out: its cable, then its own interface, whose routes go with it, so that the system refuses to send.
+# Disconnects rm0: first its cable, then its interface. Without routes, the system refuses to send.
 ip link set up0 down
 for id in 0 1 2; do add $id $id "unplugged-$id"; done
 if [[ $(answer 0 0) == *unplugged-1* || $(answer 1 1) == *unplugged-0* ]]; then
@@ -77,7 +77,7 @@ for id in 0 1 2; do add $id $id "oneway-$id"; done
 agree oneway
 ip -n rm0 route del prohibit "$(net 1)/32"
 
-# A thin line with a short queue: it delays, and loses what does not fit.
+# A slow link with a short queue, which delays and drops datagrams.
 tc qdisc add dev up2 root tbf rate 128kbit burst 2kb latency 30ms
 for n in 1 2 3 4 5; do for id in 0 1; do add $id $id "thin-$n-$id"; done; done
 agree thin
