@@ -287,10 +287,7 @@ fn traces_of_two_clusters_are_reported() {
         .expect_err("there are two");
     assert!(why.problem.starts_with("belongs to a different cluster"), "{why}");
     assert!(
-        why.problem.ends_with(
-            "this \"counter\"; put the files of one of them in a directory of \
-                                  their own"
-        ),
+        why.problem.ends_with("this one \"counter\"; use one directory for each cluster"),
         "{why}"
     );
 }
