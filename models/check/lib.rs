@@ -69,7 +69,7 @@ pub fn main() -> ExitCode {
 /// `check`.
 pub fn check<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = Cli::read(&format!("{program} check"), words);
-    match Subject::of::<P>(program) {
+    match Subject::of::<P>(program, cli.command.as_ref()) {
         Ok(subject) => subject.install(),
         Err(Complaint(why)) => {
             Console::of(&cli.common).error(&why);

@@ -1,6 +1,6 @@
 //! The subject of this process: the protocol with the models of its catalogue, or a user's service.
 
-use crate::Complaint;
+use crate::{Complaint, cli::Command};
 use chinwag::runtime::command::{ReadyMade, Services, Syntax, WithService};
 use chinwag_models::{
     catalogue::CATALOGUE,
@@ -40,13 +40,14 @@ pub fn subject() -> &'static Subject {
 
 impl Subject {
     /// The models of the services of a program.
-    pub fn of<P: Services>(program: &str) -> Result<Self, Complaint> {
+    pub fn of<P: Services>(program: &str, command: Option<&Command>) -> Result<Self, Complaint> {
         let mut models = Vec::new();
         for name in P::names() {
             models.extend(P::with(name, Models).into_iter().flatten());
         }
         let models: Vec<_> = models.into_iter().collect::<Result<_, _>>().map_err(Complaint)?;
-        if models.is_empty() {
+        // A recording is compared with the protocol itself, so it needs no model.
+        if models.is_empty() && !matches!(command, Some(Command::Conformance { .. })) {
             return Err(Complaint(format!(
                 "the service {} has no models: list some in `Service::models`",
                 P::names().join(", ")
