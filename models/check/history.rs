@@ -28,7 +28,7 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended 
     for file in &args.files {
         let mut name = stem(file);
         while stems.contains(&name) {
-            name.push('+'); // Of a file with the same name in another directory.
+            name.push('+'); // Another input file has the same name.
         }
         if args.files.len() > 1 {
             console.say(&format!("{}{}:", if all.is_empty() { "" } else { "\n" }, file.display()));

@@ -67,7 +67,7 @@ pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
         Fate::Dies { model, by } => {
             let shown = show::show(model, Some(by), Some(mutant.name), common, console)?;
             Ok(match shown {
-                Exit::Violation => Exit::AsExpected, // That it is found out is what its row says.
+                Exit::Violation => Exit::AsExpected, // The bug is expected to be found.
                 Exit::AsExpected => Exit::Violation,
                 other => other,
             })

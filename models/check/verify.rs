@@ -43,7 +43,7 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
     let must_reach = cli.only.is_empty() && mutant.is_none() && !subject().is_users;
     let vacuous = match must_reach && shard == Shard::WHOLE {
         true => Vacuous::find(&all),
-        false => Vacuous::default(), // Others may show it, or it without the bug.
+        false => Vacuous::default(), // Needs all models, without a bug.
     };
     let exit = overall(&all, &vacuous);
     let verdict = summary::verdict(&all, &vacuous, mutant, exit);
@@ -104,7 +104,7 @@ fn verify_model(lab: &Lab, model: &'static Model, mutant: Option<&'static Mutant
         Ok(report) => {
             let problems = match mutant {
                 None => problems_of(model, &report),
-                Some(_) => violations(model, &report), // The rest is expected of the protocol.
+                Some(_) => violations(model, &report), // Counts apply only without a bug.
             };
             Verified { model, report: Some(report), problems, panicked }
         }
@@ -143,7 +143,7 @@ fn refuted(model: &Model) -> Option<&'static str> {
 fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     let (mut problems, refutes) = (violations(model, report), refuted(model));
     if !report.is_exhaustive() {
-        return problems; // What was not seen yet may be seen later; counts mean nothing.
+        return problems; // Witnesses and counts need a complete search.
     }
     if let Some(sentence) = refutes.filter(|s| report.violations().all(|f| f.property.name != *s)) {
         problems.push(format!("NOT VIOLATED, although expected: {sentence}"));

@@ -76,7 +76,7 @@ fn group_is_stale(order: &Order<'_>, readers: &[u32], musts: &mut Vec<Must>) -> 
         });
         let seen = seen.max().unwrap_or(0);
         if source != NONE && order.clock(source)[run.column as usize] >= seen {
-            continue; // It comes before already, or is it.
+            continue; // The write is the source, or already before it.
         }
         let Some(first) = order.writes.last(run, seen).filter(|first| *first != source) else {
             continue;

@@ -116,7 +116,7 @@ impl<'a> View<'a> {
         let seen = order.seen(self.clock(read.txn), read.txn, run.column);
         let source = read.source;
         if source != NONE && self.clock(source)[run.column as usize] >= seen {
-            return None; // It comes before already, or is it.
+            return None; // The write is the source, or already before it.
         }
         let first = order.writes.last(run, seen).filter(|first| *first != source)?;
         if source == NONE {

@@ -241,7 +241,7 @@ fn cut(
     let chosen = chosen().map_err(|error| Complaint(error.to_string()))?;
     let steps = match at.checked_sub(1) {
         Some(last) => ends[last],
-        None => chosen.steps.len(), // What is eager at the start.
+        None => chosen.steps.len(), // The eager deliveries at the start.
     };
     trace.steps.truncate(steps);
     (trace.verdict, trace.is_endless) = (chosen.verdict, false);

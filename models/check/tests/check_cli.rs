@@ -36,7 +36,7 @@ pub fn assert_exit(output: &Output, code: i32) {
 /// A new directory of this test's own.
 fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&path); // It need not be there.
+    let _ = fs::remove_dir_all(&path); // It may not exist.
     fs::create_dir_all(&path).expect("the build directory can be written to");
     path
 }
@@ -416,7 +416,7 @@ fn invalid_scenario_file_is_rejected_with_advice() {
     let dir = directory("no-scenario");
     let refused = |text: Option<&str>| {
         let file = dir.join("it.txt");
-        let _ = fs::remove_file(&file); // It need not be there.
+        let _ = fs::remove_file(&file); // It may not exist.
         text.into_iter().for_each(|text| fs::write(&file, text).expect("it can be written"));
         let output = check(&["scenario", &file.to_string_lossy()]);
         assert_exit(&output, 2);

@@ -162,7 +162,7 @@ fn link_to_an_absent_event_is_reported() {
 #[test]
 fn a_counterexample_file_is_where_the_explorer_begins() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("explored");
-    let _ = std::fs::remove_dir_all(&dir); // It need not be there.
+    let _ = std::fs::remove_dir_all(&dir); // It may not exist.
     let dir = dir.to_string_lossy().into_owned();
     let args = ["mutants", "makes a single", "--quiet", "--trace-dir", &dir];
     let status =

@@ -24,7 +24,7 @@ fn told(bug: &str) -> String {
 
 fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&path); // It need not be there.
+    let _ = fs::remove_dir_all(&path); // It may not exist.
     fs::create_dir_all(&path).expect("the build directory can be written to");
     path
 }

@@ -335,7 +335,7 @@ proptest! {
     #[test]
     fn no_text_makes_a_reader_panic(text in "[\\[\\]{}()\"#:\\\\;,rw01x _\nékniltypeoksvauproc]{0,60}") {
         for (_, format) in Format::ALL {
-            let _ = formats::read(&text, format, None); // Whatever it says, it says.
+            let _ = formats::read(&text, format, None); // Only a panic fails the test.
         }
     }
 }

@@ -14,15 +14,15 @@ const UNKNOWN: Duration = Duration::from_millis(500);
 /// has a cost, because the session's own updates may not have arrived there yet.
 const STAYS: u32 = 2;
 
-/// A second copy is not sent earlier than this: so much is noise on a busy machine.
+/// The minimum delay before a second copy, because shorter delays are noise on a busy machine.
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(5);
 
 /// How long a replica takes to answer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Estimate {
-    /// Smoothed, and how far the times are from that, smoothed as well.
+    /// The smoothed response time and its smoothed deviation.
     time: Option<(Duration, Duration)>,
-    /// Added while it does not answer.
+    /// Added to the response time while the replica does not answer.
     penalty: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Nearest {
         Self { known: vec![Estimate::default(); replicas.into()], first, in_use: None }
     }
 
-    /// The nearest one of these.
+    /// Returns the nearest of these replicas.
     pub fn among(&self, these: impl Iterator<Item = ReplicaId>) -> Option<ReplicaId> {
         let count = self.known.len();
         let turn = |replica: ReplicaId| (replica.index() + count - self.first) % count;
@@ -82,7 +82,7 @@ impl Nearest {
         }
     }
 
-    /// Smoothed as TCP does (Jacobson and Karels; RFC 6298).
+    /// Adds a sample to the estimate, as TCP does (Jacobson and Karels; RFC 6298).
     fn sample(&mut self, replica: ReplicaId, after: Duration) {
         let known = &mut self.known[replica.index()].time;
         *known = Some(match *known {
@@ -115,7 +115,7 @@ impl Nearest {
         Some((time + deviation * 4).max(HEDGE_AFTER_MIN))
     }
 
-    /// The one that answered last.
+    /// Returns the replica that answered last.
     pub fn in_use(&self) -> Option<ReplicaId> {
         self.in_use
     }

@@ -19,11 +19,10 @@ use std::sync::Arc;
 /// counts.
 pub const COUNT_MAX: u64 = 1 << 62;
 
-/// Room that is made before it is known how much is written: most datagrams are shorter, and their bytes need
-/// not move.
+/// The initial capacity of a writer. Most datagrams are shorter, and so need no reallocation.
 const WRITER_BYTES: usize = 128;
 
-/// Puts values one after the other.
+/// Encodes a sequence of values.
 pub(in crate::runtime) struct Writer {
     bytes: Vec<u8>,
     failed: bool,
@@ -85,8 +84,8 @@ impl Writer {
         self
     }
 
-    /// Writes something with timestamps. The function gets `true`, and is called again, if any timestamp
-    /// counts ordered updates. Most clusters have none, and then need no byte for them.
+    /// Writes data with timestamps. Calls the function again with `true` if any timestamp counts ordered
+    /// updates. Most clusters have none, and then need no byte for them.
     pub fn with_order(&mut self, write: impl Fn(&mut Self, bool)) -> &mut Self {
         let start = self.bytes.len();
         write(self, false);
@@ -99,7 +98,7 @@ impl Writer {
         self
     }
 
-    /// Writes a timestamp of this replica's records, or of the ordered updates.
+    /// Writes a timestamp.
     pub fn timestamp(&mut self, ts: &Timestamp) -> &mut Self {
         for count in ts.counts() {
             self.put(&count);
@@ -110,7 +109,8 @@ impl Writer {
         }
     }
 
-    /// Whether ordered updates are written. If they occur otherwise, everything is written again.
+    /// Notes whether ordered updates occur. If they occur and were left out, `with_order` writes everything
+    /// again.
     pub fn needs_order(&mut self, occur: bool) -> &mut Self {
         self.left_out |= occur && !self.ordered;
         self
@@ -129,7 +129,7 @@ impl Writer {
         self.put(&id.front_end.0).serial(id.serial)
     }
 
-    /// An update without its front end, which the reader knows.
+    /// Writes an update without its client, which the reader knows.
     pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
         let Update { id, acknowledged, prev, op } = update;
         self.serial(id.serial).serial(*acknowledged).timestamp(prev).put(op)
@@ -158,14 +158,14 @@ impl Writer {
     }
 }
 
-/// Takes values one after the other. Allocates no more than the bytes that are there account for.
+/// Decodes a sequence of values. Allocations are proportional to the length of the input.
 #[derive(Clone)]
 pub(in crate::runtime) struct Reader<'a> {
     rest: &'a [u8],
     group: Group,
     /// The types that the bytes have; the service's own, if not given.
     types: Option<ServiceTypes>,
-    /// They have the version of the service, but another shape.
+    /// Whether the types have the version of the service, but another shape.
     is_changed: bool,
     /// Whether each timestamp has the number of ordered updates.
     ordered: bool,
@@ -320,7 +320,7 @@ impl<'a> Reader<'a> {
         self.made(origin, seq, update)
     }
 
-    /// The record that a replica made of an update, if it can have made it.
+    /// Rebuilds the record that a replica made of an update. Fails if no replica can have made it.
     pub fn made<S: Service>(
         &mut self,
         origin: ReplicaId,
@@ -340,7 +340,7 @@ impl<'a> Reader<'a> {
         Ok(LogRecord { origin, ts, update })
     }
 
-    /// Records in ascending order, so that no handler meets one twice.
+    /// Reads records. They must be in ascending order, so that no handler gets one twice.
     pub fn records<S: Service>(&mut self) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
         self.ascending(|reader, _| reader.record())
     }
