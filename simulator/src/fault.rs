@@ -63,7 +63,7 @@ pub enum Kind {
     /// until it learns of its replacement. Half of `much`, if not zero, is the step of the disk at which
     /// power is lost while each one records it.
     Replace,
-    /// As [`Kind::Crash`], but for the replica that leads the vote on ordered updates at this moment.
+    /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
     CrashLeader,
 }
 

@@ -91,7 +91,7 @@ impl<S: Service> Earlier<S> {
     }
 }
 
-/// Recovers a replica from an image and the batches after it, whichever version of the service wrote them.
+/// Recovers a replica from an image and its later batches, written by any supported version of the service.
 pub(super) fn recover_from<S: Service>(
     types: ServiceTypes,
     node: &ReplicaManager,

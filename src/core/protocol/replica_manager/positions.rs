@@ -1,4 +1,4 @@
-//! How the leader of the vote gives positions to ordered updates: the next ones in turn, and immediate ones
+//! How the leader of the vote gives positions to ordered updates: forced ones in batches, and immediate ones
 //! after every replica has raised its barrier. `protocol/sequencer.rs` explains the vote.
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
