@@ -9,7 +9,7 @@ compared like any output. The output on the page must match stdout and stderr:
 
 - a line `...` stands for any number of lines; where no output is shown, none is compared;
 - MASKS, below, hides values that vary, such as identifiers, ports and times;
-- a command that ends with `&` must still be there half a second later.
+- a command that ends with `&` must still be there half a second later. A cluster has 30 s to get ready first.
 
 One of these HTML comments can precede a block:
 
@@ -70,6 +70,8 @@ def script(commands):
         yield f"echo {number} >.book/now\n(exit $status)\n{{\n{command.text}\n}} >.book/{number}.out 2>&1"
         yield "status=$?"
         if command.in_background:
+            if " cluster " in command.text:
+                yield f"for _ in $(seq 300); do grep -q 'rm0: ready' .book/{number}.out && break; sleep 0.1; done"
             yield "sleep 0.5; kill -0 $! || status=1"
         yield f"echo $status >.book/{number}.status"
     yield "kill $(jobs -p) 2>/dev/null; wait"

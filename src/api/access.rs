@@ -1,14 +1,9 @@
 //! Access to the API: by a token, or from programs on this machine.
 
 use crate::problem::Problem;
-use axum::{
-    extract::{Request, State},
-    http::{
-        HeaderMap, StatusCode, Uri,
-        header::{AUTHORIZATION, HOST, ORIGIN},
-    },
-    middleware::Next,
-    response::{IntoResponse, Response},
+use axum::http::{
+    HeaderMap, StatusCode, Uri,
+    header::{AUTHORIZATION, HOST, ORIGIN},
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -21,7 +16,7 @@ pub const TOKEN_LENGTH_MIN: usize = 16;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tokens {
-    tokens: Vec<Token>,
+    tokens: Vec<Arc<Token>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -38,11 +33,10 @@ struct Token {
 }
 
 /// The keys that a client may read and write, by their prefixes. The empty prefix is everything.
+///
+/// A server without tokens allows everything. Each handler takes this argument, which refuses strangers.
 #[derive(Clone, Debug)]
-pub struct Rights {
-    read: Vec<String>,
-    write: Vec<String>,
-}
+pub struct Rights(Option<Arc<Token>>);
 
 impl Tokens {
     /// Reads and checks the file.
@@ -52,7 +46,12 @@ impl Tokens {
         };
         let text = fs::read_to_string(path).map_err(|error| problem(error.to_string()))?;
         let tokens: Self = toml::from_str(&text).map_err(|error| problem(error.to_string()))?;
-        match tokens.tokens.iter().find(|token| token.token.len() < TOKEN_LENGTH_MIN) {
+        match tokens
+            .tokens
+            .iter()
+            .find(|token| token.token.len() < TOKEN_LENGTH_MIN)
+            .map(Arc::as_ref)
+        {
             None => Ok(tokens),
             Some(Token { name, .. }) => {
                 let remedy = "`openssl rand -hex 32` prints a good one";
@@ -72,27 +71,30 @@ impl Tokens {
         // The time that it takes to compare digests tells nothing about the token.
         let given = Sha256::digest(given);
         let found = self.tokens.iter().find(|token| Sha256::digest(&token.token) == given);
-        let Some(Token { read, write, .. }) = found else {
+        let Some(token) = found else {
             return refused("the server does not know this token");
         };
-        Ok(Rights { read: read.clone(), write: write.clone() })
+        Ok(Rights(Some(Arc::clone(token))))
     }
 }
 
 impl Rights {
-    /// Everything.
-    fn all() -> Self {
-        Self { read: vec![String::new()], write: vec![String::new()] }
+    /// Returns the rights of the client that sent these headers, or refuses it.
+    pub fn of(headers: &HeaderMap, tokens: Option<&Tokens>) -> Result<Self, Problem> {
+        match tokens {
+            Some(tokens) => tokens.rights(headers),
+            None => check_site(headers).map(|()| Self(None)),
+        }
     }
 
     /// Refuses a query of these keys, or of all data.
     pub fn check_read(&self, prefix: &str) -> Result<(), Problem> {
-        check(&self.read, prefix, "read")
+        self.0.as_ref().map_or(Ok(()), |token| check(&token.read, prefix, "read"))
     }
 
     /// Refuses an update of this key, or of any data.
     pub fn check_write(&self, key: &str) -> Result<(), Problem> {
-        check(&self.write, key, "write")
+        self.0.as_ref().map_or(Ok(()), |token| check(&token.write, key, "write"))
     }
 }
 
@@ -103,25 +105,6 @@ fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
     let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
     let why = format!("this token has no right to {verb} {what}");
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", why))
-}
-
-/// Passes the request on with the rights of its client, or refuses it.
-pub async fn guard(
-    State(tokens): State<Option<Arc<Tokens>>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let rights = match tokens {
-        Some(tokens) => tokens.rights(request.headers()),
-        None => check_site(request.headers()).map(|()| Rights::all()),
-    };
-    match rights {
-        Ok(rights) => {
-            request.extensions_mut().insert(rights);
-            next.run(request).await
-        }
-        Err(problem) => problem.into_response(),
-    }
 }
 
 /// Without tokens, refuses requests that a page of another site makes with a browser on this machine.
@@ -177,7 +160,8 @@ mod tests {
 
     #[test]
     fn rights_depend_on_the_key_prefix() {
-        let rights = Rights { read: vec!["".into()], write: vec!["carts/".into()] };
+        let token = "name = 'a'\ntoken = 'b'\nread = ['']\nwrite = ['carts/']";
+        let rights = Rights(Some(toml::from_str(token).unwrap()));
         assert!(rights.check_read("").is_ok());
         assert!(rights.check_write("carts/7").is_ok());
         assert!(rights.check_write("cart").is_err());

@@ -1,29 +1,28 @@
 //! The requests of the API. `openapi.json` describes them.
 
 use crate::{
-    access::{Rights, Tokens, guard},
-    idempotency::identifier,
+    access::Rights,
+    idempotency::{KEY, identifier},
     json, page,
     problem::{Problem, no_store},
     seen::Seen,
     sessions::{Api, Sessions},
-    watch::watch,
+    watch::{Local, watch},
 };
 use axum::{
     Extension, Router,
     body::{Body, to_bytes},
     extract::{Path, Query, Request, State},
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
-    middleware,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use chinwag::{
-    Order,
+    Order, RequestId,
     runtime::{Status, Subscriptions, command::Syntax},
     services::{Page, StoreOp, StoreQuery},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -43,15 +42,11 @@ const DESCRIPTION: &str = include_str!("openapi.json");
 type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// All paths, for the cluster of these sessions.
-pub fn routes<S: Syntax>(
-    sessions: Sessions<S>,
-    subscriptions: Option<Subscriptions<S>>,
-    tokens: Option<Tokens>,
-) -> Router {
-    let unknown = || async {
+pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscriptions<S>>) -> Router {
+    let unknown = |_: Rights| async {
         Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
     };
-    let method = || async {
+    let method = |_: Rights| async {
         let why = "this path has no such method: see /v1/openapi.json";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
     };
@@ -60,12 +55,14 @@ pub fn routes<S: Syntax>(
         .route("/v1/query", post(query::<S>))
         .route("/v1/kv", get(entries::<S>))
         .route("/v1/kv/{*key}", get(read::<S>).put(write::<S>).delete(delete::<S>))
-        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions)))
+        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
         .route("/v1/replicas", get(replicas::<S>))
-        .route("/v1/openapi.json", get(|| async { document("application/json", DESCRIPTION) }))
+        .route(
+            "/v1/openapi.json",
+            get(|_: Rights| async { document("application/json", DESCRIPTION) }),
+        )
         .fallback(unknown)
         .method_not_allowed_fallback(method)
-        .layer(middleware::from_fn_with_state(tokens.map(Arc::new), guard))
         .with_state(Arc::new(sessions))
         .merge(page::files())
 }
@@ -74,26 +71,26 @@ fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
 }
 
-async fn update<S: Syntax>(
-    State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
-    request: Request,
-) -> Result {
+async fn update<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
     let op = json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     change(&api, &rights, &head.headers, op).await
 }
 
-async fn query<S: Syntax>(
-    State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
-    request: Request,
-) -> Result {
+async fn query<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
     let query =
         json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
     Ok(seen.respond([b"{\"answer\":", &written(&answer)?[..], b"}"].concat()))
+}
+
+/// The response to an update.
+#[derive(Serialize)]
+struct Recorded {
+    id: RequestId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
 }
 
 /// Sends an update to the cluster.
@@ -104,7 +101,7 @@ async fn change<S: Syntax>(
     op: S::Op,
 ) -> Result {
     rights.check_write(S::key_of_update(&op))?;
-    let id = identifier(headers, &written(&op)?)?;
+    let id = if headers.contains_key(KEY) { identifier(headers, &written(&op)?)? } else { None };
     let mut session = api.begin(id).await?;
     let seen = Seen::of(headers, &mut session, api.cluster())?;
     let is_ordered = S::order(&op) != Order::Causal;
@@ -112,11 +109,8 @@ async fn change<S: Syntax>(
         api.catch_up(&mut session, Some(S::order(&op))).await?;
     }
     let done = session.update(op).await?;
-    let mut response = json!({ "id": done.id });
-    if is_ordered {
-        response["position"] = done.ts.ordered().to_string().into();
-    }
-    Ok(seen.after(&session).respond(response.to_string()))
+    let position = is_ordered.then(|| done.ts.ordered().to_string());
+    Ok(seen.after(&session).respond(written(&Recorded { id: done.id, position })?))
 }
 
 /// Sends a query to the cluster.
@@ -141,7 +135,7 @@ async fn ask<S: Syntax>(
 
 async fn write<S: Syntax>(
     State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
+    rights: Rights,
     Path(key): Path<String>,
     request: Request,
 ) -> Result {
@@ -154,7 +148,7 @@ async fn write<S: Syntax>(
 
 async fn delete<S: Syntax>(
     State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
+    rights: Rights,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result {
@@ -164,7 +158,7 @@ async fn delete<S: Syntax>(
 
 async fn read<S: Syntax>(
     State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
+    rights: Rights,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result {
@@ -189,7 +183,7 @@ struct Selection {
 
 async fn entries<S: Syntax>(
     State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
+    rights: Rights,
     selection: std::result::Result<Query<Selection>, axum::extract::rejection::QueryRejection>,
     headers: HeaderMap,
 ) -> Result {
@@ -202,7 +196,7 @@ async fn entries<S: Syntax>(
 }
 
 /// Tells which replicas have applied everything that the session has seen.
-async fn replicas<S: Syntax>(State(api): Api<S>, headers: HeaderMap) -> Result {
+async fn replicas<S: Syntax>(State(api): Api<S>, _: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(None).await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
     let statuses = session.statuses(STATUS_WITHIN).await;
@@ -217,7 +211,7 @@ async fn replicas<S: Syntax>(State(api): Api<S>, headers: HeaderMap) -> Result {
     Ok(seen.respond(json!({ "replicas": all }).to_string()))
 }
 
-fn written(value: &impl serde::Serialize) -> Result<Vec<u8>> {
+fn written(value: &impl Serialize) -> Result<Vec<u8>> {
     json::write(value).map_err(|error| {
         let why = format!("the value cannot be written as JSON: {error}");
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)

@@ -5,16 +5,15 @@
 
 use crate::{problem::Problem, sessions::Session};
 use axum::{
+    body::Body,
     http::{
         HeaderMap, HeaderName, HeaderValue,
         header::{CONTENT_TYPE, COOKIE, SET_COOKIE},
     },
     response::{IntoResponse, Response},
 };
-use chinwag::{
-    Service,
-    runtime::{SessionToken, udp},
-};
+use chinwag::{Service, runtime::SessionToken};
+use std::hash::{BuildHasher, RandomState};
 
 /// Tokens, separated by commas.
 pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -82,23 +81,26 @@ impl Seen {
         let mut body = body.into();
         // A final line break, for people at a terminal.
         body.push(b'\n');
-        self.mark(([(CONTENT_TYPE, "application/json")], body).into_response())
+        self.mark(
+            ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], Body::from(body))
+                .into_response(),
+        )
     }
 
     /// Adds the token to a response.
     pub fn mark(self, mut response: Response) -> Response {
         let text =
-            |text: String| HeaderValue::from_str(&text).expect("names and tokens are plain text");
+            |text: String| HeaderValue::try_from(text).expect("names and tokens are plain text");
         let Some(token) = self.token else { return response };
-        let headers = response.headers_mut();
+        let (token, headers) = (token.to_string(), response.headers_mut());
         if let Some((prefix, old)) = self.cookies {
-            let number = udp::random_front_end().map_or(0, |random| random.0);
+            let number = RandomState::new().hash_one(());
             let old = old.iter().map(|name| format!("{name}=; Max-Age=0; {COOKIE_RULES}"));
             for cookie in old.chain([format!("{prefix}{number:016x}={token}; {COOKIE_RULES}")]) {
                 headers.append(SET_COOKIE, text(cookie));
             }
         }
-        headers.insert(SESSION, text(token.to_string()));
+        headers.insert(SESSION, text(token));
         response
     }
 }

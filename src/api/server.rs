@@ -1,6 +1,10 @@
 //! Accepts connections, with limits.
 
-use crate::{access::Tokens, routes::routes, sessions::Sessions};
+use crate::{
+    access::Tokens,
+    routes::routes,
+    sessions::{SESSIONS_MAX, Sessions},
+};
 use axum::Router;
 use chinwag::runtime::{Config, Subscriptions, command::Syntax};
 use hyper::server::conn::http1;
@@ -8,6 +12,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io,
     net::{SocketAddr, TcpListener},
@@ -31,10 +36,13 @@ use tokio_rustls::{
         pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject},
     },
 };
-use tracing::warn;
+use tracing::{info, warn};
 
 /// Connections that are open at the same time. Others wait until one of them ends.
 pub const CONNECTIONS_MAX: usize = 16_384;
+
+/// File descriptors that connections leave for sessions, health pages and the journal.
+const DESCRIPTORS_RESERVED: usize = SESSIONS_MAX + 384;
 
 /// How long a client can take to send the head of its next request. Then the connection ends.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(30);
@@ -93,16 +101,41 @@ pub fn serve<S: Syntax>(
         format!("http{}://{}/v1", if tls.is_some() { "s" } else { "" }, listener.local_addr()?);
     listener.set_nonblocking(true)?;
     let runtime = runtime::Builder::new_multi_thread().thread_name("api").enable_all().build()?;
-    let routes = routes(Sessions::new(config), subscriptions, tokens);
+    // A gateway also opens a socket to the cluster for each subscriber.
+    let connections = connections_max(if subscriptions.is_some() { 1 } else { 2 });
+    let routes = routes(Sessions::new(config, tokens), subscriptions);
     thread::Builder::new().name("api".into()).spawn(move || {
         runtime.block_on(async {
             match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => accept(listener, tls, routes).await,
+                Ok(listener) => accept(listener, tls, routes, connections).await,
                 Err(error) => warn!("the HTTP API at {at} has ended: {error}"),
             }
         });
     })?;
     Ok(url)
+}
+
+/// Raises the limit of open files, and returns the number of connections that fit.
+///
+/// Connections must not use all descriptors, because a replica stops if it cannot open its next journal.
+fn connections_max(descriptors_each: usize) -> usize {
+    let wanted = (DESCRIPTORS_RESERVED + CONNECTIONS_MAX * descriptors_each) as u64;
+    let enough = |limit: Option<u64>| limit.map_or(wanted, |limit| limit.min(wanted));
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if enough(current) < wanted {
+        // After a failure, the old limit applies.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(enough(maximum)), maximum });
+    }
+    let limit = enough(getrlimit(Resource::Nofile).current) as usize;
+    let free = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
+    let connections = free / descriptors_each;
+    if connections < CONNECTIONS_MAX {
+        info!(
+            "the HTTP API serves {connections} connections at a time. For {CONNECTIONS_MAX}, raise the \
+             limit of open files to {wanted} (`ulimit -n`, `LimitNOFILE`)"
+        );
+    }
+    connections
 }
 
 fn invalid(why: impl Into<String>) -> io::Error {
@@ -125,8 +158,13 @@ fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     Ok(Arc::new(config).into())
 }
 
-async fn accept(listener: tokio::net::TcpListener, tls: Option<TlsAcceptor>, routes: Router) {
-    let open = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn accept(
+    listener: tokio::net::TcpListener,
+    tls: Option<TlsAcceptor>,
+    routes: Router,
+    connections: usize,
+) {
+    let open = Arc::new(Semaphore::new(connections));
     loop {
         let place = Arc::clone(&open).acquire_owned().await.expect("nobody closes it");
         let Ok((stream, _)) = listener.accept().await else {
@@ -155,7 +193,7 @@ async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, routes: Router) {
 
 async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, routes: Router) {
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
+    server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).writev(false);
     // A client that caused an error, or is gone, asks again.
     let _ = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes)).await;
 }

@@ -4,8 +4,14 @@
 //! [`AsyncClient::restart`]. Replicas store an entry for every session that ever was, which is the reason for
 //! keeping a few instead of making one for each request.
 
-use crate::problem::Problem;
-use axum::{extract::State, http::StatusCode};
+use crate::{
+    access::{Rights, Tokens},
+    problem::Problem,
+};
+use axum::{
+    extract::{FromRequestParts, State},
+    http::{StatusCode, request::Parts},
+};
 use chinwag::{
     FrontEndId, Order, RequestId, Serial, Service,
     runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
@@ -31,6 +37,7 @@ pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The sessions of one server.
 pub struct Sessions<S: Service> {
     config: Config,
+    tokens: Option<Tokens>,
     idle: Mutex<Vec<Own<S>>>,
     turns: Arc<Semaphore>,
     /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
@@ -44,7 +51,8 @@ struct Round {
 }
 
 struct Own<S: Service> {
-    client: AsyncClient<S>,
+    /// Boxed, because it has several kilobytes and moves with every request.
+    client: Box<AsyncClient<S>>,
     next: RequestId,
 }
 
@@ -56,9 +64,9 @@ pub struct Session<S: Service> {
 }
 
 impl<S: Service> Sessions<S> {
-    pub fn new(config: Config) -> Self {
+    pub fn new(config: Config, tokens: Option<Tokens>) -> Self {
         let turns = Arc::new(Semaphore::new(SESSIONS_MAX));
-        Self { config, idle: Mutex::default(), turns, rounds: Default::default() }
+        Self { config, tokens, idle: Mutex::default(), turns, rounds: Default::default() }
     }
 
     /// The configuration of the cluster.
@@ -88,7 +96,7 @@ impl<S: Service> Sessions<S> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut own = match idle {
             Some(own) => own,
-            None => self.connect().await.map_err(|error| {
+            None => Box::pin(self.connect()).await.map_err(|error| {
                 let why = format!("the server has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?,
@@ -123,7 +131,18 @@ impl<S: Service> Sessions<S> {
         let front_end = udp::random_front_end()?;
         let (zero, config) = (self.config.group().zero(), &self.config);
         let client = AsyncClient::connect(config, (front_end, 0), zero, ANSWER_WITHIN).await?;
-        Ok(Own { client, next: first(front_end) })
+        Ok(Own { client: Box::new(client), next: first(front_end) })
+    }
+}
+
+impl<S: Service> FromRequestParts<Arc<Sessions<S>>> for Rights
+where
+    Sessions<S>: Send + Sync,
+{
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, api: &Arc<Sessions<S>>) -> Result<Self, Problem> {
+        Self::of(&head.headers, api.tokens.as_ref())
     }
 }
 

@@ -18,14 +18,18 @@ use axum::{
 };
 use chinwag::{
     runtime::{
-        AsyncClient, Config, Since, SubscribeError, Subscription, Subscriptions, command::Syntax,
-        udp,
+        AsyncClient, Config, Notification, Since, SubscribeError, Subscription, Subscriptions,
+        command::Syntax, udp,
     },
     services::{Page, StoreQuery},
 };
 use futures_util::{Stream, stream::unfold};
 use serde::Deserialize;
-use std::{convert::Infallible, io, sync::Arc};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 /// The header in which a browser repeats the position of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -57,8 +61,8 @@ impl Watched {
 /// Sends an event for the current answer, and then for every later change.
 pub async fn watch<S: Syntax>(
     State(api): Api<S>,
-    Extension(rights): Extension<Rights>,
-    Extension(subscriptions): Extension<Option<Subscriptions<S>>>,
+    rights: Rights,
+    Extension(local): Extension<Option<Arc<Local<S>>>>,
     watched: Result<Query<Watched>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -77,9 +81,9 @@ pub async fn watch<S: Syntax>(
     };
     let query = watched.query::<S>()?;
     rights.check_read(S::prefix_of_query(&query))?;
-    let source = match subscriptions {
-        Some(subscriptions) => {
-            Source::Replica(subscriptions.subscribe(query, since).map_err(refused)?)
+    let source = match local {
+        Some(local) => {
+            Source::Replica(local.subscriptions.subscribe(query, since).map_err(refused)?, local)
         }
         None => {
             let mut client = connect(api.config()).await.map_err(|error| {
@@ -93,10 +97,40 @@ pub async fn watch<S: Syntax>(
     Ok(Sse::new(events(source)).keep_alive(KeepAlive::default()).into_response())
 }
 
+/// The subscriptions of the replica in this process.
+pub struct Local<S: Syntax> {
+    subscriptions: Subscriptions<S>,
+    /// The last notification with its event. Subscribers of the same query get it one after the other.
+    last: Mutex<Option<(Arc<Notification<S>>, Event)>>,
+}
+
+impl<S: Syntax> Local<S> {
+    pub fn new(subscriptions: Subscriptions<S>) -> Arc<Self> {
+        Arc::new(Self { subscriptions, last: Mutex::default() })
+    }
+
+    fn event(&self, notification: Arc<Notification<S>>) -> Option<Event> {
+        let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((known, event)) = &*last()
+            && Arc::ptr_eq(known, &notification)
+        {
+            return Some(event.clone());
+        }
+        let event = event(&notification)?;
+        *last() = Some((notification, event.clone()));
+        Some(event)
+    }
+}
+
+fn event<S: Syntax>(notification: &Notification<S>) -> Option<Event> {
+    let data = String::from_utf8(json::write(notification).ok()?).ok()?;
+    Some(Event::default().id(notification.position.to_string()).data(data))
+}
+
 /// The origin of the notifications for one connection.
 enum Source<S: Syntax> {
     /// The replica in this process.
-    Replica(Subscription<S>),
+    Replica(Subscription<S>, Arc<Local<S>>),
     /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
     Cluster(Box<AsyncClient<S>>),
 }
@@ -119,15 +153,13 @@ fn refused(error: SubscribeError) -> Problem {
 /// Ends when the replica stops, when an answer has no form in JSON, or after a comment with an error.
 fn events<S: Syntax>(source: Source<S>) -> impl Stream<Item = Result<Event, Infallible>> {
     unfold(Some(source), |mut source| async {
-        let notification = match source.as_mut()? {
-            Source::Replica(subscription) => subscription.next().await?,
+        let event = match source.as_mut()? {
+            Source::Replica(subscription, local) => local.event(subscription.next().await?)?,
             Source::Cluster(client) => match client.next_notification().await {
-                Ok(next) => Arc::new(next?),
+                Ok(next) => event(&next?)?,
                 Err(error) => return Some((Ok(Event::default().comment(error.to_string())), None)),
             },
         };
-        let data = String::from_utf8(json::write(&*notification).ok()?).ok()?;
-        let event = Event::default().id(notification.position.to_string()).data(data);
         Some((Ok(event), source))
     })
 }

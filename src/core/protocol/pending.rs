@@ -80,7 +80,7 @@ impl Pending {
     }
 
     pub fn has(&self, id: RequestId) -> bool {
-        self.of(id).next().is_some()
+        !self.ids.is_empty() && self.of(id).next().is_some()
     }
 
     /// Returns the blocked records of one update.

@@ -18,7 +18,7 @@ use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
 };
 
@@ -159,7 +159,7 @@ impl<S: Service> Replica<S> {
     ) {
         // Ascending rank respects causality. If another blocked record comes before this one, its
         // dependencies are smaller, so it is in the set as well and is applied first.
-        let mut ready = BTreeSet::new();
+        let mut ready = BTreeMap::new();
         loop {
             for key in candidates.drain(..) {
                 let Some(record) = self.log.get(&key) else { continue };
@@ -168,32 +168,32 @@ impl<S: Service> Replica<S> {
                 let awaited = rules.awaits(prev, &self.value_ts, &self.replica_ts);
                 match awaited.or_else(behind_barrier) {
                     Some(awaited) => self.pending.wait(key, awaited),
-                    None => drop(ready.insert((rules.rank(prev, key), key))),
+                    None => drop(ready.insert((rules.rank(prev, key), key), Arc::clone(record))),
                 }
             }
-            let Some((_, key)) = ready.pop_first() else { return };
+            let Some((_, record)) = ready.pop_first() else { return };
             let before = self.value_ts.clone();
-            processed.push(self.run(rules, key));
+            processed.push(self.run(rules, record));
             if rules.runs_to_fixpoint() {
                 candidates = self.pending.wake(&before, &self.value_ts);
             }
         }
     }
 
-    fn run(&mut self, rules: &Rules, key: RecordKey) -> ProcessedRecord<S> {
-        let record = Arc::clone(&self.log[&key]);
+    fn run(&mut self, rules: &Rules, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
+        let key = record.key();
         let super::Update { id, op, prev, .. } = &record.update;
         let (id, ts) = (*id, &record.ts);
         self.pending.remove(key, id);
-        let executed = self.executed.contains_key(&id);
-        let fresh = rules.is_fresh(executed, ts, &self.value_ts);
+        let executed = self.executed.entry(id);
+        let fresh = rules.is_fresh(matches!(executed, Entry::Occupied(_)), ts, &self.value_ts);
         let update = AppliedUpdate { op, id, prev, ts };
         if fresh {
             self.value.apply(update);
         } else {
             self.value.merge_duplicate(update);
         }
-        self.executed.entry(id).or_insert_with(|| ts.clone()).merge(ts);
+        executed.and_modify(|merged| merged.merge(ts)).or_insert_with(|| ts.clone());
         if key.origin == ReplicaId::SEQUENCER {
             self.decided.insert(id, op.clone());
         }
@@ -204,14 +204,9 @@ impl<S: Service> Replica<S> {
     fn discard(&mut self, rules: &Rules, upto: &Timestamp) {
         for (origin, last) in upto.entries() {
             let first = RecordKey { origin, seq: self.discarded.get(origin) + 1 };
-            let keys: Vec<_> = self
-                .log
-                .range(first..)
-                .map(|(key, _)| *key)
-                .take_while(|key| key.origin == origin && key.seq <= last)
-                .collect();
-            for key in keys {
-                let record = self.log.remove(&key).expect("the key was just read from the log");
+            let keys = first..=RecordKey { origin, seq: last };
+            let removed: Vec<_> = self.log.extract_if(keys, |_, _| true).collect();
+            for (key, record) in removed {
                 self.pending.remove(key, record.update.id);
                 self.forget(rules, &record, true);
             }
@@ -235,22 +230,16 @@ impl<S: Service> Replica<S> {
         let super::Update { id, acknowledged, .. } = record.update;
         let first = RequestId { serial: Serial::default(), ..id };
         let last = RequestId { serial: id.serial.max(acknowledged), ..id };
-        let forgotten: Vec<_> = self
-            .executed
-            .range(first..=last)
-            .map(|(candidate, _)| *candidate)
-            .filter(|candidate| {
-                rules.forgets(Forgetting {
-                    candidate: candidate.serial,
-                    record: id.serial,
-                    acknowledged,
-                    everywhere,
-                    waiting: self.pending.has(*candidate),
-                })
+        let forgotten = self.executed.extract_if(first..=last, |candidate, _| {
+            rules.forgets(Forgetting {
+                candidate: candidate.serial,
+                record: id.serial,
+                acknowledged,
+                everywhere,
+                waiting: self.pending.has(*candidate),
             })
-            .collect();
-        for id in forgotten {
-            self.executed.remove(&id);
+        });
+        for (id, _) in forgotten {
             self.decided.remove(&id);
         }
     }

@@ -51,6 +51,7 @@ pub struct Timestamp(SmallVec<[u64; INLINE_ENTRIES + 1]>);
 /// The derived implementation copies entry by entry, which is measurably slower, and a handler makes a dozen
 /// copies.
 impl Clone for Timestamp {
+    #[inline]
     fn clone(&self) -> Self {
         Self(SmallVec::from_slice(&self.0))
     }
@@ -87,12 +88,14 @@ impl Timestamp {
     }
 
     /// Returns the entries of the replicas in order, and then that of the ordered updates if it is not zero.
+    #[inline]
     pub fn entries(&self) -> impl Iterator<Item = (ReplicaId, u64)> + '_ {
         let ordered = Some((ReplicaId::SEQUENCER, self.ordered())).filter(|(_, n)| *n > 0);
         self.counts().enumerate().map(|(i, n)| (ReplicaId(i as u16), n)).chain(ordered)
     }
 
     /// Returns the entries of the replicas in order, without the number of ordered updates.
+    #[inline]
     pub fn counts(&self) -> impl Iterator<Item = u64> + '_ {
         self.0[..self.len()].iter().copied()
     }
@@ -123,6 +126,7 @@ impl Timestamp {
     }
 
     /// Raises every entry to that of `other`.
+    #[inline]
     pub fn merge(&mut self, other: &Self) {
         assert_eq!(self.len(), other.len(), "timestamps of two clusters");
         for (a, b) in self.0.iter_mut().zip(&other.0) {
@@ -139,12 +143,14 @@ impl Timestamp {
     }
 
     /// Replaces one entry.
+    #[inline]
     pub fn set(&mut self, of: ReplicaId, count: u64) {
         let place = self.place(of);
         self.0[place] = count;
     }
 
     /// A copy with one entry replaced.
+    #[inline]
     pub fn with(&self, of: ReplicaId, count: u64) -> Self {
         let mut ts = self.clone();
         ts.set(of, count);

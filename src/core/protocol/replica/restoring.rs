@@ -65,7 +65,7 @@ impl<S: Service> Replica<S> {
         let mut waiting: Vec<_> =
             new.pending().map(|record| (rank(record), record.key())).collect();
         waiting.sort_unstable();
-        waiting.into_iter().for_each(|(_, key)| drop(new.run(rules, key)));
+        waiting.into_iter().for_each(|(_, key)| drop(new.run(rules, new.log[&key].clone())));
         new.pending = Pending::default();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
         new.discard(rules, &self.replica_ts);

@@ -85,7 +85,7 @@ impl ReplicaManager {
                 continue;
             }
             replica_ts.set(origin, seq.max(replica_ts.get(origin)));
-            if self.rules.keeps(state.replica.known(record.update.id).executed) {
+            if self.rules.keeps(state.replica.executed().contains_key(&record.update.id)) {
                 records.push(Arc::clone(record));
             }
         }

@@ -34,6 +34,8 @@ const TCP_BACKLOG: i32 = 128;
 pub struct UdpTransport {
     socket: UdpSocket,
     is_ipv6: bool,
+    /// The last attempt found no datagram, so the next one waits first. This saves a system call.
+    was_empty: bool,
     waker: Option<SocketWaker>,
 }
 
@@ -81,7 +83,7 @@ impl UdpTransport {
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let socket = UdpSocket::from(socket);
         let is_ipv6 = socket.local_addr()?.is_ipv6();
-        Ok(Self { socket, is_ipv6, waker: None })
+        Ok(Self { socket, is_ipv6, was_empty: false, waker: None })
     }
 
     /// Returns a handle that ends a wait of this transport from another thread.
@@ -95,8 +97,10 @@ impl UdpTransport {
         self.socket.local_addr()
     }
 
-    fn take(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
-        match self.socket.recv_from(buffer) {
+    fn take(&mut self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
+        let received = self.socket.recv_from(buffer);
+        self.was_empty = received.is_err();
+        match received {
             Ok((length, from)) => Ok(Some((length, canonical(from)))),
             Err(error) if is_transient(error.kind()) => Ok(None),
             Err(error) => Err(error),
@@ -105,12 +109,11 @@ impl UdpTransport {
 
     fn is_within(&self, wait: Duration, what: PollFlags) -> io::Result<bool> {
         let wait = Timespec::try_from(wait).map_err(io::Error::other)?;
-        let mut waits_for = vec![PollFd::new(&self.socket, what)];
         let waker = self.waker.as_ref().filter(|_| what == PollFlags::IN);
-        waits_for.extend(waker.map(|waker| PollFd::new(&waker.0.socket, what)));
-        let polled = poll(&mut waits_for, Some(&wait));
-        let [is_ready, is_woken] =
-            [0, 1].map(|at| waits_for.get(at).is_some_and(|fd| !fd.revents().is_empty()));
+        let sockets = [&self.socket, waker.map_or(&self.socket, |waker| &waker.0.socket)];
+        let mut waits_for = sockets.map(|socket| PollFd::new(socket, what));
+        let polled = poll(&mut waits_for[..=usize::from(waker.is_some())], Some(&wait));
+        let [is_ready, is_woken] = waits_for.map(|socket| !socket.revents().is_empty());
         waker.filter(|_| is_woken).into_iter().for_each(SocketWaker::rest);
         match polled {
             Ok(_) => Ok(is_ready),
@@ -139,7 +142,8 @@ impl Transport for UdpTransport {
         buffer: &mut [u8],
         wait: Duration,
     ) -> io::Result<Option<(usize, SocketAddr)>> {
-        match self.take(buffer)? {
+        let at_once = if self.was_empty && !wait.is_zero() { None } else { self.take(buffer)? };
+        match at_once {
             None if !wait.is_zero() && self.is_within(wait, PollFlags::IN)? => self.take(buffer),
             received => Ok(received),
         }

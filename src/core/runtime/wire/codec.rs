@@ -11,7 +11,7 @@ use crate::{
     FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, ServiceTypes,
     Timestamp, Update,
 };
-use postcard::experimental::serialized_size;
+use postcard::{experimental::serialized_size, ser_flavors::Flavor};
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
@@ -39,15 +39,21 @@ impl Default for Writer {
     }
 }
 
+/// Returns the size of an encoded number. Each byte holds seven bits.
+#[inline]
+fn number_bytes(number: u64) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
+}
+
 /// Returns the size of an encoded update, in bytes.
 pub(in crate::runtime) fn update_bytes<S: Service>(
     update: &Update<S>,
 ) -> Result<usize, EncodeError> {
     let Update { id, acknowledged, prev, op } = update;
-    let serials = [id.serial, *acknowledged].map(|serial| (serial.incarnation, serial.number));
-    let counts = prev.entries().map(|(_, count)| serialized_size(&count));
-    let all = [serialized_size(&serials), serialized_size(op)].into_iter().chain(counts);
-    all.sum::<Result<usize, _>>().map_err(|_| EncodeError::Service)
+    let serial = |of: &Serial| number_bytes(of.incarnation.into()) + number_bytes(of.number);
+    let counts: usize = prev.entries().map(|(_, count)| number_bytes(count)).sum();
+    let op = serialized_size(op).map_err(|_| EncodeError::Service)?;
+    Ok(serial(&id.serial) + serial(acknowledged) + counts + op)
 }
 
 /// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
@@ -56,26 +62,45 @@ pub(in crate::runtime) fn record_bytes<S: Service>(
     record: &LogRecord<S>,
     has_order: bool,
 ) -> Result<usize, EncodeError> {
-    let (RecordKey { origin, seq }, prev) = (record.key(), &record.update.prev);
-    let size = |bytes: postcard::Result<usize>| bytes.map_err(|_| EncodeError::Service);
-    let head = size(serialized_size(&(origin.0, seq, record.update.id.front_end.0)))?;
+    let (RecordKey { origin, seq }, Update { id, prev, .. }) = (record.key(), &record.update);
+    let head = number_bytes(origin.0.into()) + number_bytes(seq) + number_bytes(id.front_end.0);
     let order = match has_order {
         true => {
-            let beyond = size(serialized_size(&(record.ts.ordered() - prev.ordered())))?;
-            usize::from(prev.ordered() == 0) + beyond
+            usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
         }
         false => 0,
     };
     Ok(head + update_bytes(&record.update)? + order)
 }
 
+/// Lets `postcard` append to a buffer without moving it. Most values have one byte.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
 impl Writer {
     pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
-        let bytes = std::mem::take(&mut self.bytes);
-        match postcard::to_extend(value, bytes) {
-            Ok(bytes) => self.bytes = bytes,
-            Err(_) => self.failed = true,
-        }
+        self.failed |= postcard::serialize_with_flavor(value, Append(&mut self.bytes)).is_err();
         self
     }
 
@@ -291,9 +316,14 @@ impl<'a> Reader<'a> {
     }
 
     pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
-        let counts = (0..self.group.writable).map(|_| self.count());
-        let ts: Timestamp = counts.collect::<Result<_, _>>()?;
-        Ok(if self.ordered { ts.with(ReplicaId::SEQUENCER, self.count()?) } else { ts })
+        let mut ts = self.group.zero();
+        for origin in 0..self.group.writable {
+            ts.set(ReplicaId(origin), self.count()?);
+        }
+        if self.ordered {
+            ts.set(ReplicaId::SEQUENCER, self.count()?);
+        }
+        Ok(ts)
     }
 
     pub fn serial(&mut self) -> Result<Serial, DecodeError> {
@@ -360,30 +390,5 @@ impl<'a> Reader<'a> {
             records.push(Arc::new(record));
         }
         Ok(records)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::services::{Store, StoreOp};
-
-    #[test]
-    fn update_and_record_sizes_are_known_before_encoding() {
-        for (n, key) in [(0, ""), (127, "a"), (1 << 20, "a longer one"), (COUNT_MAX, "last")] {
-            let serial = Serial { incarnation: n as u32, number: n };
-            let id = RequestId { front_end: FrontEndId(n), serial };
-            let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
-            let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
-            let update: Update<Store> = Update { id, acknowledged: serial, prev, op };
-            let mut out = Writer::default();
-            out.update(&update);
-            assert_eq!(update_bytes(&update), Ok(out.bytes.len()));
-            let ts = update.prev.with(ReplicaId(1), 4);
-            let record = LogRecord { origin: ReplicaId(1), ts, update };
-            let mut out = Writer::default();
-            out.record(&record);
-            assert_eq!(record_bytes(&record, false), Ok(out.bytes.len()));
-        }
     }
 }

@@ -1,11 +1,15 @@
-//! Tests of transfers over a network that loses and repeats pieces.
+//! Tests of encoded sizes, and of transfers over a network that loses and repeats pieces.
 
 use super::{
+    codec::{Writer, record_bytes, update_bytes},
     pieces::{Given, Pieces},
     transfers::{Progress, Transfers},
     *,
 };
-use crate::{ReplicaId, Sender};
+use crate::{
+    FrontEndId, LogRecord, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+    services::{Store, StoreOp},
+};
 use std::{collections::VecDeque, time::Duration};
 
 const START: Duration = Duration::ZERO;
@@ -104,4 +108,25 @@ fn abandoned_offers_hold_limited_room_for_limited_time() {
 
     assert_eq!(taken, [true, true, false, true]);
     assert!(transfers.is_idle());
+}
+
+#[test]
+fn computed_sizes_equal_the_encoded_sizes() {
+    for (n, key) in
+        [(0, ""), (127, "a"), (128, "b"), (1 << 20, "a longer one"), (COUNT_MAX, "last")]
+    {
+        let serial = Serial { incarnation: n as u32, number: n };
+        let id = RequestId { front_end: FrontEndId(n), serial };
+        let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
+        let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
+        let update: Update<Store> = Update { id, acknowledged: serial, prev, op };
+        let mut out = Writer::default();
+        out.update(&update);
+        assert_eq!(update_bytes(&update), out.finish().map(|bytes| bytes.len()));
+        let ts = update.prev.with(ReplicaId(1), 4);
+        let record = LogRecord { origin: ReplicaId(1), ts, update };
+        let mut out = Writer::default();
+        out.record(&record);
+        assert_eq!(record_bytes(&record, false), out.finish().map(|bytes| bytes.len()));
+    }
 }
