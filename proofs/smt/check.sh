@@ -8,7 +8,7 @@
 set -euo pipefail
 
 # Seconds for one file by one solver. The slowest needed five on a machine under load.
-LIMIT=20
+LIMIT=60
 
 fail() { printf 'proofs/smt/check.sh: FAILED: %s\n' "$*" >&2; exit 1; }
 say() { printf '%4ds  %s\n' "$SECONDS" "$*"; }

@@ -16,12 +16,15 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
+
+/// How long to wait for the replicas before their addresses are printed anyway.
+const START_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long a replica that was asked to stop may take.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
@@ -84,6 +87,7 @@ pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
         }
         children.push((*id, command.spawn().map_err(io)?));
     }
+    wait_for_apis(&configs, &mut children, &stop)?;
     let main = args.dir.join("cluster.toml");
     let main = main.canonicalize().map_err(io)?;
     let watch = match args.watch {
@@ -127,6 +131,26 @@ pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
         true => Ok(()),
         false => Err(Failure::new(1, nobody_left(args, children.len()))),
     }
+}
+
+/// Waits until each replica accepts connections or has ended, so that scripts can use the printed addresses.
+fn wait_for_apis(
+    configs: &[(ReplicaId, PathBuf)],
+    children: &mut [(ReplicaId, Child)],
+    stop: &AtomicBool,
+) -> Result<(), Failure> {
+    let clock = SystemClock::default();
+    for ((_, path), (_, child)) in configs.iter().zip(children) {
+        let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
+        while api.is_some_and(|api| TcpStream::connect_timeout(&api, udp::STOP_POLL).is_err())
+            && matches!(child.try_wait(), Ok(None))
+            && clock.now() < START_WITHIN
+            && !stop.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    Ok(())
 }
 
 /// Prints the running processes as JSON.

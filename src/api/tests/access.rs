@@ -41,7 +41,13 @@ fn token_gives_rights_by_the_prefix_of_keys() {
         cluster.ask(0, what, &headers, body).status
     };
 
-    assert_eq!(cluster.ask(0, "GET kv/door", &[], "").status, 401);
+    let description: serde_json::Value = include_str!("../openapi.json").parse().unwrap();
+    for path in description["paths"].as_object().unwrap().keys() {
+        for method in ["GET", "PUT", "POST", "DELETE"] {
+            let what = format!("{method} {}", path.replace("/v1/", "").replace("{key}", "door"));
+            assert_eq!(cluster.ask(0, &what, &[], "").status, 401, "{what}");
+        }
+    }
     assert_eq!(status("0123456789abcdeg", "GET kv/door", ""), 401);
     assert_eq!(status("0123456789abcdef", "PUT kv/prices/1", "5"), 200);
     let shop = |what, body: &str| status("fedcba9876543210", what, body);

@@ -108,7 +108,7 @@ impl fmt::Display for ClientError {
             Self::EarlierUpdatePending => f.write_str("not sent: an earlier update is not answered yet"),
             Self::TimedOut => f.write_str(
                 "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
-                 replicas answer",
+                 replicas answer. Replicas do not answer an unknown or revoked key",
             ),
             Self::DependencyUnavailable(missing) => {
                 write!(f, "dependency unavailable: this session depends on missing updates: {missing}")
