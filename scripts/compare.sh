@@ -91,6 +91,10 @@ if command -v wrk >/dev/null; then
 wrk.method = os.getenv("METHOD")
 wrk.body = os.getenv("BODY")
 wrk.headers["Content-Type"] = "application/json"
+if os.getenv("SESSION") then -- Send the last token back, as browsers and the client libraries do.
+  function request() return wrk.format() end
+  function response(_, headers) wrk.headers["Chinwag-Session"] = headers["chinwag-session"] end
+end
 function done(summary, latency)
   io.stderr:write(string.format("%f %f %d\n", summary.requests / summary.duration * 1e6, latency:percentile(50),
     summary.errors.status + summary.errors.timeout))
@@ -124,6 +128,7 @@ for _ in $(seq "$rounds"); do
     ours "update, three replicas" "$clients" update --config "$work/three/cluster.toml"
     if command -v wrk >/dev/null; then
       http "HTTP update, three replicas" "$clients" "http://127.0.0.1:$api/v1/kv/key" PUT "$text"
+      SESSION=1 http "HTTP update in a session, three replicas" "$clients" "http://127.0.0.1:$api/v1/kv/key" PUT "$text"
       http "HTTP forced update, three replicas" "$clients" "http://127.0.0.1:$bank/v1/update" POST '{"Withdraw":0}'
     fi
     [[ -z ${doors:-} ]] || http "etcd put, three nodes" "$clients" "${doors[0]}/v3/kv/put" POST "$etcd_text"
@@ -153,6 +158,7 @@ for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "re
                   ("query", "udp echo", 0.75), ("query", "redis get", None),
                   ("update, three replicas", "etcd put, three nodes", 3),
                   ("HTTP update, three replicas", "etcd put, three nodes", 3),
+                  ("HTTP update in a session, three replicas", "etcd put, three nodes", 3),
                   ("HTTP forced update, three replicas", "etcd put, three nodes", 1),
                   ("update, memory", "redis set, everysec", None)]:
     for clients in [1, 16, 64]:

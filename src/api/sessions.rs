@@ -13,7 +13,7 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use chinwag::{
-    FrontEndId, Order, RequestId, Serial, Service,
+    FrontEndId, Order, ReplicaId, RequestId, Serial, Service,
     runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
 };
 use std::{
@@ -130,7 +130,11 @@ impl<S: Service> Sessions<S> {
     async fn connect(&self) -> std::io::Result<Own<S>> {
         let front_end = udp::random_front_end()?;
         let (zero, config) = (self.config.group().zero(), &self.config);
-        let client = AsyncClient::connect(config, (front_end, 0), zero, ANSWER_WITHIN).await?;
+        let mut client = AsyncClient::connect(config, (front_end, 0), zero, ANSWER_WITHIN).await?;
+        if let Some(replica) = &config.replica {
+            // Otherwise, the subscribers here and the client's next request would wait for gossip.
+            client.prefer(ReplicaId(replica.id));
+        }
         Ok(Own { client: Box::new(client), next: first(front_end) })
     }
 }

@@ -1,7 +1,11 @@
 //! The paths for the store, and the description of all paths.
 
 use super::common::{Cluster, open_to_all};
-use chinwag::services::Store;
+use chinwag::{
+    ReplicaId,
+    runtime::{Route, udp},
+    services::{Store, StoreOp},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -86,4 +90,24 @@ fn value_can_have_a_megabyte() {
 
     assert_eq!([put.status, too_large.status, get.status], [200, 413, 200]);
     assert!(get.body == json!({ "values": [{ "text": value }] }));
+}
+
+#[test]
+fn replica_records_the_updates_of_its_own_api() {
+    let cluster = Cluster::start::<Store>(3, &open_to_all());
+    let (config, name) = (&cluster.configs[0], (udp::random_front_end().unwrap(), 0));
+    let (nothing, patience) = (config.group().zero(), Duration::from_secs(60));
+    let mut client = udp::connect::<Store>(config, name, nothing, patience).unwrap();
+    for at in 0..3 {
+        client.set_route(Route::Only(ReplicaId(at)));
+        client.update(StoreOp::Delete("door".into())).unwrap();
+        let token = client.token().to_string();
+
+        let put = cluster.ask(at.into(), "PUT kv/door", &[("Chinwag-Session", &token)], "open");
+
+        assert_eq!(put.status, 200);
+        // Even if a retry went elsewhere, this replica got the first copy before this further update.
+        let next = client.update(StoreOp::Delete("door".into())).unwrap();
+        assert!(next.ts.get(ReplicaId(at)) >= 3, "rm{at}: {:?}", next.ts);
+    }
 }

@@ -64,8 +64,9 @@ impl ReplicaManager {
         state: &mut ManagerState<S>,
     ) {
         for to in self.peers() {
-            let needless = self.has_own_reason(state, to);
-            state.pending_acks[to.index()] &= !needless;
+            if state.pending_acks[to.index()] && self.has_own_reason(state, to) {
+                state.pending_acks[to.index()] = false;
+            }
         }
     }
 

@@ -99,6 +99,11 @@ macro_rules! session_methods {
             self.core.set_route(route);
         }
 
+        /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
+        pub fn prefer(&mut self, replica: $crate::ReplicaId) {
+            self.core.nearest.preferred = Some(replica);
+        }
+
         /// Sets whether the first update of a session that has seen nothing builds on the existing updates.
         ///
         /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.

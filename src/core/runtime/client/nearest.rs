@@ -33,13 +33,20 @@ pub(in crate::runtime) struct Nearest {
     /// The first choice without measurements. It depends on the client's name, to distribute the load.
     first: usize,
     in_use: Option<ReplicaId>,
+    /// A replica that counts as the nearest while it answers.
+    pub preferred: Option<ReplicaId>,
 }
 
 impl Nearest {
     /// Starts without any measurements.
     pub fn new(replicas: u16, front_end: FrontEndId) -> Self {
         let first = (front_end.0 % u64::from(replicas)) as usize;
-        Self { known: vec![Estimate::default(); replicas.into()], first, in_use: None }
+        Self {
+            known: vec![Estimate::default(); replicas.into()],
+            first,
+            in_use: None,
+            preferred: None,
+        }
     }
 
     /// Returns the nearest of these replicas.
@@ -51,6 +58,9 @@ impl Nearest {
 
     fn cost(&self, replica: ReplicaId) -> Duration {
         let Estimate { time, penalty } = self.known[replica.index()];
+        if self.preferred == Some(replica) {
+            return penalty;
+        }
         let time = time.map_or(UNKNOWN, |(time, _)| time);
         penalty + if self.in_use == Some(replica) { time / STAYS } else { time }
     }
@@ -135,6 +145,14 @@ mod tests {
         nearest.answered(BOTH[0], Some(4 * MS));
         assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[0]));
         nearest
+    }
+
+    #[test]
+    fn preferred_replica_is_used_while_it_answers() {
+        let mut nearest = Nearest { preferred: Some(BOTH[1]), ..known() };
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
+        nearest.silent(BOTH[1]);
+        assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[0]));
     }
 
     #[test]
