@@ -205,6 +205,7 @@ pub fn program_with_syntax<S: Syntax>() -> ExitCode {
 }
 
 /// Runs the program `chinwag`, which has the ready-made services.
+#[inline] // Otherwise, the programs of users would compile all of these services, too.
 pub fn ready_made_program() -> ExitCode {
     run::<ReadyMade>()
 }
