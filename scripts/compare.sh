@@ -68,7 +68,7 @@ http() { # CASE CLIENTS URL METHOD BODY: one of three servers is asked
 }
 
 replica durable fsync
-replica volatile memory
+replica volatile os
 api=$(port) bank=$(port)
 "$chinwag" cluster --dir "$work/three" --replicas 3 --api "$api" >"$work/three.log" 2>&1 &
 started+=($!)
@@ -120,7 +120,7 @@ sleep 4
 for _ in $(seq "$rounds"); do
   ours "udp echo" 16 baseline-udp
   ours "query" 16 query --config "$work/durable.toml"
-  ours "update, memory" 16 update --config "$work/volatile.toml"
+  ours "update, no sync" 16 update --config "$work/volatile.toml"
   for clients in 1 16 64; do
     ours "durable echo" "$clients" baseline-fsync --dir "$work"
     ours "update, fsync" "$clients" update --config "$work/durable.toml"
@@ -160,7 +160,7 @@ for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "re
                   ("HTTP update, three replicas", "etcd put, three nodes", 3),
                   ("HTTP update in a session, three replicas", "etcd put, three nodes", 3),
                   ("HTTP forced update, three replicas", "etcd put, three nodes", 1),
-                  ("update, memory", "redis set, everysec", None)]:
+                  ("update, no sync", "redis set, everysec", None)]:
     for clients in [1, 16, 64]:
         if (a, clients) in middle and (b, clients) in middle:
             ratio = middle[a, clients][0] / middle[b, clients][0]
