@@ -161,7 +161,8 @@ fn old_position_gets_the_current_state() {
     let position =
         next(&mut desks[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
-    (0..1_100).for_each(|value| drop(client.update(put(value)).unwrap()));
+    let last = chinwag::runtime::CHECKPOINT_BYTES_MIN / 1_000;
+    (0..=last).for_each(|value| drop(client.update(put(value)).unwrap()));
 
     site.stop();
     let desk = site.run(Server::<Store>::open(site.path(0)).unwrap());
@@ -170,7 +171,7 @@ fn old_position_gets_the_current_state() {
     client.update(put(0)).unwrap();
 
     assert_eq!(state.kind, NotificationKind::TooOld);
-    assert_eq!(state.answer, Some(StoreAnswer::Values(vec![format!("{:01000}", 1_099).into()])));
+    assert_eq!(state.answer, Some(StoreAnswer::Values(vec![format!("{last:01000}").into()])));
     assert_eq!(operations(&mut values, 1), [put(0)]);
 }
 

@@ -1,5 +1,6 @@
 """Tests the Python client with a running cluster of the store, whose URLs are the arguments."""
 
+import socket
 import sys
 import threading
 
@@ -21,6 +22,14 @@ for _ in range(3):
     client.update({"add": {"key": "python/visits", "amount": 2**40}})
 assert client.get("python/visits") == [3 * 2**40]
 assert client.query({"get": "python/visits"}) == {"values": [{"counter": str(3 * 2**40)}]}
+
+with socket.create_server(("127.0.0.1", 0)) as hanging:
+    urls = [f"http://127.0.0.1:{hanging.getsockname()[1]}", *[first, second, third] * 5]
+    assert Client(urls, session=client.session).get("python/visits") == [3 * 2**40]
+
+key = "python/long/" + "k" * 70_000
+client.update({"put": {"key": key, "value": "é" * 400_000}})
+assert list(client.entries("python/long/")) == [(key, ["é" * 400_000])]
 
 threads = [threading.Thread(target=client.put, args=(f"python/many/{n:03}", "x" * 500)) for n in range(100)]
 [thread.start() for thread in threads]

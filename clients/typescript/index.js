@@ -7,6 +7,9 @@ const PASSING = ["no_cluster", "no_address", "outcome_unknown", "overloaded", "t
 /** Milliseconds between two attempts. */
 const PAUSE = 100;
 
+/** Milliseconds after which a watcher leaves a silent server. A server sends something every 15 seconds. */
+const SILENCE = 40_000;
+
 /**
  * A value of the store. It has one property, which names its type.
  * @typedef {{ text?: string, counter?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
@@ -63,7 +66,7 @@ export class Client {
    * @param {number} [options.timeout] After so many milliseconds, a request fails. The default is 30,000.
    */
   constructor(urls, { token, session = "", timeout = 30_000 } = {}) {
-    this.#urls = [urls].flat();
+    this.#urls = [urls].flat().map((url) => url.replace(/\/+$/, ""));
     this.#headers = token ? { Authorization: `Bearer ${token}` } : {};
     this.#timeout = timeout;
     this.#seen = new Set(session.split(",").filter(Boolean));
@@ -129,12 +132,13 @@ export class Client {
    * @returns {AsyncGenerator<[string, Value[]]>}
    */
   async *entries(prefix = "") {
-    const selection = new URLSearchParams({ prefix });
+    /** @type {{ prefix: string, after?: string }} */
+    const selection = { prefix };
     for (;;) {
-      const { entries } = await this.#send("GET", `/v1/kv?${selection}`);
+      const { entries } = await this.query({ entries: selection });
       if (!entries.length) return;
       yield* entries;
-      selection.set("after", entries.at(-1)[0]);
+      selection.after = entries.at(-1)[0];
     }
   }
 
@@ -152,13 +156,18 @@ export class Client {
     for (;;) {
       const url = this.#urls[0];
       const end = new AbortController();
+      /** @type {<T>(awaited: Promise<T>) => Promise<T>} */
+      const inTime = (awaited) => {
+        const timer = setTimeout(() => end.abort(), SILENCE);
+        return awaited.finally(() => clearTimeout(timer));
+      };
       try {
         const headers = { ...this.#headers, "Chinwag-Session": this.session };
-        const response = await fetch(`${url}/v1/watch?${selection}`, { headers, signal: end.signal });
+        const response = await inTime(fetch(`${url}/v1/watch?${selection}`, { headers, signal: end.signal }));
         if (!response.ok) throw failure(await response.json());
         const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
         const decoder = new TextDecoder();
-        for (let text = "", part; !(part = await reader.read()).done; ) {
+        for (let text = "", part; !(part = await inTime(reader.read())).done; ) {
           const lines = (text + decoder.decode(part.value, { stream: true })).split("\n");
           text = /** @type {string} */ (lines.pop());
           for (const line of lines.filter((line) => line.startsWith("data: "))) {
@@ -253,7 +262,9 @@ export class Client {
   async #exchange(url, method, body, key, end) {
     const sent = [...this.#seen];
     const headers = { ...this.#headers, ...key, "Chinwag-Session": sent.join(",") };
-    const signal = AbortSignal.timeout(Math.max(end - Date.now(), PAUSE));
+    // A server that hangs must leave time for the others.
+    const share = Math.ceil(this.#timeout / this.#urls.length);
+    const signal = AbortSignal.timeout(Math.max(Math.min(end - Date.now(), share), PAUSE));
     const response = await fetch(url, { method, body, headers, signal });
     const content = await response.json();
     const token = response.headers.get("Chinwag-Session");

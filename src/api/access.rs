@@ -22,7 +22,7 @@ pub struct Tokens {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Token {
-    /// A label for operators, without effect on access.
+    /// Tokens with the same name share their idempotency keys.
     name: String,
     /// The token that the client sends in `Authorization: Bearer`.
     token: String,
@@ -65,7 +65,9 @@ impl Tokens {
     fn rights(&self, headers: &HeaderMap) -> Result<Rights, Problem> {
         let refused = |why| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
         let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let Some(given) = value.and_then(|value| value.strip_prefix("Bearer ")) else {
+        let parts = value.and_then(|value| value.split_once(' '));
+        let Some((_, given)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
+        else {
             return refused("send a token in the header `Authorization: Bearer TOKEN`");
         };
         // The time that it takes to compare digests tells nothing about the token.
@@ -85,6 +87,11 @@ impl Rights {
             Some(tokens) => tokens.rights(headers),
             None => check_site(headers).map(|()| Self(None)),
         }
+    }
+
+    /// Returns the name of the token, which is empty on a server without tokens.
+    pub fn owner(&self) -> &str {
+        self.0.as_ref().map_or("", |token| &token.name)
     }
 
     /// Refuses a query of these keys, or of all data.

@@ -13,9 +13,13 @@ pub const KEY_LENGTH_MAX: usize = 255;
 
 /// Returns the identifier of the update with this content, if the request names it by a key.
 ///
-/// The identifier is computed from the key and the content only, so every server finds the same one. Replicas
-/// apply updates of the same identifier once.
-pub fn identifier(headers: &HeaderMap, content: &[u8]) -> Result<Option<RequestId>, Problem> {
+/// The identifier is computed from the owner, the key and the content, so every server finds the same one.
+/// Replicas apply updates of the same identifier once.
+pub fn identifier(
+    headers: &HeaderMap,
+    owner: &str,
+    content: &[u8],
+) -> Result<Option<RequestId>, Problem> {
     let Some(value) = headers.get(KEY) else { return Ok(None) };
     let refused = |why| Err(Problem::invalid(format!("Idempotency-Key: {why}")));
     let text = value.to_str().unwrap_or_default();
@@ -29,6 +33,8 @@ pub fn identifier(headers: &HeaderMap, content: &[u8]) -> Result<Option<RequestI
             _ => return refused(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
         },
     };
+    // A header has no line breaks, so no key can stand for the key of another owner.
+    let client = format!("{owner}\n{client}");
     let [client, content] = [client.as_bytes(), content].map(|text| {
         let digest = Sha256::digest(text);
         u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
@@ -44,7 +50,7 @@ mod tests {
     fn identifier_depends_on_the_key_and_the_content() {
         let of = |key: &str, content: &str| {
             let headers = HeaderMap::from_iter([(KEY, key.parse().unwrap())]);
-            identifier(&headers, content.as_bytes()).map(Option::unwrap)
+            identifier(&headers, "", content.as_bytes()).map(Option::unwrap)
         };
         let id = of("a", "1").unwrap();
         assert_eq!(of("a", "1").unwrap(), id);

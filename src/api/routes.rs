@@ -12,8 +12,8 @@ use crate::{
 use axum::{
     Extension, Router,
     body::{Body, to_bytes},
-    extract::{Path, Query, Request, State},
-    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
+    extract::{FromRequestParts, Path, Query, Request, State},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -101,7 +101,11 @@ async fn change<S: Syntax>(
     op: S::Op,
 ) -> Result {
     rights.check_write(S::key_of_update(&op))?;
-    let id = if headers.contains_key(KEY) { identifier(headers, &written(&op)?)? } else { None };
+    let id = if headers.contains_key(KEY) {
+        identifier(headers, rights.owner(), &written(&op)?)?
+    } else {
+        None
+    };
     let mut session = api.begin(id).await?;
     let seen = Seen::of(headers, &mut session, api.cluster())?;
     let is_ordered = S::order(&op) != Order::Causal;
@@ -133,10 +137,22 @@ async fn ask<S: Syntax>(
     Ok((answer, seen.after(&session)))
 }
 
+/// The key in a path. Unlike [`Path`], it reports errors as JSON.
+struct Key(String);
+
+impl<T: Send + Sync> FromRequestParts<T> for Key {
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, state: &T) -> Result<Self> {
+        let path = Path::from_request_parts(head, state).await;
+        path.map(|Path(key)| Self(key)).map_err(|error| Problem::invalid(error.body_text()))
+    }
+}
+
 async fn write<S: Syntax>(
     State(api): Api<S>,
     rights: Rights,
-    Path(key): Path<String>,
+    Key(key): Key,
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
@@ -149,7 +165,7 @@ async fn write<S: Syntax>(
 async fn delete<S: Syntax>(
     State(api): Api<S>,
     rights: Rights,
-    Path(key): Path<String>,
+    Key(key): Key,
     headers: HeaderMap,
 ) -> Result {
     let op = S::store_update(StoreOp::Delete(key)).ok_or_else(no_store::<S>)?;
@@ -159,7 +175,7 @@ async fn delete<S: Syntax>(
 async fn read<S: Syntax>(
     State(api): Api<S>,
     rights: Rights,
-    Path(key): Path<String>,
+    Key(key): Key,
     headers: HeaderMap,
 ) -> Result {
     let why = format!("key {key:?} has no value");

@@ -75,7 +75,9 @@ pub async fn watch<S: Syntax>(
         }
         None => {
             let mut session = api.begin(None).await?;
-            Seen::of(&headers, &mut session, api.cluster())?;
+            if Seen::of(&headers, &mut session, api.cluster())?.is_nothing() {
+                api.catch_up(&mut session, None).await?;
+            }
             Since::Session(session.token())
         }
     };

@@ -91,11 +91,11 @@ class Client:
 
     def update(self, operation: Any) -> str:
         """Sends an update, and returns its identifier when it is on disk."""
-        return self._change("POST", "/v1/update", json.dumps(operation))
+        return self._change("POST", "/v1/update", json.dumps(operation, ensure_ascii=False))
 
     def query(self, query: Any) -> Any:
         """Returns the answer to a query. Integers of 64 bits and more are text."""
-        return self._send("POST", "/v1/query", json.dumps(query))["answer"]
+        return self._send("POST", "/v1/query", json.dumps(query, ensure_ascii=False))["answer"]
 
     def put(self, key: str, text: str) -> str:
         """Writes a text under this key."""
@@ -117,7 +117,7 @@ class Client:
     def entries(self, prefix: str = "") -> Iterator[tuple[str, list[Any]]]:
         """Yields all keys that begin with `prefix`, with their values."""
         selection = {"prefix": prefix}
-        while page := self._send("GET", f"/v1/kv?{urlencode(selection)}")["entries"]:
+        while page := self.query({"entries": selection})["entries"]:
             for key, values in page:
                 yield key, _plain(values)
             selection["after"] = page[-1][0]
@@ -215,7 +215,8 @@ class Client:
     def _exchange(
         self, method: str, path: str, body: str, headers: Mapping[str, str], end: float
     ) -> Any:
-        wait = max(end - time.monotonic(), _PAUSE)
+        # A server that hangs must leave time for the others.
+        wait = max(min(end - time.monotonic(), self._timeout / len(self._urls)), _PAUSE)
         if self._connection is None:
             self._connection = self._connect(wait)
         elif self._connection.sock:

@@ -56,6 +56,11 @@ fn token_gives_rights_by_the_prefix_of_keys() {
     assert_eq!(shop("PUT kv/prices/1", "0"), 403);
     assert_eq!(shop("GET kv?prefix=carts/", ""), 200);
     assert_eq!(shop("GET kv", ""), 403);
+    assert_eq!(shop("GET kv/carts/%ff", ""), 400);
+    for token in ["Bearer 0123456789abcdef", "bearer fedcba9876543210"] {
+        let headers = [("Authorization", token), ("Idempotency-Key", "same")];
+        assert_eq!(cluster.ask(0, "PUT kv/carts/3", &headers, token).status, 200, "{token}");
+    }
     let put = |key: &str| json!({ "put": { "key": key, "value": "" } }).to_string();
     assert_eq!(shop("POST update", &put("carts/2")), 200);
     assert_eq!(shop("POST update", &put("doors/2")), 403);

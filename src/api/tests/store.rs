@@ -60,8 +60,8 @@ fn description_has_every_path_and_method() {
     let description = cluster.ask(0, "GET openapi.json", &[], "").body;
     let paths = description["paths"].as_object().unwrap();
 
-    let routes = include_str!("../routes.rs").split(".route(\"").skip(1);
-    let routes = routes.filter_map(|rest| rest.split('"').next());
+    let routes = include_str!("../routes.rs").split(".route(").skip(1);
+    let routes = routes.filter_map(|rest| rest.split('"').nth(1));
     let routes: BTreeSet<_> = routes.map(|path| path.replace("{*", "{")).collect();
     assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), routes);
 

@@ -43,6 +43,18 @@ fn gateway_sends_changes_and_resumes() {
     watch_and_resume(&cluster);
 }
 
+#[test]
+fn prefix_watcher_gets_changes_after_the_first_page() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    cluster.ask(0, "PUT kv/p/a", &[], &"v".repeat(40_000));
+    let mut changes = events(&cluster, 0, "prefix=p/");
+    changes.next().unwrap();
+
+    cluster.ask(0, "PUT kv/p/b", &[], "new");
+
+    assert_eq!(changes.next().unwrap().1["updates"][0]["op"]["put"]["key"], "p/b");
+}
+
 fn watch_and_resume(cluster: &Cluster) {
     let put = |value| cluster.ask(0, "PUT kv/door", &[], value);
     let answer = |value: &str| json!({ "values": [{ "text": value }] });

@@ -95,12 +95,14 @@ impl Service for Store {
 
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
         match query {
+            _ if matches!(op, StoreOp::Unexpected(_)) => Some(false),
             StoreQuery::Get(key) => Some(op.key() == key),
             StoreQuery::Keys(page) | StoreQuery::Entries(page) => {
                 let Page { prefix, after, .. } = page;
                 let is_listed = op.key().starts_with(prefix)
                     && after.as_ref().is_none_or(|after| op.key() > after.as_str());
-                if is_listed { None } else { Some(false) }
+                // Comparing answers would miss the keys after the first page.
+                Some(is_listed)
             }
         }
     }
