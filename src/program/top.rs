@@ -136,7 +136,7 @@ const HEAD: &str = "     state     upd/s  qry/s    log   pend    ids  held  dura
 
 const LEGEND: [&str; 3] = [
     "pend, held: updates and queries that are blocked on missing dependencies",
-    "lag: updates of this replica that rm0, rm1, .. are not known to have, or the most",
+    "lag: its updates that rm0, rm1, .. have not confirmed, or the largest count",
     "ids: identifiers in the deduplication table",
 ];
 
