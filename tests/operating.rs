@@ -54,8 +54,7 @@ impl Site {
 
     /// Adds these settings to the configuration of each replica.
     fn with(settings: &str) -> Self {
-        let listeners = [0; 3].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let http: Vec<_> = listeners.iter().map(|l| l.local_addr().unwrap()).collect();
+        let http = udp::free_addresses(3).unwrap();
         let addresses = udp::free_addresses(3).unwrap();
         let config = Config {
             cluster: "test".into(),

@@ -16,7 +16,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicBool, Ordering},
@@ -281,7 +281,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
     let count = size(args)?;
     create_private_directory(&args.dir).map_err(io)?;
     let addresses = udp::free_addresses(count).map_err(io)?;
-    let http = free_http(2 * count).map_err(io)?;
+    let http = udp::free_addresses(2 * count).map_err(io)?;
     let ring = keys::new_ring().map_err(Failure::operator)?;
     ring.write(&args.dir.join(KEYS)).map_err(Failure::operator)?;
     let mut config = Config {
@@ -315,13 +315,6 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
     config.replica = None;
     write(&main, &config)?;
     Ok(paths)
-}
-
-/// Returns loopback addresses that were free a moment ago.
-fn free_http(count: u16) -> io::Result<Vec<SocketAddr>> {
-    let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let listeners = (0..count).map(bind).collect::<io::Result<Vec<_>>>()?;
-    listeners.iter().map(TcpListener::local_addr).collect()
 }
 
 /// Returns the number of replicas, if it is valid.

@@ -11,11 +11,11 @@ use crate::runtime::{
 use crate::{FrontEndId, ReplicaId, ReplicaManager, Service, Timestamp};
 use std::{
     io::{self, ErrorKind},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     ops::Range,
     path::Path,
     sync::{
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::Receiver,
     },
     thread,
@@ -196,17 +196,24 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
 /// so a client could get one of those before the replica binds it.
 const FREE_PORTS: Range<u16> = 10_000..32_000;
 
-/// Addresses on loopback that were free a moment ago.
+/// The distance between the first ports of two processes with consecutive identifiers.
+const PORTS_PER_PROCESS: usize = 37;
+
+/// Returns addresses on loopback that were free for UDP and TCP a moment ago.
+///
+/// Nothing reserves them. To avoid collisions between clusters that start together, each process begins at
+/// its own port, and each call continues after the previous one.
 pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
-    let first = getrandom::u32().map_err(io::Error::other)? as usize % FREE_PORTS.len();
-    let ports = FREE_PORTS.cycle().skip(first).take(FREE_PORTS.len());
-    // Keep all sockets open until the end, so that no port is returned twice.
-    let sockets: Vec<_> = ports
-        .filter_map(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok())
-        .take(count.into())
-        .collect();
-    match sockets.len() == usize::from(count) {
-        true => sockets.iter().map(UdpSocket::local_addr).collect(),
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+    let first = std::process::id() as usize % FREE_PORTS.len() * PORTS_PER_PROCESS;
+    let next = |_| {
+        let offset = (first + TRIED.fetch_add(1, Ordering::Relaxed)) % FREE_PORTS.len();
+        SocketAddr::from((Ipv4Addr::LOCALHOST, FREE_PORTS.start + offset as u16))
+    };
+    let is_free = |at: &SocketAddr| UdpSocket::bind(at).is_ok() && TcpListener::bind(at).is_ok();
+    let free: Vec<_> = FREE_PORTS.map(next).filter(is_free).take(count.into()).collect();
+    match free.len() == usize::from(count) {
+        true => Ok(free),
         false => Err(io::ErrorKind::AddrInUse.into()),
     }
 }
