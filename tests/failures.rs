@@ -130,17 +130,20 @@ fn one_way_link_preserves_consistency() {
             part(cluster, |from, to| {
                 is_client(from) || is_client(to) || is_minority(from) == heard
             });
-            let held = |id| cluster.status(id).unwrap().replica_ts;
             let (deaf, other) = if heard { (1, 0) } else { (0, 1) };
-            let before = [held(deaf), held(other)];
-            progress.wait(&ALL, 15);
-            let of = |ts: &chinwag::Timestamp, id| ts.get(ReplicaId(id));
-            wait_until("news comes by the way that is left", || {
-                of(&held(other), deaf) > of(&before[1], deaf)
+            // The other clients choose their replicas, so none of them may write at rm1.
+            let [passing, blocked] = [deaf, other].map(|id| {
+                let mut client = cluster.client();
+                client.build_on_latest(false);
+                client.set_route(Route::Only(ReplicaId(id)));
+                client.update(OrSetOp::Remove("no such element".into())).unwrap().ts
             });
-            assert_eq!(of(&held(deaf), other), of(&before[0], other), "what is cut carries news");
+            let held = |id| cluster.status(id).unwrap().replica_ts;
+            progress.wait(&ALL, 15);
+            wait_until("an update passes the open direction", || held(other).covers(&passing));
+            assert!(!held(deaf).covers(&blocked), "an update passed the cut direction");
             part(cluster, |from, to| is_client(from) || is_client(to));
-            wait_until("what was cut is made good", || held(0).covers(&before[1]));
+            wait_until("the blocked update arrives", || held(deaf).covers(&blocked));
         }
     });
     cluster.stop_and_check_trace();
