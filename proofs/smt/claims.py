@@ -7,8 +7,8 @@ WEIGHTS = """(forall ((p Req) (q Req)) (=> (and (forall ((c Rm)) (<= (past p c) 
 # name: description, constants, hypotheses (name, text), conclusion, and additional assumed invariants.
 FOLLOWS = {
     "session order": dict(
-        words="causal order by the observations of clients, without timestamps: when a record has run, all that"
-              " its client had seen has run",
+        words="causal order by the observations of clients, without timestamps: when a record is applied, all"
+              " updates that its client had seen are applied",
         consts="i:Rm r:Rec q:Rec",
         given=[("ran", "(ran i r)"), ("saw", "(saw (req r) q)")],
         then="(ran i q)",
@@ -21,7 +21,7 @@ FOLLOWS = {
         then="(= (ran i r) (and (made r) (forall ((c Rm)) (<= (ts r c) (value_ts i c)))))",
     ),
     "equal values": dict(
-        words="two managers with equal value timestamps, where nothing stable waits, have executed the same"
+        words="two replicas with equal value timestamps, where nothing stable waits, have applied the same"
               " records",
         consts="i:Rm j:Rm r:Rec",
         given=[("settled", "(and (settled i) (settled j))"),
@@ -29,7 +29,7 @@ FOLLOWS = {
         then="(= (ran i r) (ran j r))",
     ),
     "reads": dict(
-        words="a query that its value timestamp allows a manager to answer finds executed all that its client"
+        words="if the value timestamp lets a replica answer a query, it has applied all updates that the client"
               " has seen",
         consts="i:Rm f:Fe r:Rec",
         given=[("settled", "(settled i)"), ("seen", "(seen f r)"),
@@ -37,7 +37,7 @@ FOLLOWS = {
         then="(ran i r)",
     ),
     "discarded is held": dict(
-        words="a record that has left a log has been received by every manager that may need it from there",
+        words="a record that has left a log has been received by every replica that may need it from there",
         consts="i:Rm j:Rm r:Rec",
         given=[("left", "(and (received i r) (not (in_log i r)))"), ("minds", "(minds i j)")],
         then="(received j r)",
@@ -49,20 +49,20 @@ FOLLOWS = {
         then="(in_log (org r) r)",
     ),
     "forgotten is refused": dict(
-        words="an update that ran and was forgotten: no manager that takes updates would make a record of it",
+        words="an update that was applied and was forgotten: no replica that takes updates would make a record of it",
         consts="i:Rm k:Rm x:Id",
         given=[("forgot", "(and (= (runs i x) 1) (not (remembers i x)))"), ("updatable", "(updatable k)")],
         then="(known k x)",
     ),
     "unique timestamps": dict(
-        words="if no front end lies, no two records have equal timestamps",
+        words="if no client lies, no two records have equal timestamps",
         consts="r:Rec q:Rec", also=["real past", "whole past"],
         given=[("made", "(and (made r) (made q))"), ("equal", "(forall ((c Rm)) (= (ts r c) (ts q c)))")],
         then="(= r q)",
     ),
     "nothing stuck": dict(
-        words="if no front end lies: of the waiting records of whose past everything has been received, one"
-              " with the lightest past is stable (in any entry c); so while there is any, something can run",
+        words="if no client lies: of the waiting records whose dependencies were all received, one"
+              " with the lightest dependencies is stable (in any entry c); so while there is any, one can be applied",
         consts="i:Rm r:Rec c:Rm named:Rec->Bool weight:Req->Int",
         also=["real past", "whole past", "every number"],
         given=[
@@ -76,8 +76,8 @@ FOLLOWS = {
         then="(<= (prev r c) (value_ts i c))",
     ),
     "rank": dict(
-        words="the code's order is legal: of the stable records, one with the lightest past is preceded by no"
-              " waiting one (of weights, it is used only that a smaller past weighs less)",
+        words="the code's order is legal: of the stable records, one with the lightest dependencies is preceded by no"
+              " waiting one (assuming only that a smaller timestamp weighs less)",
         consts="i:Rm r:Rec weight:Req->Int",
         given=[
             ("weights", WEIGHTS),
@@ -94,13 +94,13 @@ FOLLOWS = {
 # and hypotheses, and replaced changes for each function.
 CONTROLS = {
     "naive order": dict(
-        words="any stable record runs next, in order of arrival", step="execute", breaks="causal",
+        words="any stable record is applied next, in order of arrival", step="execute", breaks="causal",
         guards={"first": None}),
     "executes before the past": dict(
-        words="a record runs though its past is not reflected", step="execute", breaks="causal",
+        words="a record is applied before its dependencies", step="execute", breaks="causal",
         guards={"stable": None}),
     "executes duplicates": dict(
-        words="each record runs its operation", step="execute", breaks="once",
+        words="each record applies its operation", step="execute", breaks="once",
         changes={"runs": "(ite (and (= i me) (= x (rid new))) (+ 1 (runs i x)) (runs i x))"}),
     "takes covered updates for applied": dict(
         words="the operation is skipped if the value timestamp covers the record", step="execute",
@@ -108,7 +108,7 @@ CONTROLS = {
         changes={"runs": """(ite (and (= i me) (= x (rid new)) (not (remembers me x))
     (not (forall ((c Rm)) (<= (ts new c) (value_ts me c))))) (+ 1 (runs i x)) (runs i x))"""}),
     "skips a duplicate's timestamp": dict(
-        words="the value timestamp is left as it was if the operation does not run", step="execute",
+        words="the value timestamp is left as it was if the operation is skipped", step="execute",
         breaks="reflected",
         changes={"value_ts": """(ite (and (= i me) (not (remembers me (rid new))))
     (max (value_ts i c) (ts new c)) (value_ts i c))"""}),
@@ -119,12 +119,12 @@ CONTROLS = {
         breaks="forgotten",
         guards={"unknown": "(not (or (remembers me (rid new)) (waits_for me (rid new))))"}),
     "believes any past": dict(
-        words="an impossible past is recorded", step="accept", breaks="record", guards={"plausible": None}),
+        words="impossible dependencies are recorded", step="accept", breaks="record", guards={"plausible": None}),
     "stamps without the past": dict(
-        words="the record's timestamp has the manager's own count only", step="accept", breaks="record",
+        words="the record's timestamp has the replica's own count only", step="accept", breaks="record",
         guards={"stamp": "(forall ((c Rm)) (=> (not (= c me)) (= (ts new c) 0)))"}),
     "a read-only replica takes updates": dict(
-        words="everyone makes records", step="accept", breaks="record", guards={"updatable": None}),
+        words="every replica makes records", step="accept", breaks="record", guards={"updatable": None}),
     "counts the whole timestamp": dict(
         words="the replica timestamp is merged with the new record's", step="accept", breaks="received",
         changes={"replica_ts": "(ite (= i me) (max (replica_ts i c) (ts new c)) (replica_ts i c))"}),
@@ -140,29 +140,29 @@ CONTROLS = {
         changes={"replica_ts": """(ite (and (= i me) (= c (org new)))
     (max (seq new) (replica_ts i c)) (replica_ts i c))"""}),
     "does not note what is finished": dict(
-        words="the acknowledgements of records from gossip are not heeded", step="take", breaks="finished",
+        words="the acknowledgements of records from gossip are ignored", step="take", breaks="finished",
         changes={"finished": "(finished i f)"}),
     "learns across a gap": dict(
-        words="a complete message teaches though not all that it claims has come", step="learn",
+        words="a complete message updates the table although claimed records are missing", step="learn",
         breaks="table closed", guards={"covered": None}),
     "learns from a fragment": dict(
-        words="a message that is not complete teaches", step="learn", breaks="table",
+        words="a fragment updates the table", step="learn", breaks="table",
         guards={"complete": None}),
     "discards records that peers lack": dict(
-        words="nobody is asked", step="discard", breaks="collected", guards={"held": None}),
+        words="the timestamp table is ignored", step="discard", breaks="collected", guards={"held": None}),
     "discards records that a majority has": dict(
-        words="all but one manager are asked", step="discard", breaks="collected", consts=" spared:Rm",
+        words="one row of the timestamp table is ignored", step="discard", breaks="collected", consts=" spared:Rm",
         guards={"held": """(forall ((j Rm) (c Rm)) (=> (and (not (= j me)) (not (= j spared)) (minds me j))
     (<= (upto c) (table me j c))))"""}),
     "discards records before it applies them": dict(
-        words="a record leaves the log before it ran", step="discard", breaks="undiscarded",
+        words="a record leaves the log before it is applied", step="discard", breaks="undiscarded",
         guards={"executed": None}),
     "forgets with the record": dict(
         words="an identifier leaves the deduplication table when its record is discarded", step="discard", breaks="refused",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (<= (seq r) (upto (org r))) (= (rid r) x))))))"""}),
     "forgets acknowledged identifiers too early": dict(
-        words="an identifier leaves the deduplication table when a record that says so is in the log", step="discard",
+        words="an identifier leaves the deduplication table when a record that acknowledges it is in the log", step="discard",
         breaks="refused",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (finishes r x))) (not (waits_for me x)))))"""}),
@@ -178,10 +178,10 @@ CONTROLS = {
         words="a complete message claims records that its sender does not hold", step="send", breaks="claimed",
         guards={"claims": None}),
     "overwrites with update replies": dict(
-        words="a front end's timestamp becomes the last one that it heard", step="hear", breaks="session saw",
+        words="a client's timestamp becomes the last one that it heard", step="hear", breaks="session saw",
         changes={"session_ts": "(ite (= g f) (tells_ts s c) (session_ts g c))"}),
     "forgets update replies": dict(
-        words="a front end's timestamp ignores the timestamps that it heard", step="hear", breaks="session saw",
+        words="a client's timestamp ignores the timestamps that it heard", step="hear", breaks="session saw",
         changes={"session_ts": "(session_ts g c)"}),
     "answers too early": dict(
         words="a query does not wait", follows="reads", guards={"may answer": None}),
@@ -189,16 +189,16 @@ CONTROLS = {
         words="a query is answered from a value half way through a pass", follows="reads",
         guards={"settled": None}),
     "arrival rank": dict(
-        words="weights that have nothing to do with the past, as order of arrival", follows="rank",
+        words="weights that ignore the dependencies, such as the order of arrival", follows="rank",
         guards={"weights": None}),
     "lies": dict(
-        words="a front end claims to have seen a missing update", step="ask", breaks="real past",
+        words="a client claims to have seen a missing update", step="ask", breaks="real past",
         guards={"truth": None}),
     "replies with more": dict(
         words="a reply's timestamp counts more than its records", step="reply", breaks="whole past",
         guards={"merged": None}),
     "timestamps of liars": dict(
-        words="a front end lied", follows="unique timestamps"),
+        words="a client lied", follows="unique timestamps"),
     "a liar's record": dict(
-        words="a front end lied", follows="nothing stuck"),
+        words="a client lied", follows="nothing stuck"),
 }

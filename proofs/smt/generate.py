@@ -11,7 +11,7 @@ from index import index, stem_of
 from model import FIXED, GIVEN, HONEST, INVARIANTS, MACROS, NUMBERS, SORTS, STATE
 from steps import STEPS, TRUTHFUL
 
-SCOPE = "any number of replica managers, front ends, updates and messages"
+SCOPE = "any number of replicas, clients, updates and messages"
 TEXT = {name: text.strip() for name, _, text in INVARIANTS + HONEST + NUMBERS}
 WORDS = {name: words for name, words, _ in INVARIANTS + HONEST + NUMBERS}
 
@@ -37,7 +37,7 @@ def named(claims):
 
 def vocabulary(at_start=False, sorts=SORTS, fixed=FIXED, state=STATE, macros=MACROS, given=GIVEN):
     lines = [f"(declare-sort {sort} 0) ; {meaning}" for sort, meaning in sorts]
-    lines.append("; ---- what never changes")
+    lines.append("; ---- fixed functions")
     lines += [f"{function(name, *kind)} ; {meaning}" for name, *kind, meaning in fixed]
     lines.append("; ---- the state")
     for name, arguments, result, first, meaning in state:

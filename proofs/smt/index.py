@@ -49,7 +49,7 @@ def index(files):
                      "a step that is not named does not affect the invariant.")
     lines += table(["invariant", "in words", "kept by"],
                    [(name, words, kept_by("keeps", name)) for name, words, _ in INVARIANTS + NUMBERS])
-    lines += section("As long as no front end lies", "These hold too.")
+    lines += section("As long as no client lies", "These hold too.")
     lines += table(["invariant", "in words", "kept by"],
                    [(name, words, kept_by("honest", name)) for name, words, _ in HONEST])
     lines += section("Steps", "An example (`sat`) shows that each step can happen, so no proof is empty.")
@@ -62,7 +62,7 @@ def index(files):
     lines += table(["bug", "in words", "then"],
                    [(link("control", name, "sat"), bug["words"], consequence(bug))
                     for name, bug in CONTROLS.items()])
-    lines += section("A replacement", "The drawing of [replacement.py](replacement.py), of one replica manager",
+    lines += section("A replacement", "The model in [replacement.py](replacement.py), of one replica",
                      f"that is replaced. Its invariants hold at the {link('replace-start', '', 'unsat', 'start')}.")
     lines += table(["invariant", "in words", "kept by"],
                    [(name, words, kept_by("replace-keeps", name, replacement.STEPS))

@@ -14,7 +14,7 @@ FINISHES = ("finished", "(i Rm) (f Fe)", """(ite (and (= i me) (= f (fe (rid new
 # condition for a non-trivial occurrence (for the file that shows that the step is possible).
 STEPS = {
     "accept": dict(
-        words="a manager makes a record of a request",
+        words="a replica makes a record of a request",
         consts="me:Rm new:Rec",
         guards=[
             ("new", "(and (not (made new)) (= (org new) me))"),
@@ -30,8 +30,8 @@ STEPS = {
         interest="(exists ((r Rec)) (ran me r))",
     ),
     "take": dict(
-        words="a manager takes a record from gossip: the next one of its origin, within what the"
-              " message claims",
+        words="a replica takes a record from gossip: the next one of its origin, within the"
+              " timestamp of the message",
         consts="me:Rm m:Msg new:Rec",
         guards=[
             ("sent", "(and (gossip m) (carries m new))"),
@@ -42,7 +42,7 @@ STEPS = {
         interest="(exists ((r Rec)) (and (ran me r) (= (org r) (org new))))",
     ),
     "execute": dict(
-        words="a manager executes a waiting record that is stable and that no waiting one precedes",
+        words="a replica applies a waiting record that is stable and that no waiting one precedes",
         consts="me:Rm new:Rec",
         guards=[
             ("waits", "(waits me new)"),
@@ -61,7 +61,7 @@ STEPS = {
         interest="(exists ((r Rec)) (and (ran me r) (precedes r new)))",
     ),
     "learn": dict(
-        words="a manager that holds all claimed records of a complete message learns the timestamps of the sender and "
+        words="a replica that holds all claimed records of a complete message learns the timestamps of the sender and "
               "of others",
         consts="me:Rm m:Msg",
         guards=[
@@ -74,7 +74,7 @@ STEPS = {
         interest="(exists ((c Rm)) (< (table me (src m) c) (claims m c)))",
     ),
     "discard": dict(
-        words="a manager discards the records that ran here and that, by its table, all managers that may need them "
+        words="a replica discards the records that it applied and that, by its table, all replicas that may need them "
               "hold; it forgets the identifiers that these records finish, unless a record of them waits",
         consts="me:Rm upto:Rm->Int",
         guards=[
@@ -94,7 +94,7 @@ STEPS = {
   (finishes r x) (remembers me x) (not (waits_for me x)) (not (= j me)) (updatable j)))""",
     ),
     "restart": dict(
-        words="a manager crashes; its table is rebuilt from the log",
+        words="a replica crashes; its table is rebuilt from the log",
         consts="me:Rm",
         guards=[],
         changes=[("table", "(i Rm) (j Rm) (c Rm)",
@@ -102,7 +102,7 @@ STEPS = {
         interest="(exists ((j Rm) (c Rm)) (and (< 0 (discarded me c)) (< (discarded me c) (table me j c))))",
     ),
     "send": dict(
-        words="a manager sends gossip: any part of its log; the whole truth of timestamps if marked complete",
+        words="a replica sends gossip: any part of its log; its exact timestamps if the message is complete",
         consts="me:Rm m:Msg",
         guards=[
             ("new", "(and (not (gossip m)) (= (src m) me))"),
@@ -116,7 +116,7 @@ STEPS = {
   (exists ((r Rec) (j Rm)) (and (carries m r) (< 0 (relayed m j (org r))))))""",
     ),
     "ask": dict(
-        words="a front end sends an update: with its own timestamp, or with any other (it lies)",
+        words="a client sends an update: with its own timestamp, or with any other (it lies)",
         consts="f:Fe q:Req",
         guards=[
             ("new", "(and (not (asked q)) (= (fe (id q)) f))"),
@@ -127,7 +127,7 @@ STEPS = {
         interest="(exists ((r Rec)) (saw q r))",
     ),
     "reply": dict(
-        words="a manager tells of records that it has received, under a timestamp that covers them",
+        words="a replica reports records that it has received, under a timestamp that covers them",
         consts="me:Rm s:Say",
         guards=[
             ("new", "(not (said s))"),
@@ -138,7 +138,7 @@ STEPS = {
         interest="(exists ((r Rec)) (and (tells s r) (waits me r)))",
     ),
     "answer": dict(
-        words="a manager answers a query: with all that it executed, under its value timestamp",
+        words="a replica answers a query: with all applied updates, under its value timestamp",
         consts="me:Rm s:Say",
         guards=[
             ("new", "(not (said s))"),
@@ -160,7 +160,7 @@ STEPS = {
         interest="(exists ((r Rec)) (tells s r))",
     ),
     "hear": dict(
-        words="a front end hears a reply, an answer, or another client",
+        words="a client receives a reply, an answer, or a message of another client",
         consts="f:Fe s:Say",
         guards=[("sent", "(said s)")],
         changes=[
@@ -171,7 +171,7 @@ STEPS = {
         interest="(exists ((r Rec)) (and (tells s r) (not (seen f r))))",
     ),
     "lose": dict(
-        words="a front end loses its state",
+        words="a client loses its state",
         consts="f:Fe",
         guards=[],
         changes=[
