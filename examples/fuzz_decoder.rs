@@ -87,7 +87,7 @@ fn one<S: Service>(bytes: &[u8]) -> &'static str {
         Ok((sender, packet)) => {
             let written = codec().encode(sender, &packet);
             // A number can have a longer form than the one that we write, but never a shorter one.
-            let written = written.expect("what was read can be written");
+            let written = written.expect("a decoded packet can be encoded");
             let again = codec().decode::<S>(&written).expect("and read again");
             assert!(again == (sender, packet), "it reads otherwise: {bytes:02x?}");
             "read"

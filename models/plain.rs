@@ -65,7 +65,7 @@ impl Plain {
             .actors(model.parties(rules, disk).into_iter().map(Player))
             .init_network(network)
             .lossy_network(lossy)
-            .max_crashes(1); // At one time: `actions` and the managers' budgets say how often.
+            .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
         let (net, group, setting) = (model.net, model.group(), model.setting());
         Self { inner, net, group, setting, asks_on: model.asks_on() }
     }
@@ -110,7 +110,7 @@ impl Plain {
         match action {
             ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
                 let Local::Manager(local) = &*state.actor_states[usize::from(*id)] else {
-                    unreachable!("only managers have gossip timers")
+                    unreachable!("only replicas have gossip timers")
                 };
                 let said = self.net != Net::Lossy && local.said >> to.0 & 1 == 1;
                 !said && self.has_reason(state, usize::from(*id), *to)
@@ -172,7 +172,7 @@ impl Plain {
             (Party::Manager(party), Local::Manager(local)) => {
                 next.actor_states[usize::from(id)] = Arc::new(Local::Manager(party.crash(local)));
             }
-            _ => unreachable!("only managers crash"),
+            _ => unreachable!("only replicas crash"),
         }
         next
     }

@@ -91,7 +91,7 @@ pub struct Moment {
 pub struct Flying {
     /// The identifier of the message in the run.
     pub id: u64,
-    /// Its kind.
+    /// The kind of the message.
     pub kind: String,
     /// The message and its route.
     pub text: String,
@@ -119,7 +119,7 @@ impl Recording {
         self.notes.contains(&cut())
     }
 
-    /// Says that the last step broke these promises, and why: a sentence each.
+    /// Records that the last step violated these properties, and why: a sentence each.
     pub fn broken(&mut self, promises: Vec<String>, why: Vec<String>) {
         if self.is_cut() {
             // The violating step is not among the kept ones.

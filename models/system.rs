@@ -33,8 +33,8 @@ pub enum Happens {
     Turn(Turn),
 }
 
-/// The bit of each property in a verdict. Promises and witnesses are numbered apart, because a verdict has a
-/// word for each.
+/// The bit of each property in a verdict. Properties and reachability checks are numbered apart, because a
+/// verdict has a word for each.
 fn bits() -> impl Iterator<Item = u32> {
     PROPERTIES.iter().scan((0, 0), |(promises, witnesses), property| {
         let next = match property.kind {

@@ -42,7 +42,7 @@ for bad in (lambda c: c["services"]["rm0"].update(restrat="no"), lambda c: c["se
         check(bad)
     except Exception:
         continue
-    raise SystemExit("compose_spec does not notice what is wrong")
+    raise SystemExit("compose_spec accepts invalid input")
 print("compose.yaml: valid by the Compose specification")
 EOF
 
@@ -94,7 +94,7 @@ try:
 except ValueError:
     print(f"/metrics: {len(families)} families, read by prometheus_client")
 else:
-    raise SystemExit("the parser does not notice what is wrong")
+    raise SystemExit("the parser accepts invalid input")
 EOF
 kill "$pid" && wait "$pid"
 pid=

@@ -60,7 +60,7 @@ fn query_reports_updates_lost_with_a_replica() {
     let mut other = cluster.client::<Counter>(PATIENCE);
     other.merge_token(&before).unwrap();
     other.update(10).unwrap();
-    assert_eq!(other.query(()).unwrap(), 10, "who does not depend on it is served");
+    assert_eq!(other.query(()).unwrap(), 10, "an independent client is served");
 
     cluster.kill(1);
     cluster.kill(2);

@@ -1,4 +1,4 @@
-//! `chinwag verify` and `chinwag dump` with sound and damaged directories. Also a real disk that is full.
+//! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
 #![cfg(feature = "program")]
 
 use chinwag::{
@@ -98,7 +98,7 @@ fn verify_and_dump_do_not_change_a_directory() {
     assert_eq!(code, 0);
     assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 4 of"), "{out}");
     assert!(out.contains("batches 5 to 7 in the journal, 0 bytes of a torn end"), "{out}");
-    assert!(out.contains("sound: holds [5], reflects [5]"), "{out}");
+    assert!(out.contains("intact: received [5], applied [5]"), "{out}");
 
     let (code, out, _) = chinwag(&["dump"], directory.path());
     assert_eq!(code, 0);
@@ -132,7 +132,7 @@ fn incomplete_last_batch_is_no_damage() {
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
     assert!(out.contains("batches 5 to 6 in the journal") && !out.contains(" 0 bytes of"), "{out}");
-    assert!(out.contains("sound: holds [4]"), "{out}");
+    assert!(out.contains("intact: received [4]"), "{out}");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn damage_is_located_and_earlier_data_stay_readable() {
     damaged[HEADER + 25] ^= 1;
     fs::write(path("journal"), &damaged).unwrap();
     let (code, out, why) = chinwag(&["verify"], directory.path());
-    assert!(code == 0 && out.contains("sound: holds [5]"), "its second copy is sound: {why}");
+    assert!(code == 0 && out.contains("intact: received [5]"), "one copy is intact: {why}");
     fs::remove_file(path("image")).unwrap();
     let (code, _, why) = chinwag(&["verify"], directory.path());
     assert!(code == 1 && why.contains("corrupt at byte 36: the checkpoint is damaged"), "{why}");

@@ -122,7 +122,7 @@ fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     storage.append(&batch(count + 1)).unwrap();
     storage.sync().unwrap();
     let mut disk = disk.lose_power(PIECE, || false);
-    assert_eq!(recovered(&reopen(&mut disk).unwrap()), count + 1, "{what}: cannot go on");
+    assert_eq!(recovered(&reopen(&mut disk).unwrap()), count + 1, "{what}: cannot continue");
 }
 
 /// A random number generator with the same numbers in each run.
@@ -185,7 +185,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
         let _ = reopen(&mut sound);
         for second in 1..=sound.steps() {
             let mut disk = failing(left.clone(), second);
-            assert!(reopen(&mut disk).is_err(), "it goes on without power");
+            assert!(reopen(&mut disk).is_err(), "the disk works without power");
             for _ in 0..8 {
                 let mut left = disk.lose_power(PIECE, || draw.bit());
                 judge(&mut left, progress, &format!("steps {first}, {second}"));

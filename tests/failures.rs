@@ -323,7 +323,7 @@ fn goes_on(cluster: &Cluster, progress: &Progress) {
     let held = |id| cluster.status(id).map(|status| status.replica_ts);
     let held_by_now = |id| {
         let mut made = None;
-        wait_until("one says what it holds", || {
+        wait_until("a replica reports its timestamp", || {
             made = held(id);
             made.is_some()
         });
@@ -332,7 +332,7 @@ fn goes_on(cluster: &Cluster, progress: &Progress) {
     progress.wait(&ALL, 5);
     for (from, to) in [(1, 0), (0, 1)] {
         let made = held_by_now(from);
-        wait_until("what one holds comes to the other by gossip", || {
+        wait_until("gossip brings the updates to the peer", || {
             held(to).is_some_and(|held| held.covers(&made))
         });
     }

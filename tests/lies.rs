@@ -58,8 +58,8 @@ fn client_with_false_dependencies_fills_only_its_quota() {
     let share = WAITING_UPDATES_MAX as u64;
     assert!((0..share).all(|number| !say(1, number, [0, 1 << 40])));
     assert!((share..2 * share).all(|number| say(1, number, [0, 1 << 40])));
-    assert!(!say(1, 3 * share, [0, 0]), "what waits for nothing is taken");
-    assert!(!say(1, 0, [0, 1 << 40]), "what is recorded is answered again");
+    assert!(!say(1, 3 * share, [0, 0]), "an unblocked update is accepted");
+    assert!(!say(1, 0, [0, 1 << 40]), "a recorded update is answered again");
     assert!(!say(2, 0, [0, 1 << 40]), "others have their own share");
     assert_eq!(host.status().pending, share + 1);
     assert_eq!(host.observer().dropped[&DropReason::MissingDependency], share);

@@ -90,9 +90,9 @@ fn fill_a_set(workload: &str, add: &str, field: &str, read: &str) -> (Cluster, B
         added.extend((0..NODES).map(value));
         for (node, seen) in seen.iter_mut().enumerate() {
             let now = elements(&cluster.call(node, "c2", json!({ "type": "read" })), read);
-            assert!(now.is_superset(seen), "what was read at n{node} is gone");
-            assert!(now.is_subset(&added), "n{node} shows what nobody added");
-            assert!(now.contains(&value(node)), "n{node} does not show what was added there");
+            assert!(now.is_superset(seen), "n{node} lost a value that was read");
+            assert!(now.is_subset(&added), "n{node} shows an invented value");
+            assert!(now.contains(&value(node)), "n{node} does not show its own addition");
             *seen = now;
         }
     }

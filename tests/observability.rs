@@ -357,7 +357,7 @@ fn pages_support_common_http_1_clients() {
 
 /// The monotonic clock of a system never jumps. It could do so if a running machine is frozen and copied.
 #[test]
-fn a_clock_that_jumps_either_way_costs_time_and_nothing_else() {
+fn clock_jumps_cause_only_delays() {
     let mut bench = on_disk();
     let mut peer = Bench::new(1, MemoryStorage::default(), Duration::ZERO);
     bench.take(&update(1));

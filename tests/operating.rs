@@ -320,7 +320,7 @@ fn operator_is_told_which_absent_replica_fills_the_log() {
 }
 
 #[test]
-fn a_replica_runs_on_when_its_log_cannot_be_written() {
+fn replica_continues_with_an_unwritable_log() {
     let mut site = Site::new();
     let ring = site.path("ring");
     assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());

@@ -156,7 +156,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     std::thread::sleep(Duration::from_millis(300));
     assert!(cluster.status::<OrSet>(NEWCOMER).is_none_or(|status| status.joining));
     restart(cluster, 2);
-    wait_until("the newcomer takes updates", || {
+    wait_until("the new replica takes updates", || {
         cluster.status::<OrSet>(NEWCOMER).is_some_and(|status| !status.joining)
     });
 
@@ -277,7 +277,7 @@ fn failed_replacement_changes_no_file() {
     let run = || text(&chinwag().args(words).current_dir(directory.path()).output().unwrap());
     assert!(run().contains("\"changed\":true"));
     let mode = fs::metadata(at("good.toml")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o640, "who may read it stays as it was");
+    assert_eq!(mode & 0o777, 0o640, "the permissions are unchanged");
     let changed = fs::read_to_string(at("good.toml")).unwrap();
     let expected = good.replace("'127.0.0.1:2'", "'127.0.0.1:2', \"127.0.0.1:9\"");
     assert_eq!(changed, format!("{expected}replaced = [1]\n"));

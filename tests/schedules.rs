@@ -229,7 +229,7 @@ proptest! {
             |h: &Happening| matches!(h, Happening::Restart(_) | Happening::Independent(_));
         let overlaps = happenings.iter().any(may_overlap);
         if overlaps {
-            // The last update of a front end acknowledges only requests that were finished when it was sent.
+            // The last update of a client acknowledges only requests that were finished when it was sent.
             for client in 0..setting.clients {
                 run.cluster.update(client, &format!("last {client}"));
             }

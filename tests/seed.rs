@@ -1,16 +1,15 @@
-//! The statements of the literature on the gossip architecture. Row numbers refer to `docs/protocol.md`.
+//! The statements of the literature on the gossip architecture, numbered as in `docs/protocol.md`.
 //!
-//! Rows 12 and 13, forced and immediate updates, are tested in `ordered.rs`, and the replacement of a replica
-//! in `replace.rs`. Where chinwag differs from the source, the test says `Deviates:`.
+//! Forced and immediate updates are tested in `ordered.rs`, and the replacement of a replica in `replace.rs`.
 
 use crate::common;
 
 #[path = "seed/agreement.rs"]
-mod agreement; // rows 22 to 44, and 47 to 50
+mod agreement; // statements 22 to 44, and 47 to 50
 #[path = "seed/cost.rs"]
-mod cost; // rows 45 and 46
+mod cost; // statements 45 and 46
 #[path = "seed/requests.rs"]
-mod requests; // rows 1 to 21
+mod requests; // statements 1 to 21
 #[path = "seed/vectors.rs"]
 mod vectors; // worked examples
 

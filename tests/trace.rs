@@ -244,8 +244,8 @@ fn is_idle(trace: &Small, boot: usize, step: usize) -> bool {
     step > 0 && steps[step].after == steps[step - 1].after && steps[step].journal.is_empty()
 }
 
-/// Returns whether this step is gossip that asks for a receipt, and restores the state before the previous
-/// step.
+/// Returns whether this step is gossip that asks for an acknowledgement, and restores the state before the
+/// previous step.
 fn asks_for_the_receipt_just_given(trace: &Small, boot: usize, step: usize) -> bool {
     let [.., start, gives, asks] = &trace.boots[boot].steps[..=step] else { return false };
     let is_question = matches!(&asks.input, TraceInput::Message { message: Message::Gossip(gossip), .. }
@@ -307,7 +307,8 @@ fn altered_trace_is_rejected() {
             let harmless = is_idle(&whole, boot, step)
                 && (what != "swapped" || is_idle(&whole, boot, step + 1))
                 || what == "doubled" && whole.boots[boot].steps[step].journal.is_empty()
-                // A receipt and the next request for it have crossed, which can also happen in a real run.
+                // An acknowledgement and the next request for it have crossed, which can also happen in a
+                // real run.
                 || what == "swapped" && asks_for_the_receipt_just_given(&whole, boot, step + 1)
                 // Only the number of steps tells whether the last step of a log is missing.
                 || what == "dropped" && last;

@@ -83,7 +83,7 @@ fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_each_replica_is_killed_in_turn() {
+fn acknowledged_updates_survive_killing_each_replica() {
     let cluster = Cluster::start::<OrSet>(3, 0);
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let (cluster, added) = under_load(cluster, &acknowledged, &stop);
@@ -121,7 +121,7 @@ fn under_load(
 }
 
 #[test]
-fn an_update_that_is_repeated_to_other_replicas_is_applied_once() {
+fn update_retried_at_other_replicas_is_applied_once() {
     let mut cluster = Cluster::start::<Counter>(3, 1);
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let mut client = cluster.client::<Counter>(PATIENCE);

@@ -287,7 +287,7 @@ fn invalid_datagram_is_rejected_with_its_reason() {
     assert_eq!(changed(3, 99), DecodeError::Kind);
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 4), DecodeError::Sender, "there is no rm4");
-    assert_eq!(changed(12, 1), DecodeError::Sender, "a front end does not pull");
+    assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
     assert_eq!(codec().decode::<Store>(&[0; 1_201]), Err(DecodeError::TooLong));
     assert_eq!(codec().decode::<Store>(&[]), Err(DecodeError::TooShort));
 }

@@ -32,11 +32,11 @@ pub type History<U, M = u8> = Vec<Vec<SessionEvent<U, M>>>;
 /// A guarantee that a history does not keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which guarantee.
+    /// The violated guarantee.
     pub guarantee: &'static str,
     /// The client with the wrong answer.
     pub client: usize,
-    /// Which of its events showed it.
+    /// The index of the session's event that shows the violation.
     pub event: usize,
     /// The error in the answer.
     pub why: String,
@@ -250,7 +250,7 @@ impl CausalOrder {
                     answer.iter().map(|update| updates[update]).collect()
                 }
                 SessionEvent::Receive(message) => {
-                    vec![*sent.get(message).expect("only what was sent is received")]
+                    vec![*sent.get(message).expect("only sent messages are received")]
                 }
             };
             previous.chain(others).collect()

@@ -23,7 +23,7 @@ pub struct DeadFlaw<S: System> {
     pub src: usize,
     /// The message.
     pub message: S::Message,
-    /// Why it is not dead.
+    /// Why the message is not dead.
     pub reason: DeadReason<S>,
 }
 

@@ -1,6 +1,6 @@
 //! Measurements, not tests.
 //!
-//! `cargo test --release -p chinwag-models engine::measure -- --ignored --nocapture --test-threads 1`
+//! `cargo test --release -p chinwag-engine measure -- --ignored --nocapture --test-threads 1`
 
 use super::toy::Toy;
 use super::*;

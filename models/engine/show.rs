@@ -96,7 +96,7 @@ impl<S: System> Trace<S> {
             }
         }
         if self.is_endless {
-            text.push_str("and so on, for ever\n");
+            text.push_str("and so on, forever\n");
         }
         text
     }

@@ -241,9 +241,9 @@ impl PropertyInfo {
 /// The expectation for a property.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Expectation {
-    /// No state violates it.
+    /// The property holds in every state.
     Always,
-    /// Some state shows it.
+    /// The property holds in at least one state.
     Sometimes,
     /// No end of a fair continuation violates it: only `judge_end` sets its bit, so it is checked only with
     /// [`super::Options::liveness`], and never by [`super::Interned`].

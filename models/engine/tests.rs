@@ -257,7 +257,7 @@ fn shortest_path_search_reports_reaching_a_limit() {
 }
 
 #[test]
-fn a_bound_that_cuts_nothing_off_leaves_a_search_exhaustive() {
+fn unreached_bound_leaves_a_search_exhaustive() {
     let (toy, rules) = (Toy::new(2, &[1]), ModelOptions::plain(Network::Once));
     let free = run(&toy, rules, &options(1));
     let depth_max = Some(free.depth + 1);
@@ -312,7 +312,7 @@ fn endless_sending_is_reported_with_its_cycle() {
         .expect("unbounded")
         .expect("it was found");
     assert!(trace.is_endless);
-    assert!(trace.describe(&**tables.system()).ends_with("and so on, for ever\n"));
+    assert!(trace.describe(&**tables.system()).ends_with("and so on, forever\n"));
 }
 
 #[test]

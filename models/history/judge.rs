@@ -101,7 +101,7 @@ fn if_cyclic(question: Question, cycle: &Violation, missed: Option<&Violation>) 
 fn causal_cycle(history: &History, reads: &[Read], links: &Links, cyclic: &[u32]) -> Violation {
     let ground = Ground { history, reads, links, musts: None };
     let cycle = shortest_cycle(&mut Walk::on(ground), cyclic);
-    let (cycle, is_shortest) = cycle.expect("what could not be sorted is cyclic");
+    let (cycle, is_shortest) = cycle.expect("an unsortable graph has a cycle");
     Explainer::new(history, reads).plain_cycle(&cycle, is_shortest)
 }
 

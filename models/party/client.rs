@@ -123,7 +123,7 @@ pub struct ClientLocal {
     pub last: Option<Seen>,
     /// Ghost: everything, if the model asks for it.
     pub history: Vec<Happening>,
-    /// Ghost: promises broken in a step.
+    /// Ghost: properties broken in a step.
     pub broken: u32,
 }
 

@@ -27,7 +27,7 @@ pub struct ClientStep<'a> {
 }
 
 impl ClientStep<'_> {
-    /// The promises that the step breaks, as bits of [`broken`].
+    /// The properties that the step breaks, as bits of [`broken`].
     pub fn judge(&self) -> u32 {
         let promises = [
             (self.acknowledges_what_is_finished(), broken::ACKNOWLEDGED),

@@ -1,4 +1,4 @@
-//! Promises of a single step: each is judged where the step is taken (`party/client_duties.rs`,
+//! Properties of a single step: each is judged where the step is taken (`party/client_duties.rs`,
 //! `party/manager_duties.rs`), and a node remembers that it broke one.
 
 use crate::{party::broken, view::View};

@@ -42,7 +42,7 @@ pub enum Kind {
 /// An invariant or a reachability check.
 #[derive(Clone, Copy, Debug)]
 pub struct Property {
-    /// The promise in words.
+    /// The property in words.
     pub sentence: &'static str,
     /// The kind of the property.
     pub kind: Kind,
@@ -163,7 +163,7 @@ pub const OF_THE_SERVICE: &str = "values have the properties of their service";
 /// A property and its explanation.
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
-    /// The promise in words.
+    /// The property in words.
     pub sentence: &'static str,
 }
 

@@ -171,7 +171,7 @@ mod tests {
     use super::{PREMISES, Premise};
     use crate::properties::{Kind, PROPERTIES};
 
-    /// Every promise that is not in the table, or more than once, and every premise that is no witness.
+    /// Every property that is not in the table, or more than once, and every premise that is no witness.
     fn misplaced() -> Vec<&'static str> {
         let times = |promise: &str| {
             PREMISES.iter().flat_map(|(_, promises)| *promises).filter(|p| **p == promise).count()

@@ -62,7 +62,7 @@ pub fn an_update_waits(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| m.state.replica.pending_count() > 0)
 }
 
-/// A query is held back.
+/// A query is blocked.
 pub fn a_query_waits(view: &View<'_>) -> bool {
     view.managers.iter().any(|(_, m)| !m.state.waiting.is_empty())
 }

@@ -97,7 +97,7 @@ pub struct Lane {
 pub enum LaneKind {
     /// A replica.
     Manager,
-    /// A front end with its client.
+    /// A client.
     FrontEnd,
     /// Anything else, such as the network or a clock.
     Other,

@@ -320,5 +320,5 @@ fn all_files_are_written() {
     let names: Vec<_> = paths.iter().filter_map(|path| path.file_name()?.to_str()).collect();
     assert_eq!(names, ["run.txt", "run.svg", "run.itf.json", "run.shiviz.log", "run.json"]);
     assert!(paths.iter().all(|path| path.is_file()));
-    std::fs::remove_dir_all(dir).expect("what was written can be removed");
+    std::fs::remove_dir_all(dir).expect("the directory can be removed");
 }

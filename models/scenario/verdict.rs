@@ -14,7 +14,7 @@ use crate::{
 pub struct Played {
     /// The steps and the verdict.
     pub recording: Recording,
-    /// The promises that it broke.
+    /// The violated properties.
     pub broken: Vec<&'static str>,
     /// The paragraphs with different output, if the text contains any expected output.
     pub mismatches: Vec<Mismatch>,

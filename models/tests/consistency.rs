@@ -124,8 +124,7 @@ fn impossible_history_is_rejected() {
 }
 
 #[test]
-fn reading_the_initial_value_after_its_overwriting_was_seen_is_inconsistent() -> Result<(), String>
-{
+fn stale_read_of_the_initial_value_is_inconsistent() -> Result<(), String> {
     // The checkers dbcop and AWDIT accept this history, too.
     let put = |number, key: &str| {
         let op = StoreOp::Put { key: key.into(), value: "1".into() };
@@ -202,7 +201,7 @@ fn pending_operation_may_or_may_not_be_visible() -> Result<(), String> {
 }
 
 #[test]
-fn a_thread_that_does_two_things_at_once_is_an_error() {
+fn overlapping_operations_of_one_thread_are_an_error() {
     let mut tester = CausalConsistencyTester::new(Register('0'));
     tester.on_invoke(0, Read).unwrap();
     assert!(tester.on_invoke(0, Read).is_err());

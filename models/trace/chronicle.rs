@@ -243,7 +243,7 @@ fn in_lines(portrait: &Value) -> Value {
     json!({ "value_ts": value_ts, "replica_ts": replica_ts, "log": ids("log"), "queries": ids("queries") })
 }
 
-/// In short: long numbers of front ends and long texts are cut.
+/// In short: long numbers of clients and long texts are cut.
 fn words(thing: &impl Debug) -> String {
     short(&format!("{thing:?}"))
 }

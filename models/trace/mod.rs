@@ -63,16 +63,16 @@ pub struct Summary {
     pub missing: Vec<String>,
 }
 
-/// The step that no execution of the model has, or the promise that a step breaks.
+/// The step that no execution of the model has, or the property that a step breaks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The file.
     pub file: String,
-    /// The line in it, from 1.
+    /// The line in the file, from 1.
     pub line: usize,
     /// The step, in short.
     pub step: Box<str>,
-    /// Why it is refused.
+    /// Why the step is rejected.
     pub why: String,
     /// Further details, one sentence each.
     pub because: Box<[String]>,

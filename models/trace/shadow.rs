@@ -29,7 +29,7 @@ pub struct Shadow {
     previous: Option<(usize, Local)>,
 }
 
-/// The promise that is broken, and why, a sentence each.
+/// The property that is broken, and why, a sentence each.
 type Broken = (String, Vec<String>);
 
 impl Shadow {

@@ -275,7 +275,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
         // A check of the proved side alone: the value's history must list exactly the executed updates,
         // because the comparison of values relies on it.
         same(
-            "what ran, by the value's history",
+            "applied updates, by the value's history",
             &steps(history.iter().rev()),
             &steps(&proved.executed),
         )?;
@@ -325,7 +325,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
         let events: Vec<_> = fx.events.iter().map(|event| self.names.event(event)).collect();
         let (lost, outs) = proved.into_iter().partition(|out| matches!(out, Out::Lost { .. }));
         let answered = Vec::into_iter(outs).map(|out| self.answered(out)).collect::<Result<_, _>>();
-        same::<Vec<_>>("what is sent", &sent.collect(), &answered?)?;
+        same::<Vec<_>>("sent messages", &sent.collect(), &answered?)?;
         same::<Vec<_>>("events", &events, &lost)
     }
 
@@ -347,17 +347,17 @@ pub(crate) fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch
     let proved = proved.sorted();
     same_replica(&rust.replica, &proved.replica)?;
     same("waiting queries", &rust.queries, &proved.queries)?;
-    same("owed receipts", &rust.owed, &proved.owed)?;
+    same("pending acknowledgements", &rust.owed, &proved.owed)?;
     same("unsent updates", &rust.unsent, &proved.unsent)
 }
 
 pub(crate) fn same_replica(a: &reference::Replica, b: &reference::Replica) -> Result<(), Mismatch> {
-    same("number of the manager", &a.me, &b.me)?;
+    same("number of the replica", &a.me, &b.me)?;
     same("replica timestamp", &a.replica_ts, &b.replica_ts)?;
     same("value timestamp", &a.value_ts, &b.value_ts)?;
     same("waiting records", &a.waiting, &b.waiting)?;
     same("executed records in the log", &a.ran, &b.ran)?;
-    same("executed table", &a.executed, &b.executed)?;
+    same("deduplication table", &a.executed, &b.executed)?;
     same("watermarks", &a.finished, &b.finished)?;
     same("discarded", &a.discarded, &b.discarded)?;
     same("timestamp table", &a.table, &b.table)

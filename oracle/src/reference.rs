@@ -10,7 +10,7 @@ use crate::{
 };
 use std::fmt;
 
-/// A front end and the serial of one of its requests.
+/// A client and the serial of one of its requests.
 pub(crate) type Id = (u64, u64);
 
 /// A timestamp. Missing entries at its end are 0, so zeros there are left out.
@@ -69,7 +69,7 @@ macro_rules! mirror {
 pub(crate) use mirror;
 
 mirror! {
-    /// `req`: an update as a front end sends it.
+    /// `req`: an update as a client sends it.
     Request = REQUEST { id: Id, acknowledged: u64, prev: Ts, op: u64 }
 }
 mirror! {

@@ -354,7 +354,7 @@ fn timestamp(group: Group, ts: &Ts) -> Result<Timestamp, Error> {
     let (entries, length) = (ts.entries(), usize::from(group.writable));
     if entries.len() > length + 1 {
         let found = format!("{} entries", entries.len());
-        return Err(Error::Shape { expected: "an entry for each manager", found });
+        return Err(Error::Shape { expected: "an entry for each replica", found });
     }
     let entry = |place: usize| entries.get(place).copied().unwrap_or(0);
     let counts: Timestamp = (0..length).map(entry).collect();

@@ -244,7 +244,7 @@ fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
 }
 
 /// Returns three events of each replica that recorded an update, but never its last event. An event that only
-/// discards records may be missing from a valid run, because the next receipt has the same effect.
+/// discards records may be missing from a valid run, because the next acknowledgement has the same effect.
 fn journalling(trace: &Events) -> Vec<(usize, usize)> {
     let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
@@ -260,7 +260,7 @@ fn journalling(trace: &Events) -> Vec<(usize, usize)> {
 fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
     let mut trace = read(directory);
     let places = journalling(&trace);
-    assert_eq!(places.len(), 9, "three of each manager");
+    assert_eq!(places.len(), 9, "three of each replica");
     for (manager, event) in &places {
         let (manager, event) = (*manager, *event);
         let left_out = trace[manager].1.remove(event);

@@ -156,7 +156,7 @@ impl Judge for BySums {
             (all(&|k| asked.within(&k.ran)), "every update is eventually applied everywhere"),
             (all(&|k| k.value_ts == first.value_ts), "idle replicas are equal"),
             (all(&|k| k.shown == first.shown), "replicas with equal updates give equal answers"),
-            (all(&|k| k.left == 0), "the logs and the executed table end up empty"),
+            (all(&|k| k.left == 0), "the logs and the deduplication table end up empty"),
         ];
         // A replica that cannot hear a peer keeps its log for it. The answer is compared only if the replica
         // is idle.
@@ -287,6 +287,6 @@ impl BySums {
         };
         let judged = judge(&history, &[Question::Causal, Question::ReadYourWrites]);
         let violated = judged.answers.iter().find(|(_, v)| matches!(v, Verdict::Violated(_)));
-        violated.map(|(question, _)| format!("what clients saw keeps {}", question.name()))
+        violated.map(|(question, _)| format!("the client history satisfies {}", question.name()))
     }
 }

@@ -30,7 +30,7 @@ pub const INBOX_MAX: usize = 256;
 pub struct Notes<S: Service> {
     /// Messages that its handlers received.
     pub received: Vec<(Sender, Message<S>)>,
-    /// Messages that it sent.
+    /// Messages that the replica sent.
     pub sent: Vec<(Destination, Message<S>)>,
     /// The number of datagrams that it dropped because they were unreadable.
     pub unreadable: u64,
@@ -178,13 +178,13 @@ pub struct Node<S: Service> {
     pub down_ms: u64,
     /// After the next start, power is lost at this step of the disk.
     pub start_fails: Option<u64>,
-    /// Whether it has run before.
+    /// Whether the replica has run before.
     pub was_up: bool,
     /// Whether it is not a member of the cluster: not yet, or not any more.
     pub absent: bool,
     /// Whether its configuration contains the replacement.
     pub knows: bool,
-    /// Whether it is a new replica that waits for its copy.
+    /// Whether this is a replacement replica that waits for its copy.
     pub waits: bool,
     clock: Clock,
 }

@@ -98,7 +98,7 @@ settings! {
 pub struct Errand {
     /// When, in milliseconds.
     pub at_ms: u64,
-    /// Which client.
+    /// The number of the client.
     pub client: u16,
     /// The operation.
     pub what: Task,

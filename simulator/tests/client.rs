@@ -293,7 +293,7 @@ fn full_log_refuses_updates_until_absent_replica_returns() {
 
     assert!(matches!(error, ClientError::Refused(Refusal::LogFull)), "{error}");
     assert!((20..25).contains(&log), "{log} records; the share of the two that are there is 20");
-    assert_eq!(client.query(()).unwrap(), value + 1, "what was refused has no effect");
+    assert_eq!(client.query(()).unwrap(), value + 1, "a refused update has no effect");
 }
 
 #[test]

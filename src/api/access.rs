@@ -32,9 +32,10 @@ struct Token {
     write: Vec<String>,
 }
 
-/// The keys that a client may read and write, by their prefixes. The empty prefix is everything.
+/// The keys that a client may read and write, by their prefixes. The empty prefix matches every key.
 ///
-/// A server without tokens allows everything. Each handler takes this argument, which refuses strangers.
+/// A server without tokens allows everything. Each handler takes this argument, because extracting it refuses
+/// unauthorised requests.
 #[derive(Clone, Debug)]
 pub struct Rights(Option<Arc<Token>>);
 
@@ -70,7 +71,7 @@ impl Tokens {
         else {
             return refused("send a token in the header `Authorization: Bearer TOKEN`");
         };
-        // The time that it takes to compare digests tells nothing about the token.
+        // Compare digests, so that the duration of the comparison reveals nothing about the token.
         let given = Sha256::digest(given);
         let found = self.tokens.iter().find(|token| Sha256::digest(&token.token) == given);
         let Some(token) = found else {
@@ -94,12 +95,12 @@ impl Rights {
         self.0.as_ref().map_or("", |token| &token.name)
     }
 
-    /// Refuses a query of these keys, or of all data.
+    /// Checks that the client may read the keys with this prefix. The empty prefix means all data.
     pub fn check_read(&self, prefix: &str) -> Result<(), Problem> {
         self.0.as_ref().map_or(Ok(()), |token| check(&token.read, prefix, "read"))
     }
 
-    /// Refuses an update of this key, or of any data.
+    /// Checks that the client may write this key. The empty key means any data.
     pub fn check_write(&self, key: &str) -> Result<(), Problem> {
         self.0.as_ref().map_or(Ok(()), |token| check(&token.write, key, "write"))
     }
@@ -116,8 +117,8 @@ fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
 
 /// Without tokens, refuses requests that a page of another site makes with a browser on this machine.
 ///
-/// A page whose name was bound to 127.0.0.1 sends that name as the host. Any other page sends its own name as
-/// the origin.
+/// A page whose name resolves to 127.0.0.1 (DNS rebinding) sends that name as the host. Any other page sends
+/// its own name as the origin.
 fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
     let authority = |name| {
         let uri: Option<Uri> =

@@ -5,10 +5,10 @@ use axum::http::{HeaderMap, HeaderName};
 use chinwag::RequestId;
 use sha2::{Digest, Sha256};
 
-/// Names an update, so that its repetition has no effect.
+/// The header that identifies an update, so that its repetition has no effect.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Characters of a key.
+/// Maximum number of characters in an idempotency key.
 pub const KEY_LENGTH_MAX: usize = 255;
 
 /// Returns the identifier of the update with this content, if the request names it by a key.

@@ -1,7 +1,7 @@
 //! JSON of the user's types, in which integers of 64 bits and more are text.
 //!
 //! JavaScript reads every number as a double, so `8816227382550578956` would become `8816227382550579000`.
-//! Types say `u64` or `i64` wherever they stand, so all of them are written as text: `"8816227382550578956"`.
+//! So every `u64` and `i64` is written as text, even a small one: `"8816227382550578956"`.
 //! In a request, every integer can be text or a number.
 
 use serde::{
@@ -27,7 +27,7 @@ pub fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
     })
 }
 
-/// Writes a value. Errors: JSON has no such value, for example a map with structures as keys.
+/// Writes a value. Errors: JSON cannot represent the value, for example a map with structures as keys.
 pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
     let mut out = Vec::new();
     value

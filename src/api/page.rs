@@ -10,7 +10,7 @@ use chinwag::runtime::{
     live::{CARDS, STYLE},
 };
 
-/// The files of the page. They contain no data, so everybody may have them.
+/// The files of the page. They contain no data, so they need no token.
 pub fn files() -> Router {
     let file = |kind: &'static str, text: &'static str| {
         let headers =

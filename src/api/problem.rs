@@ -19,7 +19,7 @@ pub struct Problem {
     code: &'static str,
     /// The error and its remedy, for people.
     message: String,
-    /// Can the update of this request be in effect, now or later?
+    /// Whether the update of this request may take effect, now or later.
     may_take_effect: bool,
 }
 
@@ -29,7 +29,7 @@ impl Problem {
         Self { status: status.as_u16(), code, message: message.into(), may_take_effect: false }
     }
 
-    /// The request has a mistake.
+    /// Returns the error for an invalid request.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid_request", message)
     }

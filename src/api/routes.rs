@@ -30,7 +30,7 @@ use tokio::time::timeout;
 /// How long a client can take to send the body of a request.
 pub const BODY_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long replicas have to say which updates they have.
+/// How long the server waits for the status of the replicas.
 pub const STATUS_WITHIN: Duration = Duration::from_millis(500);
 
 /// The header of queries that reflect every ordered update that was acknowledged before.
@@ -41,7 +41,7 @@ const DESCRIPTION: &str = include_str!("openapi.json");
 
 type Result<T = Response> = std::result::Result<T, Problem>;
 
-/// All paths, for the cluster of these sessions.
+/// Returns the router with all paths of the API.
 pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscriptions<S>>) -> Router {
     let unknown = |_: Rights| async {
         Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
@@ -238,7 +238,7 @@ async fn content(body: Body, bytes_max: usize) -> Result<axum::body::Bytes> {
     match timeout(BODY_WITHIN, to_bytes(body, bytes_max)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => {
-            let why = format!("the body is not whole, or has more than {bytes_max} bytes");
+            let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
         }
         Err(_) => {

@@ -15,7 +15,7 @@ use axum::{
 use chinwag::{Service, runtime::SessionToken};
 use std::hash::{BuildHasher, RandomState};
 
-/// Tokens, separated by commas.
+/// The header with the session tokens, separated by commas.
 pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 
 /// The attributes of all cookies. Scripts do not read them, and other sites do not send them.
@@ -24,7 +24,7 @@ const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 /// The updates that a client has seen.
 pub struct Seen {
     token: Option<SessionToken>,
-    /// The client keeps tokens in cookies, with names that begin like this: those of the request.
+    /// If the client uses cookies: the prefix of their names, and the names of the cookies in the request.
     cookies: Option<(String, Vec<String>)>,
 }
 
@@ -50,7 +50,7 @@ impl Seen {
                     .map_err(|error| Problem::invalid(format!("Chinwag-Session: {error}")))?;
             }
         } else {
-            // Cookies are the same for all ports of a host, so other clusters have theirs there as well.
+            // Browsers send cookies to all ports of a host, so the name must distinguish the clusters.
             let prefix = format!("chinwag-{cluster}-");
             let pairs = all(COOKIE).flat_map(|value| value.split(';')).map(str::trim);
             let pairs = pairs.filter_map(|pair| pair.split_once('='));
@@ -66,7 +66,7 @@ impl Seen {
         Ok(Self { token, cookies })
     }
 
-    /// Has the client seen nothing, or said nothing?
+    /// Returns whether the request had no valid session token.
     pub fn is_nothing(&self) -> bool {
         self.token.is_none()
     }

@@ -38,7 +38,7 @@ use tokio_rustls::{
 };
 use tracing::{info, warn};
 
-/// Connections that are open at the same time. Others wait until one of them ends.
+/// Maximum number of open connections. Further ones wait until one of them ends.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
 /// File descriptors that connections leave for sessions, health pages and the journal.
@@ -47,13 +47,13 @@ const DESCRIPTORS_RESERVED: usize = SESSIONS_MAX + 384;
 /// How long a client can take to send the head of its next request. Then the connection ends.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a client can take to begin an encrypted connection.
+/// How long a client can take for the TLS handshake.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
-/// Where and for whom the API is served.
+/// The address, tokens and certificate of the API.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The address to listen at.
@@ -166,7 +166,7 @@ async fn accept(
 ) {
     let open = Arc::new(Semaphore::new(connections));
     loop {
-        let place = Arc::clone(&open).acquire_owned().await.expect("nobody closes it");
+        let place = Arc::clone(&open).acquire_owned().await.expect("it is never closed");
         let Ok((stream, _)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
@@ -194,6 +194,6 @@ async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, routes: Router) {
 async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, routes: Router) {
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).writev(false);
-    // A client that caused an error, or is gone, asks again.
+    // Ignore errors, because they affect only this connection, and its client can retry.
     let _ = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes)).await;
 }

@@ -1,8 +1,7 @@
-//! The sessions with the cluster that requests borrow.
+//! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
-//! An HTTP request brings the updates that its client has seen, in tokens. So any session can serve it, after
-//! [`AsyncClient::restart`]. Replicas store an entry for every session that ever was, which is the reason for
-//! keeping a few instead of making one for each request.
+//! An HTTP request names the updates that its client has seen, in tokens. So any session can serve it, after
+//! [`AsyncClient::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
 
 use crate::{
     access::{Rights, Tokens},
@@ -28,7 +27,7 @@ use tokio::{
 
 pub type Api<S> = State<Arc<Sessions<S>>>;
 
-/// How many requests are sent to the cluster at the same time. Others wait for their turn.
+/// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
 pub const SESSIONS_MAX: usize = 256;
 
 /// How long a request waits for the cluster, and before that for its turn.
@@ -106,7 +105,7 @@ impl<S: Service> Sessions<S> {
         Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn })
     }
 
-    /// Lets a session that has seen nothing build on the updates that the replicas hold now.
+    /// Makes a new session depend on the updates that the reachable replicas hold now.
     ///
     /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
     pub async fn catch_up(

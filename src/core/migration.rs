@@ -29,7 +29,7 @@ pub trait MigrateFrom<Old: Service>: Service {
 
 #[cfg(not(feature = "runtime"))]
 impl<S: Service> crate::Migrations<S> {
-    /// This version reads data of `Old`. Without the runtime, there are no stored data to read.
+    /// Declares that this version reads data of `Old`. Has no effect without the feature `runtime`.
     pub fn from<Old: Service>() -> Self
     where
         S: MigrateFrom<Old>,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
     self::print(json, "replica", &of_replica(replica, all), || {
         format!(
-            "sound: holds {:?}, reflects {:?}, {} records in the log, {} identifiers",
+            "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
             replica.replica_ts(),
             replica.value_ts(),
             replica.log().len(),

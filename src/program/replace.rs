@@ -35,7 +35,8 @@ pub struct ReplaceArgs {
     /// The configurations to change: of the cluster, of its clients, and of each remaining replica.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Write the configuration of the new replica to this file, with the settings of the first changed one.
+    /// Write the configuration of the new replica to this file. It gets the settings of the first replica
+    /// among the files, except `listen`, `http_listen`, `api` and `record`.
     #[arg(long = "new-config", alias = "newcomer", value_name = "FILE")]
     newcomer: Option<PathBuf>,
     /// The data directory of the new replica.
@@ -94,7 +95,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The file, with the replacement in it. Comments and order stay.
+/// Returns the file with the replacement added. Keeps its comments and the order of its settings.
 fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
     // Change the target of a symbolic link instead of replacing the link.
     let path = fs::canonicalize(path)
@@ -221,4 +222,8 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
          configuration,\nthen the new replica: {program} serve --init --config {file}",
         others.join(" and ")
     );
+    if newcomer.is_some() {
+        println!("{file} has no addresses for metrics and the HTTP API.");
+        println!("If you need them, add `http_listen` and `api` to its [replica] section.");
+    }
 }

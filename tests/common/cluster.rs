@@ -347,7 +347,7 @@ impl Cluster {
     // ---- observations ----
 
     pub fn state(&self, manager: ReplicaId) -> &ManagerState<Transcript> {
-        self.managers[manager.index()].state.as_ref().expect("the manager is up")
+        self.managers[manager.index()].state.as_ref().expect("the replica is up")
     }
 
     pub fn replica(&self, manager: ReplicaId) -> &Replica<Transcript> {

@@ -102,7 +102,7 @@ impl Ghost {
         after: &FrontEndState<Transcript>,
         fx: &Effects<Transcript>,
     ) {
-        assert!(after.ts.covers(&before.ts), "client {client} forgot what it had seen");
+        assert!(after.ts.covers(&before.ts), "the timestamp of client {client} shrank");
         for event in &fx.events {
             match event {
                 Event::Stamped { id, ts, .. } => {

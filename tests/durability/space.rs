@@ -46,7 +46,7 @@ fn full_disk_refuses_updates_until_there_is_space() {
     let Packet::Message(Message::QueryReply { answer, .. }) = answered else { panic!("no answer") };
     assert_eq!(answer, i128::from(refused) - 1);
     assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "it is mute");
-    assert!(!host.status().full, "it goes on although no update has come");
+    assert!(!host.status().full, "it recovers without a further update");
     assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
 }

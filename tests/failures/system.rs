@@ -63,7 +63,7 @@ fn replica_out_of_descriptors_exits_without_data_loss() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_named_before_it_serves() {
+fn unusable_directory_is_reported_at_the_start() {
     let mut cluster = Cluster::new(seed(), false);
     let (directory, elsewhere) = (cluster.path("rm0"), cluster.path("elsewhere"));
     let mut refused = |through: &[&str], why: &str| {

@@ -27,17 +27,17 @@ pub static INVARIANTS: &[Invariant] = &[
         slip: "executes before the past",
     },
     Invariant {
-        name: "the log has what was received and not discarded, without holes",
+        name: "the log has all received records that were not discarded",
         holds: has_no_holes,
         slip: "believes claims without records",
     },
     Invariant {
-        name: "a stamp is the past with one new count in it",
+        name: "a record's timestamp is its dependencies with one new count",
         holds: stamps_are_the_past_plus_one,
         slip: "stamps with all it holds",
     },
     Invariant {
-        name: "exactly those records wait whose past is not reflected",
+        name: "exactly the records with missing dependencies are blocked",
         holds: exactly_the_unstable_wait,
         slip: "makes a single pass",
     },
@@ -47,7 +47,7 @@ pub static INVARIANTS: &[Invariant] = &[
         slip: "skips a duplicate's timestamp",
     },
     Invariant {
-        name: "the value reflects what the executed table answers",
+        name: "the value reflects every timestamp in the deduplication table",
         holds: |s| {
             let replica = &s.after.replica;
             replica.executed().values().all(|ts| replica.value_ts().covers(ts))
@@ -55,22 +55,22 @@ pub static INVARIANTS: &[Invariant] = &[
         slip: "reflects no update",
     },
     Invariant {
-        name: "what ran is in the executed table or acknowledged",
+        name: "an applied update is in the deduplication table or acknowledged",
         holds: what_ran_is_known,
         slip: "forgets with the record",
     },
     Invariant {
-        name: "nothing in the executed table runs again",
+        name: "no update in the deduplication table is applied again",
         holds: nothing_known_runs_again,
         slip: "executes duplicates",
     },
     Invariant {
-        name: "the value reflects what was discarded",
+        name: "the value reflects all discarded records",
         holds: |s| s.after.replica.value_ts().covers(s.after.replica.discarded()),
         slip: "discards records before it applies them",
     },
     Invariant {
-        name: "what was discarded is known to be held by all who need it",
+        name: "all peers that need a discarded record are known to have it",
         holds: discarded_is_known_everywhere,
         slip: "discards records that peers lack",
     },
@@ -85,7 +85,7 @@ pub static INVARIANTS: &[Invariant] = &[
         slip: "overwrites its knowledge of a peer",
     },
     Invariant {
-        name: "a receipt is owed only where there is no news",
+        name: "an acknowledgement is pending only if there is no news",
         holds: |s| {
             let quiet = ManagerState {
                 pending_acks: vec![false; s.after.pending_acks.len()],
@@ -97,17 +97,17 @@ pub static INVARIANTS: &[Invariant] = &[
         slip: "finds nothing new",
     },
     Invariant {
-        name: "no query waits that the value is not behind",
+        name: "no query stays blocked once its dependencies are applied",
         holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
         slip: "holds every query back",
     },
     Invariant {
-        name: "a query that the value is behind waits, unless all of them are lost in a crash",
+        name: "a query with missing dependencies stays blocked, except in a crash",
         holds: what_is_behind_waits,
         slip: "drops queries that must wait",
     },
     Invariant {
-        name: "nothing is taken of those who have recorded other replacements",
+        name: "peers that have recorded other replacements are ignored",
         holds: others_are_not_heard,
         slip: "accepts every epoch",
     },

@@ -120,11 +120,11 @@ impl Cluster {
         let node = |key: &str| message[key].as_str().and_then(number);
         let Some(to) = node("dest") else {
             let client = message["dest"].as_str().expect("messages say whom they are for");
-            let id = message["body"]["in_reply_to"].as_u64().expect("replies say to what");
+            let id = message["body"]["in_reply_to"].as_u64().expect("a reply names its request");
             self.replies.insert((client.to_owned(), id), message["body"].clone());
             return;
         };
-        let from = node("src").expect("nodes say who they are");
+        let from = node("src").expect("a message names its sender");
         self.sent += 1;
         let apart = |node| self.faults.apart.contains(&node);
         if apart(from) != apart(to) || self.chance(100) < self.faults.lost {
@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     fn write(&mut self, node: usize, line: &str) {
-        writeln!(self.nodes[node].1, "{line}").expect("the node takes what it is told");
+        writeln!(self.nodes[node].1, "{line}").expect("the node reads its input");
     }
 
     /// Returns a random number below `bound` (SplitMix64).

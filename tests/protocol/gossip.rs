@@ -152,7 +152,7 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
     (managers, states)
 }
 
-/// A replica asks again for a lost receipt.
+/// A replica asks again for a lost acknowledgement.
 #[test]
 fn a_lost_acknowledgement_is_repeated() {
     let mut cluster = Cluster::of(2);
@@ -163,7 +163,7 @@ fn a_lost_acknowledgement_is_repeated() {
     assert_eq!(cluster.take_where(|p| p.is("gossip")).len(), 1);
     assert!(
         !cluster.has_reason(rm(1), rm(0)),
-        "a receipt is given once for each time it is asked for"
+        "each request for an acknowledgement gets exactly one"
     );
 
     cluster.settle();
@@ -207,7 +207,7 @@ fn fragments() -> (Cluster, Vec<Packet>) {
 
 /// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap.
 #[test]
-fn fragments_in_any_order_and_with_any_lost_leave_no_gap() {
+fn reordered_or_lost_fragments_leave_no_gap() {
     let (cluster, packets) = fragments();
     assert_eq!(packets.len(), 4);
     for order in orders(4) {

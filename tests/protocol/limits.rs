@@ -108,7 +108,7 @@ fn read_only_replica_gossips_until_its_log_is_empty() {
     for (from, to) in [(0, 2), (1, 2), (0, 1), (1, 0)] {
         cluster.tick(rm(from), rm(to));
     }
-    cluster.take_where(|packet| packet.goes_to(rm(2))); // The receipts are lost.
+    cluster.take_where(|packet| packet.goes_to(rm(2))); // The acknowledgements are lost.
     cluster.deliver_all();
     assert_eq!(cluster.replica(rm(2)).log().len(), 1);
     assert!(!cluster.has_reason(rm(0), rm(2)) && !cluster.has_reason(rm(1), rm(2)), "content");

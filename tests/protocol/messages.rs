@@ -147,6 +147,6 @@ fn replicas_and_clients_share_one_interface() {
     let (_, reply) = fx.sends.pop().expect("its reply");
     client.handle(&mut at_client, Input::Message(Sender::Replica(rm(0)), reply), &mut fx);
 
-    let NodeState::FrontEnd(client) = at_client else { panic!("a front end stays one") };
+    let NodeState::FrontEnd(client) = at_client else { panic!("a client stays a client") };
     assert_eq!(client.ts, ts([1]));
 }

@@ -288,7 +288,7 @@ fn impossible_replica_is_rejected() {
         ),
         ("more was discarded than received", after([collected()])),
         ("the value is ahead", by(early, [logged(ts([1, 0]), [made(0, 1, ts([0, 1]), 1)])])),
-        ("what waits for nothing waits", by(astray, [own()])),
+        ("a record is blocked without a reason", by(astray, [own()])),
         (
             "it waits for something else",
             by(astray, [logged(ts([0, 1]), [made(1, 1, ts([2, 0]), 1)])]),

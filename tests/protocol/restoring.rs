@@ -59,7 +59,7 @@ fn started(entries: usize) -> Timestamp {
 }
 
 #[test]
-fn restored_cluster_counts_on_and_applies_no_old_update_again() {
+fn restored_cluster_continues_without_reapplying_updates() {
     let group = Group::of(3);
     let mut old = fresh::<Store>(group);
     let open = update(1, group.zero(), put("open"));

@@ -121,7 +121,7 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
 }
 
 #[test]
-fn cluster_is_restored_with_everything_that_clients_saw_before_the_backup() {
+fn restore_keeps_all_updates_seen_before_the_backup() {
     let mut cluster = Cluster::start_sealed::<Store>(3);
     let (sessions, begun, ended) = back_up_under_load(&cluster);
     lose_everything(&mut cluster);

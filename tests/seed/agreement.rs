@@ -1,10 +1,10 @@
-//! Rows 22 to 50, without the costs: the communication between replicas.
+//! Statements 22 to 50, without the costs: the communication between replicas.
 
 use crate::common::*;
 use chinwag::{Event, Group, LogRecord, Message, RecordKey, Refusal, RequestId, Sender, Update};
 use std::sync::Arc;
 
-/// Row 22.
+/// Statement 22 of `docs/protocol.md`.
 #[test]
 fn one_gossip_message_carries_several_updates() {
     let mut cluster = Cluster::build(Group::of(2), |manager| manager.batch = 3);
@@ -20,7 +20,7 @@ fn one_gossip_message_carries_several_updates() {
     assert_eq!(cluster.ran(rm(1)), ["a1", "a2", "a3"]);
 }
 
-/// Row 23.
+/// Statement 23 of `docs/protocol.md`.
 #[test]
 fn replica_pulls_missing_dependencies() {
     let mut cluster = Cluster::of(3);
@@ -37,7 +37,7 @@ fn replica_pulls_missing_dependencies() {
     assert_eq!((cluster.count("pull"), cluster.count("gossip")), (1, 1), "and no timer fired");
 }
 
-/// Row 24.
+/// Statement 24 of `docs/protocol.md`.
 #[test]
 fn an_update_carries_its_operation_its_dependencies_and_its_identifier() {
     let mut cluster = Cluster::of(2);
@@ -51,7 +51,7 @@ fn an_update_carries_its_operation_its_dependencies_and_its_identifier() {
     assert_eq!(*update, Update { id, acknowledged, prev: ts([1, 0]), op: "b".into() });
 }
 
-/// Row 25.
+/// Statement 25 of `docs/protocol.md`.
 #[test]
 fn an_update_sent_to_two_replicas_is_applied_once() {
     let mut cluster = Cluster::of(2);
@@ -84,7 +84,7 @@ fn twice(cluster: &mut Cluster, client: usize, text: &str, home: u16) -> Request
     id
 }
 
-/// Row 26.
+/// Statement 26 of `docs/protocol.md`.
 #[test]
 fn an_update_that_ran_is_not_recorded_again() {
     let mut cluster = Cluster::of(2);
@@ -98,7 +98,7 @@ fn an_update_that_ran_is_not_recorded_again() {
     assert_eq!(cluster.stamp(id), Some(ts([1, 0])), "the reply had been lost");
 }
 
-/// Row 27.
+/// Statement 27 of `docs/protocol.md`.
 #[test]
 fn blocked_update_is_not_recorded_again() {
     let mut cluster = Cluster::of(2);
@@ -114,7 +114,7 @@ fn blocked_update_is_not_recorded_again() {
     assert_eq!(cluster.stamp(id), Some(ts([1, 1])), "its timestamp, not the value's");
 }
 
-/// Row 28.
+/// Statement 28 of `docs/protocol.md`.
 #[test]
 fn accepting_an_update_moves_the_replicas_own_entry_only() {
     let mut cluster = Cluster::of(2);
@@ -127,7 +127,8 @@ fn accepting_an_update_moves_the_replicas_own_entry_only() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "only its own entry grows");
 }
 
-/// Row 29. The observer `common::ghost` checks this at every step. Here the updates are concurrent.
+/// Statement 29 of `docs/protocol.md`. The observer `common::ghost` checks this at every step. Here the
+/// updates are concurrent.
 #[test]
 fn timestamps_are_unique() {
     let mut cluster = Cluster::of(2);
@@ -140,7 +141,7 @@ fn timestamps_are_unique() {
     assert_eq!(stamps, [ts([0, 1]), ts([1, 0]), ts([2, 0])]);
 }
 
-/// Rows 30 and 31.
+/// Statements 30 and 31 of `docs/protocol.md`.
 #[test]
 fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let mut cluster = Cluster::of(3);
@@ -158,7 +159,7 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     assert_eq!(record, Some(&Arc::new(expected)));
 }
 
-/// Row 32.
+/// Statement 32 of `docs/protocol.md`.
 #[test]
 fn the_client_merges_the_timestamp_of_a_reply() {
     let mut cluster = Cluster::of(2);
@@ -173,7 +174,7 @@ fn the_client_merges_the_timestamp_of_a_reply() {
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1]));
 }
 
-/// Rows 33, 34 and 35.
+/// Statements 33, 34 and 35 of `docs/protocol.md`.
 #[test]
 fn stable_update_is_applied_and_remembered() {
     let mut cluster = Cluster::of(2);
@@ -188,7 +189,7 @@ fn stable_update_is_applied_and_remembered() {
     assert_eq!(replica.executed().get(&id), Some(&ts([1, 0])));
 }
 
-/// Rows 36 and 37.
+/// Statements 36 and 37 of `docs/protocol.md`.
 #[test]
 fn acknowledged_records_are_not_sent_again() {
     let mut cluster = Cluster::of(2);
@@ -207,7 +208,7 @@ fn acknowledged_records_are_not_sent_again() {
     assert_eq!(texts, ["b"]);
 }
 
-/// Row 38.
+/// Statement 38 of `docs/protocol.md`.
 #[test]
 fn gossip_is_the_log_and_the_replica_timestamp() {
     let mut cluster = Cluster::of(2);
@@ -222,7 +223,7 @@ fn gossip_is_the_log_and_the_replica_timestamp() {
     assert!(gossip.complete && gossip.asks && gossip.table.is_empty());
 }
 
-/// Row 39.
+/// Statement 39 of `docs/protocol.md`.
 #[test]
 fn records_that_are_held_already_are_left_out() {
     let mut cluster = Cluster::of(2);
@@ -231,13 +232,13 @@ fn records_that_are_held_already_are_left_out() {
     cluster.gossip(rm(0), rm(1));
     let journal = cluster.managers[1].journal.len();
 
-    cluster.gossip(rm(0), rm(1)); // rm0 has not received a receipt, so it sends the record again.
+    cluster.gossip(rm(0), rm(1)); // rm0 has not received an acknowledgement, so it sends the record again.
 
     assert_eq!(cluster.managers[1].journal.len(), journal, "nothing new");
     assert_eq!(cluster.ran(rm(1)), ["a"]);
 }
 
-/// Row 40.
+/// Statement 40 of `docs/protocol.md`.
 #[test]
 fn gossiped_updates_are_applied_in_causal_order() {
     let mut cluster = Cluster::of(3);
@@ -255,7 +256,7 @@ fn gossiped_updates_are_applied_in_causal_order() {
     assert_eq!(cluster.ran(rm(0)), ["first", "second", "third"]);
 }
 
-/// Row 41.
+/// Statement 41 of `docs/protocol.md`.
 #[test]
 fn a_record_leaves_the_log_when_everyone_holds_it() {
     let mut cluster = Cluster::of(3);
@@ -271,10 +272,10 @@ fn a_record_leaves_the_log_when_everyone_holds_it() {
     assert_eq!(cluster.replica(rm(0)).log().len(), 0);
 }
 
-/// Row 42. Deviates: the source removes an identifier when every replica has applied the update. A copy of
-/// the request may arrive even later, and would be applied again. Here, the identifier stays until every
-/// replica is known to reject the copy. This is the case when all replicas hold a later update of the client
-/// that acknowledges the request.
+/// Statement 42 of `docs/protocol.md`. Differs from the paper: the published description removes an
+/// identifier when every replica has applied the update. A copy of the request may arrive even later, and
+/// would be applied again. Here, the identifier stays until every replica is known to reject the copy. This
+/// is the case when all replicas hold a later update of the client that acknowledges the request.
 #[test]
 fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let mut cluster = Cluster::of(2);
@@ -298,7 +299,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     assert_eq!(cluster.ran(rm(0)), ["a", "b"]);
 }
 
-/// Row 43.
+/// Statement 43 of `docs/protocol.md`.
 #[test]
 fn the_replica_timestamp_is_merged_with_that_of_the_gossip() {
     let mut cluster = Cluster::of(2);
@@ -312,7 +313,7 @@ fn the_replica_timestamp_is_merged_with_that_of_the_gossip() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([2, 1]));
 }
 
-/// Row 44.
+/// Statement 44 of `docs/protocol.md`.
 #[test]
 fn one_reachable_replica_is_enough() {
     let mut cluster = Cluster::of(3);
@@ -326,7 +327,7 @@ fn one_reachable_replica_is_enough() {
     }
 }
 
-/// Row 47.
+/// Statement 47 of `docs/protocol.md`.
 #[test]
 fn a_read_only_replica_is_updated_by_gossip_only() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
@@ -345,7 +346,7 @@ fn a_read_only_replica_is_updated_by_gossip_only() {
     cluster.assert_converged();
 }
 
-/// Row 47: the rejection of an update.
+/// Statement 47 of `docs/protocol.md`: the rejection of an update.
 #[test]
 fn read_only_replica_gives_its_reason_for_refusing() {
     let mut cluster = Cluster::build(Group::of(1).and_read_only(1), |_| ());
@@ -358,9 +359,9 @@ fn read_only_replica_gives_its_reason_for_refusing() {
     assert_eq!((*refused, *reason), (id, Refusal::ReadOnly));
 }
 
-/// Row 49. Deviates: Ladin et al. acknowledge each update by a separate message, and keep the acknowledgement
-/// until a clock shows that no late message can arrive. Here, each update acknowledges all earlier ones, and
-/// no clock is needed.
+/// Statement 49 of `docs/protocol.md`. Differs from the paper: Ladin et al. acknowledge each update by a
+/// separate message, and keep the acknowledgement until a clock shows that no late message can arrive. Here,
+/// each update acknowledges all earlier ones, and no clock is needed.
 #[test]
 fn acknowledgements_travel_with_updates_and_need_no_clock() {
     let mut cluster = Cluster::of(2);
@@ -376,7 +377,7 @@ fn acknowledgements_travel_with_updates_and_need_no_clock() {
     assert_eq!(cluster.messages(), 40 + cluster.count("gossip"), "there is no other kind");
 }
 
-/// Row 50, its first half.
+/// Statement 50 of `docs/protocol.md`, its first half.
 #[test]
 fn a_replica_recovers_from_its_journal() {
     let mut cluster = Cluster::of(2);

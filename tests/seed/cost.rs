@@ -1,4 +1,4 @@
-//! Rows 45 and 46: the cost of an update, and of a larger batch.
+//! Statements 45 and 46: the cost of an update, and of a larger batch.
 
 use crate::common::*;
 use chinwag::Group;
@@ -17,8 +17,8 @@ fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize
     (cluster, (batch * batches) as usize * clients.len())
 }
 
-/// Row 45: the exact cost of an update is a request, a reply, and a share of the R-1 gossip messages that
-/// carry G updates each.
+/// Statement 45 of `docs/protocol.md`: the exact cost of an update is a request, a reply, and a share of the
+/// R-1 gossip messages that carry G updates each.
 #[test]
 fn an_update_costs_two_messages_and_its_share_of_gossip() {
     for replicas in [2, 3, 5, 10] {
@@ -41,10 +41,11 @@ fn an_update_costs_two_messages_and_its_share_of_gossip() {
     }
 }
 
-/// Row 45, a cost that the formula omits: after the load, timers send acknowledgements, and the logs become
-/// empty. That is not a cost of each update: it is the same after two batches and after four. If all timers
-/// fire at the same moment, each replica repeats its gossip to all others once, R(R-1) messages, and then
-/// each replica but one of each pair gives a receipt: (R-1)(2R-1) in all.
+/// Statement 45 of `docs/protocol.md`, a cost that the formula omits: after the load, timers send
+/// acknowledgements, and the logs become empty. That is not a cost of each update: it is the same after two
+/// batches and after four. If all timers fire at the same moment, each replica repeats its gossip to all
+/// others once, R(R-1) messages, and then each replica but one of each pair gives an acknowledgement:
+/// (R-1)(2R-1) in all.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn gossip_after_a_load_does_not_depend_on_its_size() {
@@ -64,7 +65,7 @@ fn gossip_after_a_load_does_not_depend_on_its_size() {
     }
 }
 
-/// Row 45: a query that does not have to wait costs two messages.
+/// Statement 45 of `docs/protocol.md`: a query that does not have to wait costs two messages.
 #[test]
 fn a_query_costs_two_messages() {
     let mut cluster = Cluster::of(5);
@@ -90,8 +91,8 @@ fn delays(batch: u32) -> Vec<usize> {
     arrived.into_iter().enumerate().map(|(sent, came)| came - sent).collect()
 }
 
-/// Row 46: a larger batch means fewer messages, but a longer delay. With batches of G updates, an update
-/// waits for (G-1)/2 others on average.
+/// Statement 46 of `docs/protocol.md`: a larger batch means fewer messages, but a longer delay. With batches
+/// of G updates, an update waits for (G-1)/2 others on average.
 #[test]
 fn a_larger_batch_delays_updates() {
     assert_eq!(delays(1), [0; 20]);

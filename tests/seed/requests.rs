@@ -1,9 +1,9 @@
-//! Rows 1 to 21: guarantees for clients, requests, responses, coordination.
+//! Statements 1 to 21: guarantees for clients, requests, responses, coordination.
 
 use crate::common::*;
 use chinwag::{Effects, FrontEnd, FrontEndId, Group, Node, NodeState, Request, Routing};
 
-/// Row 1.
+/// Statement 1 of `docs/protocol.md`.
 #[test]
 fn every_replica_holds_the_data() {
     let mut cluster = Cluster::of(3);
@@ -17,7 +17,7 @@ fn every_replica_holds_the_data() {
     }
 }
 
-/// Row 2.
+/// Statement 2 of `docs/protocol.md`.
 #[test]
 fn replicas_gossip_by_timer() {
     let mut cluster = Cluster::of(2);
@@ -31,7 +31,7 @@ fn replicas_gossip_by_timer() {
     assert_eq!(cluster.ran(rm(1)), ["a"]);
 }
 
-/// Row 3.
+/// Statement 3 of `docs/protocol.md`.
 #[test]
 fn a_query_changes_nothing() {
     let mut cluster = Cluster::of(2);
@@ -46,7 +46,8 @@ fn a_query_changes_nothing() {
     assert_eq!(cluster.managers[0].journal.len(), journal);
 }
 
-/// Row 4. An update cannot read anything, because `Service::apply` returns nothing.
+/// Statement 4 of `docs/protocol.md`. An update cannot read anything, because `Service::apply` returns
+/// nothing.
 #[test]
 fn an_update_is_answered_with_its_timestamp_only() {
     let mut cluster = Cluster::of(2);
@@ -58,7 +59,7 @@ fn an_update_is_answered_with_its_timestamp_only() {
     assert!(cluster.clients[ann].answers.is_empty());
 }
 
-/// Row 5.
+/// Statement 5 of `docs/protocol.md`.
 #[test]
 fn a_client_may_send_each_request_to_another_replica() {
     let mut cluster = Cluster::of(3);
@@ -74,7 +75,8 @@ fn a_client_may_send_each_request_to_another_replica() {
     assert_eq!(cluster.ran(rm(2)), ["at 0", "at 1", "at 2"]);
 }
 
-/// Row 6. The client stops using a replica that does not answer. The driver measures response times.
+/// Statement 6 of `docs/protocol.md`. The client stops using a replica that does not answer. The driver
+/// measures response times.
 #[test]
 fn a_client_turns_to_an_available_replica() {
     let mut cluster = Cluster::of(2);
@@ -91,7 +93,7 @@ fn a_client_turns_to_an_available_replica() {
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
-/// Row 7, writes: a client reads its own writes at every replica.
+/// Statement 7 of `docs/protocol.md`, writes: a client reads its own writes at every replica.
 #[test]
 fn a_client_reads_its_own_writes_at_any_replica() {
     let mut cluster = Cluster::of(2);
@@ -106,7 +108,7 @@ fn a_client_reads_its_own_writes_at_any_replica() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// Row 7, reads: a client continues to see every update that it has seen once.
+/// Statement 7 of `docs/protocol.md`, reads: a client continues to see every update that it has seen once.
 #[test]
 fn a_client_never_reads_less_than_before() {
     let mut cluster = Cluster::of(2);
@@ -122,7 +124,7 @@ fn a_client_never_reads_less_than_before() {
     assert_eq!(cluster.clients[bob].answers[1], ["a"]);
 }
 
-/// Row 8.
+/// Statement 8 of `docs/protocol.md`.
 #[test]
 fn consistency_holds_while_replicas_cannot_communicate() {
     let mut cluster = Cluster::of(3);
@@ -142,7 +144,7 @@ fn consistency_holds_while_replicas_cannot_communicate() {
     assert_eq!(cluster.clients[ann].answers, [["a"], ["a"]]);
 }
 
-/// Row 9.
+/// Statement 9 of `docs/protocol.md`.
 #[test]
 fn a_timestamp_has_one_entry_for_each_writable_replica() {
     let mut cluster = Cluster::build(Group::of(3).and_read_only(2), |_| ());
@@ -154,7 +156,7 @@ fn a_timestamp_has_one_entry_for_each_writable_replica() {
         assert_eq!(
             state.known_by_peer,
             vec![ts([0, 0, 0]); 5],
-            "but the table has a row for each manager"
+            "but the table has a row for each replica"
         );
     }
 
@@ -163,7 +165,7 @@ fn a_timestamp_has_one_entry_for_each_writable_replica() {
     assert_eq!(cluster.post(ann, "a"), ts([0, 1, 0]));
 }
 
-/// Row 10.
+/// Statement 10 of `docs/protocol.md`.
 #[test]
 fn all_replicas_receive_all_updates_despite_losses() {
     let mut cluster = Cluster::of(3);
@@ -182,7 +184,7 @@ fn all_replicas_receive_all_updates_despite_losses() {
     assert_eq!(cluster.ran(rm(0)).len(), 3);
 }
 
-/// Row 11.
+/// Statement 11 of `docs/protocol.md`.
 #[test]
 fn causally_ordered_updates_run_in_that_order_everywhere() {
     let mut cluster = Cluster::of(3);
@@ -201,7 +203,7 @@ fn causally_ordered_updates_run_in_that_order_everywhere() {
     }
 }
 
-/// Row 14.
+/// Statement 14 of `docs/protocol.md`.
 #[test]
 fn a_client_that_saw_nothing_newer_may_read_stale_data() {
     let mut cluster = Cluster::of(2);
@@ -212,7 +214,7 @@ fn a_client_that_saw_nothing_newer_may_read_stale_data() {
     assert_eq!(cluster.ask(bob), Some(vec![]));
 }
 
-/// Row 15.
+/// Statement 15 of `docs/protocol.md`.
 #[test]
 fn a_client_stays_with_its_replica() {
     let mut cluster = Cluster::of(3);
@@ -225,7 +227,7 @@ fn a_client_stays_with_its_replica() {
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
-/// Row 16.
+/// Statement 16 of `docs/protocol.md`.
 #[test]
 fn query_blocks_until_the_replica_has_caught_up() {
     let mut cluster = Cluster::of(2);
@@ -237,13 +239,13 @@ fn query_blocks_until_the_replica_has_caught_up() {
     cluster.update(ann, "b");
 
     assert_eq!(cluster.state(rm(1)).waiting.len(), 1);
-    assert_eq!(cluster.clients[ann].state.outbox.len(), 1, "what follows is behind the query");
+    assert_eq!(cluster.clients[ann].state.outbox.len(), 1, "the query blocks later requests");
     cluster.settle();
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
     assert!(cluster.state(rm(1)).waiting.is_empty());
 }
 
-/// Row 17.
+/// Statement 17 of `docs/protocol.md`.
 #[test]
 fn an_update_returns_to_its_client_at_once() {
     let mut cluster = Cluster::of(2);
@@ -259,7 +261,7 @@ fn an_update_returns_to_its_client_at_once() {
     assert_eq!(cluster.ran(rm(1)), ["a1", "a2", "a3"]);
 }
 
-/// Row 18.
+/// Statement 18 of `docs/protocol.md`.
 #[test]
 fn an_update_is_answered_before_it_runs() {
     let mut cluster = Cluster::of(2);
@@ -273,7 +275,7 @@ fn an_update_is_answered_before_it_runs() {
     assert_eq!(cluster.replica(rm(1)).pending_count(), 1);
 }
 
-/// Rows 19 and 20.
+/// Statements 19 and 20 of `docs/protocol.md`.
 #[test]
 fn an_update_is_held_until_gossip_brings_its_dependencies() {
     let mut cluster = Cluster::of(2);
@@ -289,7 +291,7 @@ fn an_update_is_held_until_gossip_brings_its_dependencies() {
     assert_eq!(cluster.timestamps(rm(1)), (ts([1, 1]), ts([1, 1])));
 }
 
-/// Row 21.
+/// Statement 21 of `docs/protocol.md`.
 #[test]
 fn client_keeps_the_value_timestamp_of_an_answer() {
     let mut cluster = Cluster::of(2);
@@ -302,7 +304,7 @@ fn client_keeps_the_value_timestamp_of_an_answer() {
     assert_eq!(cluster.clients[bob].state.ts, ts([1, 0]));
 }
 
-/// Row 48: a message between clients carries the timestamp of its sender.
+/// Statement 48 of `docs/protocol.md`: a message between clients carries the timestamp of its sender.
 #[test]
 fn clients_that_talk_to_each_other_stay_consistent() {
     let mut cluster = Cluster::of(2);
@@ -318,7 +320,8 @@ fn clients_that_talk_to_each_other_stay_consistent() {
     assert_eq!(cluster.clients[bob].answers, [["a"]]);
 }
 
-/// Row 48: a client can continue its session at another front end, with its timestamp.
+/// Statement 48 of `docs/protocol.md`: a client can continue its session at another front end, with its
+/// timestamp.
 #[test]
 fn session_can_move_to_another_client() {
     let group = Group::of(2);

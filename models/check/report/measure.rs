@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn news_is_half_a_batch_or_half_an_interval_late() {
+    fn gossip_delay_is_half_a_batch_or_interval() {
         assert_eq!([1, 5, 10].map(latency), [0.0, 0.2, 0.45]);
         assert_eq!(latency(1000), 0.45, "the timer does not wait for a batch");
         assert_eq!(staleness(Shape::Mesh, 10), 4.5);

@@ -62,7 +62,7 @@ fn a_model_that_holds_is_as_expected() {
 }
 
 #[test]
-fn a_search_without_time_is_cut_off_and_not_called_exhaustive() {
+fn timed_out_search_is_not_called_exhaustive() {
     let output = check(&["--model", "pair", "--timeout", "0"]);
 
     assert_exit(&output, 3);
@@ -337,7 +337,7 @@ fn without_the_bug_a_counterexample_prints_something_else() {
 }
 
 #[test]
-fn a_walk_with_the_same_seed_is_the_same_walk() {
+fn equal_seeds_give_equal_walks() {
     let walk = || check(&["random", "pair", "--mutant", MUTANT, "--seed", "7"]);
 
     let (one, other) = (walk(), walk());
@@ -374,7 +374,7 @@ c: c#0 is recorded at [2,0]
 ";
 
 #[test]
-fn a_scenario_that_prints_something_else_is_shown_line_by_line() {
+fn scenario_mismatch_is_shown_line_by_line() {
     let dir = directory("scenario");
     let (file, json) = (dir.join("differs.txt"), dir.join("out.json"));
     fs::write(&file, DIFFERS).expect("it can be written");

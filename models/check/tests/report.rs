@@ -13,7 +13,7 @@ fn check(args: &[&str]) -> (Option<i32>, String, String) {
 /// Every element that is opened is closed, in order.
 fn assert_well_formed(page: &str) {
     let mut open = Vec::new();
-    let page = page.strip_prefix("<!DOCTYPE html>").expect("it says what it is");
+    let page = page.strip_prefix("<!DOCTYPE html>").expect("the page has a doctype");
     for part in page.split('<').skip(1) {
         let (tag, text) = part.split_once('>').expect("every tag ends");
         assert!(!text.contains('>'), "a stray > after <{tag}>");
@@ -90,7 +90,7 @@ fn report_shows_the_counterexample_of_a_seeded_bug() {
 }
 
 #[test]
-fn a_bad_place_for_the_page_is_named_before_the_search() {
+fn invalid_report_path_fails_before_the_search() {
     let (code, said, complaint) = check(&["--model", "mesh", "--report", "/dev/null/page"]);
 
     assert_eq!((code, said.as_str()), (Some(2), ""));

@@ -104,7 +104,7 @@ fn one_update_is_counted_as_one() {
 }
 
 #[test]
-fn a_command_that_finds_nothing_to_do_is_no_success() {
+fn command_without_work_does_not_succeed() {
     let file = directory("words-nothing").join("nothing.txt");
     let text = "replicas 2\nclient c at 0\n\nc sends update a\n\ndeliver reply 0 -> c\n";
     fs::write(&file, text).expect("it can be written");

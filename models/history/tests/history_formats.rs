@@ -50,7 +50,7 @@ fn stale_initial_read_is_detected_in_every_format() {
 }
 
 #[test]
-fn the_example_files_have_the_verdicts_that_their_page_gives() {
+fn example_files_have_their_documented_verdicts() {
     assert_eq!(verdicts(&file("fine.jsonl")), ["-"; 7]);
     assert_eq!(verdicts(&file("wavering.jsonl"))[..3], ["-", "CyclicHB", "CyclicCF"]);
     assert_eq!(verdicts(&file("diverged.jsonl"))[..3], ["-", "-", "CyclicCF"]);
@@ -207,7 +207,7 @@ fn fine_lines() -> String {
 }
 
 #[test]
-fn histories_that_are_not_complete_or_of_other_objects_are_refused() {
+fn incomplete_or_unsupported_histories_are_refused() {
     let event =
         |f: &str, value: &str| format!("{{:type :ok, :process 0, :f :{f}, :value {value}}}");
     for (text, format, why) in [

@@ -91,7 +91,7 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
     y
 }
 
-/// Names and lifelines. Replicas have corners, front ends are round.
+/// Names and lifelines. Replicas have corners, clients are round.
 fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
     for (index, lane) in run.lanes.iter().enumerate() {
         let (x, y) = (layout.x(index), layout.top);

@@ -216,7 +216,7 @@ pub fn both<'v>(
     })
 }
 
-/// The replicas that broke this promise in the last step.
+/// The replicas that broke this property in the last step.
 fn newly<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,

@@ -230,7 +230,7 @@ fn the_shadow_accepts_the_protocol() {
 /// simulator cover these.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn the_shadow_finds_out_rules_that_are_wrong_by_many_properties() {
+fn shadow_detects_seeded_bugs_by_many_properties() {
     for (name, promise) in FOUND {
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name).expect(name);
         let why = objection(mutant.rules, RUNS, Run::with_shadow);

@@ -220,13 +220,13 @@ pub fn first_update() -> Case {
     (Rm::new(0), update(CLIENT, 1, 0, [0; 3]))
 }
 
-/// `never_told`: gossip that asks for a receipt arrives.
+/// `never_told`: gossip that asks for an acknowledgement arrives.
 pub fn asked_for_a_receipt() -> Case {
     let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
     (Rm::new(1), heard(0, rm0.tells(1)))
 }
 
-/// `echoes`: the replica sends the receipt.
+/// `echoes`: the replica sends the acknowledgement.
 pub fn receipt() -> Case {
     let (rm1, gossip) = asked_for_a_receipt();
     (rm1.after(gossip), Input::Timer(Timer::Gossip { to: ReplicaId(0) }))

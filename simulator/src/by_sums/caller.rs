@@ -58,7 +58,7 @@ impl BySumsCaller {
             Event::Answered { answer, .. } => {
                 let Some((must, place)) = self.must.pop_front() else { return };
                 if !must.within(&answer) {
-                    self.broken = Some("a client sees what it did, saw and was told of");
+                    self.broken = Some("a client sees all dependencies of its session");
                 }
                 self.seen.merge(&answer);
                 self.history[place] = Happening::Read(Some(answer));

@@ -60,6 +60,6 @@ impl Exact {
         let held: Tags = held.map(|r| r.update.op.tag).collect();
         let stamped = |caller: &ExactCaller| caller.local.stamped.within(held);
         let holds = self.common.ack_replicas == 1 || callers.iter().all(stamped);
-        (!holds).then(|| "what several hold when it is acknowledged is not lost with one".into())
+        (!holds).then(|| "an update that several replicas acknowledged survives one loss".into())
     }
 }

@@ -189,7 +189,7 @@ impl<S: Service> Transport for Socket<S> {
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
         let codec = cluster.common.codec(false);
-        let kind = match codec.decode::<S>(bytes).expect("a client sends what can be read").1 {
+        let kind = match codec.decode::<S>(bytes).expect("a client sends valid datagrams").1 {
             Packet::Message(Message::Update(_)) | Packet::Transfer(_, Transfer::Offer(_)) => {
                 Some(0)
             }

@@ -1,4 +1,4 @@
-//! Updates and queries of a service that is not one of ours.
+//! Updates and queries of a user-defined service.
 
 use super::common::{Cluster, open_to_all};
 use chinwag::{AppliedUpdate, RequestId, Service, runtime::command::AsJson};

@@ -184,7 +184,7 @@ impl<S: Service> World<S> {
         for manager in &mut self.managers {
             manager.received.extend(0..self.records.len());
             manager.execute_all(&self.records);
-            assert_eq!(manager.order.len(), self.records.len(), "a record whose past nobody has");
+            assert_eq!(manager.order.len(), self.records.len(), "a dependency is missing");
         }
         let done =
             self.managers.iter().map(|manager| (manager.order.clone(), manager.value.clone()));

@@ -16,7 +16,7 @@ pub enum Destination {
     AnyReplica,
     /// Any replica that accepts updates.
     AnyWritable,
-    /// One front end.
+    /// One client.
     FrontEnd(FrontEndId),
 }
 
@@ -25,7 +25,7 @@ pub enum Destination {
 pub enum Sender {
     /// A replica.
     Replica(ReplicaId),
-    /// A front end.
+    /// A client.
     FrontEnd(FrontEndId),
 }
 

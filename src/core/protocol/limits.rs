@@ -22,10 +22,10 @@ pub const GOSSIP_LOG_MAX: usize = 16_384;
 /// no room for more in one message.
 pub const GOSSIP_ANSWER_MAX: usize = 2_048;
 
-/// The limits of a replica or front end. Deployed ones use [`Limits::STANDARD`].
+/// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Independent updates that a front end has in progress at once.
+    /// Independent updates that a client has in progress at once.
     pub in_flight: usize,
     /// Updates that wait for missing dependencies. Gossip may bring more.
     pub pending_updates: usize,

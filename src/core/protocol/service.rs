@@ -70,15 +70,15 @@ impl<Op> Copy for AppliedUpdate<'_, Op> {}
 /// The order in which replicas apply an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Order {
-    /// After everything that its client had seen. Concurrent causal updates run in different orders on
-    /// different replicas. One replica is enough to take the update.
+    /// After everything that its client had seen. Concurrent causal updates are applied in different orders
+    /// on different replicas. One replica is enough to take the update.
     #[default]
     Causal,
-    /// As `Causal`, and all forced updates run in the same order on every replica. A majority of the replicas
-    /// that take updates is necessary.
+    /// As `Causal`, and all forced updates are applied in the same order on every replica. A majority of the
+    /// replicas that take updates is necessary.
     Forced,
-    /// As `Forced`, and the same set of *all* updates runs before it on every replica. So it need not commute
-    /// with any other update. The client gets the reply when every replica has applied it.
+    /// As `Forced`, and the same set of *all* updates is applied before it on every replica. So it need not
+    /// commute with any other update. The client gets the reply when every replica has applied it.
     ///
     /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
     /// service must have a [`fence`](Service::fence).
@@ -158,7 +158,7 @@ pub trait Service: Datum + Default {
         let _ = update;
     }
 
-    /// The cluster's timestamps have this number of entries from now on: more after a replacement, and more
+    /// Resizes the stored timestamps to this number of entries: more after a replacement, and more
     /// or fewer in a cluster that is restored from a backup of another size.
     ///
     /// Only services that store timestamps need to implement this method, with [`Timestamp::widened`].
@@ -225,8 +225,8 @@ pub trait Service: Datum + Default {
     ///
     /// - `Some(true)`: subscribers are told of every such update.
     /// - `Some(false)`: the update never changes this answer.
-    /// - `None`, the default: subscribers are told if the answer has changed. A change that was taken
-    ///   back at once can be left out. The replica has to answer the query after each update to find out.
+    /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
+    ///   at once can be left out. The replica has to answer the query after each update to find out.
     fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
         let _ = (op, query);
         None

@@ -97,7 +97,8 @@ pub struct ReplicaConfig {
     /// The directory to record every step to, relative to the file. Nothing is recorded without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<PathBuf>,
-    /// How many records the log may have while updates are taken. If not given, as many as the memory allows.
+    /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
+    /// number. The default depends on the available memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_records_max: Option<NonZeroU64>,
     /// How to handle updates with missing dependencies.

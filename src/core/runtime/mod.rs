@@ -21,7 +21,7 @@
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let mut client = udp::session::<Counter>("chinwag-cluster/cluster.toml")?;
 //!     client.update(5)?;
-//!     assert!(client.query(())? >= 5, "a client reads its own writes, whoever answers");
+//!     assert!(client.query(())? >= 5, "a client reads its own writes at every replica");
 //!     Ok(())
 //! }
 //! ```

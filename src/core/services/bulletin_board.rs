@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// No reply is shown before its post, and posts of one thread level are shown in an order that
 /// every reader sees and that puts causes before effects.
 ///
-/// Obeys the law: posts are only added to a set. Their place in it is given by `prev` and the id, which all
-/// records of an update share; which of its timestamps a replica sees first does not matter. A reply to a
-/// post that its author cannot have seen is kept and shown when that post arrives.
+/// Updates commute, because posts are only added to a set. Their place in it is given by `prev` and the id,
+/// which all records of an update share; which of its timestamps a replica sees first does not matter. A
+/// reply to a post that its author cannot have seen is kept and shown when that post arrives.
 ///
 /// ```
 /// # use chinwag::{*, services::{BulletinBoard, Post}};
@@ -52,7 +52,7 @@ impl Post {
     }
 }
 
-/// A post with its place in the order of display, which is the derived one.
+/// A stored post. The derived `Ord` is the order of display.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Posted {
     /// The weight of `prev`. A post that the author had seen weighs less, because this `prev` covers its

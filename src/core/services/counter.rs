@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The sum of all amounts added, positive and negative.
 ///
-/// Obeys the law: addition modulo 2^128 is commutative and total. (Saturating addition is not: at the
+/// Updates commute, because addition modulo 2^128 is commutative. (Saturating addition is not: at the
 /// maximum, +1 and -1 leave another sum than -1 and +1.) No sum of fewer than 2^64 updates wraps.
 ///
 /// ```

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The observed-remove set: a removal deletes the additions that it had seen, and no others.
 ///
-/// Obeys the law: the elements that an update deletes depend only on its own dependencies, which is the same
-/// everywhere, and nothing in that past is concurrent with it. There are no tombstones. A removal runs after
-/// every addition in its past, so an addition that it deletes cannot arrive later; one that does arrive
-/// later is concurrent and stays.
+/// Concurrent updates commute, because a removal deletes only additions among its dependencies, which are the
+/// same at every replica. The set needs no tombstones, because a replica applies a removal after these
+/// additions. An addition that arrives later is concurrent, and stays.
 ///
 /// ```
 /// # use chinwag::{*, services::{OrSet, OrSetOp}};

@@ -10,10 +10,10 @@ use std::cmp::Ordering;
 /// sufficient. For example, a client sends the addition `a` to two replicas, gets the reply of the first
 /// one, and then removes the element:
 ///
-/// 1. rm0 records and executes `a` as `[1,0]`, rm1 as `[0,1]`;
-/// 2. the front end hears rm0, so its removal `d` has `prev` `[1,0]`;
-/// 3. rm0 executes `d`, whose `prev` covers the `[1,0]` that it has for `a`: `d` had seen `a`;
-/// 4. rm1 receives all, merges `[1,0]` without running `a` again, executes `d`, whose `prev` does not cover
+/// 1. rm0 records and applies `a` as `[1,0]`, rm1 as `[0,1]`;
+/// 2. the client gets the reply of rm0, so its removal `d` has `prev` `[1,0]`;
+/// 3. rm0 applies `d`, whose `prev` covers the `[1,0]` that it has for `a`: `d` had seen `a`;
+/// 4. rm1 receives all, merges `[1,0]` without applying `a` again, applies `d`, whose `prev` does not cover
 ///    the `[0,1]` that it has for `a`: `d` had *not* seen `a`, and the two values differ permanently.
 ///
 /// All of them together are sufficient. A replica applies `d` after every record that its `prev` covers,
@@ -26,7 +26,7 @@ use std::cmp::Ordering;
 /// client would have shown the update.
 ///
 /// Invariant: ascending by [`Timestamp::total_cmp`], no duplicates, at least one, at most one for each
-/// writable replica. Replicas that executed the same records have equal `Stamps`.
+/// writable replica. Replicas that applied the same records have equal `Stamps`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamps(Vec<Timestamp>);
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// An instrument: a query's answer is exactly the set of updates that it reflects and the order in which
 /// they ran, so that the causal order can be read off it. It does **not** obey the law of
-/// [`Service`]: managers that execute concurrent updates in different orders show different transcripts.
+/// [`Service`]: replicas that apply concurrent updates in different orders show different transcripts.
 ///
 /// ```
 /// # use chinwag::{*, services::Transcript};

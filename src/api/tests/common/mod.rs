@@ -14,13 +14,13 @@ use std::{
     time::Duration,
 };
 
-/// The API on any port of loopback, for everybody on this machine.
+/// The API on a free loopback port, without tokens.
 pub fn open_to_all() -> Settings {
     let address = (Ipv4Addr::LOCALHOST, 0).into();
     Settings { address, tokens: None, certificate: None, private_key: None }
 }
 
-/// Replicas, each with its API. They end with it.
+/// Replicas, each with its API. The replicas stop when this value is dropped.
 pub struct Cluster {
     pub urls: Vec<String>,
     pub configs: Vec<Config>,

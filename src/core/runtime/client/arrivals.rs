@@ -55,7 +55,7 @@ impl<S: Service> Session<S> {
         };
         self.note(now, sender, &message);
         match message {
-            // The front end would try the next replica at once, which is a busy loop if all replicas have
+            // The client would try the next replica at once, which is a busy loop if all replicas have
             // refused. Its timer repeats the request instead.
             Message::Refused { id, .. } if self.everyone_refused(id) => {}
             Message::Refused { id, reason: Refusal::LogFull }

@@ -111,8 +111,9 @@ impl<S: Service> AsyncClient<S> {
         self.core.restart(next, self.core.setup.codec.group.zero());
     }
 
-    /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
-    /// it. Costs one round trip. Errors: no replica answered.
+    /// Makes the session see all updates that the reachable replicas hold now.
+    ///
+    /// Costs one round trip. Errors: no replica answered.
     pub async fn catch_up(&mut self) -> Result<(), ClientError> {
         self.find_latest(None).await.map(drop)
     }
@@ -137,7 +138,8 @@ impl<S: Service> AsyncClient<S> {
     /// the reachable replicas hold now.
     ///
     /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
-    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update.
+    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update, except that a
+    /// missing reply is [`ClientError::TimedOut`], because a fence has no effect.
     pub async fn synchronize(&mut self) -> Result<(), ClientError> {
         self.catch_up().await?;
         let Some(fence) = S::fence() else { return Ok(()) };

@@ -81,8 +81,8 @@ impl Attempts {
 
     /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
     ///
-    /// A refused copy is not recorded later, because a sealed datagram is accepted only once, and unsealed
-    /// ones are limited to loopback.
+    /// A refused copy is not recorded later, because an encrypted datagram is accepted only once, and
+    /// unencrypted ones are limited to loopback.
     pub fn may_be_recorded(&self, group: Group) -> bool {
         let mut asked = self.asked.iter().filter(|(replica, _)| group.is_writable(**replica));
         asked.any(|(_, asked)| asked.refused < asked.times)

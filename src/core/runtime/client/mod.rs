@@ -1,4 +1,4 @@
-//! The blocking client. It runs the same front end as the model checker.
+//! The blocking client. It runs the same protocol code as the model checker.
 //!
 //! The decisions are in `client/core.rs`, without sockets and clocks. Here, a thread waits for replies and
 //! timers.
@@ -52,7 +52,7 @@ pub struct Client<S: Service, T, C> {
     lookups: Lookups,
 }
 
-/// A replica has stored an update.
+/// The confirmation that a replica has stored an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
     /// The identifier of the update, which the service gets as
@@ -104,7 +104,7 @@ macro_rules! session_methods {
             self.core.nearest.preferred = Some(replica);
         }
 
-        /// Sets whether the first update of a session that has seen nothing builds on the existing updates.
+        /// Sets whether the first update of a session that has seen nothing depends on the existing updates.
         ///
         /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
         /// With `false`, a `put` leaves existing values beside the new one.
@@ -215,8 +215,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         self.wait(ticket).map(drop)
     }
 
-    /// Makes the session see all updates that the reachable replicas hold now, as if another session had told
-    /// it.
+    /// Makes the session see all updates that the reachable replicas hold now.
     ///
     /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
     /// answered.
@@ -229,7 +228,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// the reachable replicas hold now.
     ///
     /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
-    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update.
+    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update, except that a
+    /// missing reply is [`ClientError::TimedOut`], because a fence has no effect.
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
         self.catch_up()?;
         let ordered = S::fence().map(|fence| self.update(fence));

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// Whether a replica takes updates, and why not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// The replica has started, and its peers may still report that it has lost data.
     #[default]
@@ -32,7 +32,7 @@ impl Condition {
         }
     }
 
-    /// Returns the condition as one word, for metrics and tables.
+    /// Returns the condition as a short text, for metrics and tables.
     pub fn word(self) -> &'static str {
         match self {
             Self::Joining => "joining",

@@ -1,4 +1,4 @@
-//! Where to send replies: front ends have no configured address.
+//! Where to send replies: clients have no configured address.
 
 use crate::FrontEndId;
 use std::{collections::BTreeMap, mem, net::SocketAddr};

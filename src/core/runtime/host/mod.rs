@@ -77,7 +77,7 @@ pub use subscribers::FEED_BYTES_MAX;
 /// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
 pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
 
-/// How long a query is held back at least before it is dropped as if it had been lost. A client that still
+/// How long a query is blocked at least before it is dropped as if it had been lost. A client that still
 /// wants the answer has repeated it by then.
 pub const QUERY_PATIENCE: Duration = Duration::from_secs(30);
 

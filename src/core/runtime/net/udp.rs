@@ -233,7 +233,7 @@ pub fn client_transport<'a>(
     }
 }
 
-/// The socket of a replica, whose datagrams are sealed if the configuration names keys.
+/// The socket of a replica, whose datagrams are encrypted if the configuration names keys.
 ///
 /// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
 /// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
@@ -257,7 +257,7 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
         .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))
 }
 
-/// A transport whose datagrams are sealed with the configuration's keys, if it names any.
+/// A transport whose datagrams are encrypted with the configuration's keys, if it names any.
 ///
 /// Errors: the key ring cannot be read, or lacks a key that this party needs.
 pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Result<Channel<T>> {

@@ -25,7 +25,7 @@ pub struct Inspection {
     /// The last checkpoint and its number among the batches, as far as it can be read. Empty: there was
     /// none yet.
     pub image: Option<(u64, Vec<u8>)>,
-    /// The batches after it.
+    /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
     /// The size of an incomplete last batch, in bytes. Recovery discards it.
     pub torn_bytes: u64,
@@ -40,7 +40,7 @@ pub struct FoundBatch {
     pub sequence: u64,
     /// Where its frame starts in the file.
     pub offset: u64,
-    /// The changes in it, encoded.
+    /// The encoded changes of the batch.
     pub bytes: Vec<u8>,
 }
 

@@ -53,7 +53,7 @@ pub trait Storage {
 pub struct Saved {
     /// The last checkpoint; none at first.
     pub image: Option<Vec<u8>>,
-    /// The batches after it.
+    /// The batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
     /// The size of an incomplete last batch that was discarded, in bytes.
     pub torn_bytes: u64,

@@ -255,7 +255,7 @@ pub(in crate::runtime) struct Mailbox<S: Service>(Mutex<Inner<S>>);
 /// The result of offering a notification to a subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) enum Offer {
-    /// The subscriber gets it.
+    /// The subscriber gets the notification.
     Taken,
     /// The subscriber is too slow.
     Full,

@@ -30,7 +30,7 @@ pub(in crate::runtime) enum From {
 /// A request for the next notification.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Poll {
-    /// The same for all repetitions of this request.
+    /// The identifier, which all repetitions of this request share.
     pub id: RequestId,
     /// The types in which the subscriber writes the query and reads the notification.
     pub types: ServiceTypes,

@@ -31,16 +31,16 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-/// Connections that are open at the same time. Each costs a file descriptor.
+/// Maximum number of open connections. Each costs a file descriptor.
 pub const CONNECTIONS_MAX: usize = 32;
 
-/// Bytes of a request line and its headers.
+/// Maximum size of a request line and its headers, in bytes.
 pub const HEAD_BYTES_MAX: usize = 8_192;
 
-/// Headers of a request.
+/// Maximum number of headers in a request.
 pub const HEADERS_MAX: usize = 64;
 
-/// Bytes of the body of a request.
+/// Maximum size of the body of a request, in bytes.
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// How long a client can take to send its request, and again to receive the response.
@@ -120,7 +120,7 @@ impl Request {
     }
 
     /// Refuses a request that does not come from this machine, or that is not addressed to it. A page of
-    /// another site whose name was bound to 127.0.0.1 sends the name of that site.
+    /// another site whose name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site.
     pub fn stranger(&self) -> Option<Response> {
         let (from, to) = self.between;
         let ours = [to.to_string(), format!("localhost:{}", to.port())];

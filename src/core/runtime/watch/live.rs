@@ -17,36 +17,36 @@ use std::{
     time::Duration,
 };
 
-/// Rows of each list (log, deduplication table, blocked queries) that are shown. The totals are always
+/// Maximum number of rows in each list (log, deduplication table, blocked queries). The totals are always
 /// reported.
 pub const ROWS_MAX: usize = 40;
 
-/// Pictures are made for so long after the last time that one was asked for.
+/// How long a replica continues to make snapshots after the last request for one.
 pub const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// The minimum interval between snapshots.
 pub const SHOW_EVERY: Duration = Duration::from_millis(200);
 
-/// The look of the page, which the explorer has too.
+/// The style sheet that the live view, the data page and the explorer share.
 pub const STYLE: &str = include_str!("live/page.css");
 
-/// Draws the card of a replica, in the explorer too: a module of JavaScript.
+/// The JavaScript module that draws the card of a replica, in the live view and the explorer.
 pub const CARDS: &str = include_str!("live/cards.js");
 
-/// The latest picture of a replica, between its thread and the one that answers.
+/// The latest snapshot, shared between the thread of the replica and that of the HTTP server.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct Live {
-    /// In milliseconds of the clock.
+    /// The clock time until which the replica makes snapshots, in milliseconds.
     wanted_until: AtomicU64,
     latest: Mutex<Option<(Duration, Value)>>,
 }
 
 impl Live {
-    /// The latest picture and its age in milliseconds, or `null` if there is none yet: ask again.
+    /// Requests snapshots, and returns the latest one with its age, or `null` if there is none yet.
     pub fn ask(&self, now: Duration) -> Value {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.is_wanted(now) {
-            *latest = None; // From when somebody looked, long ago.
+            *latest = None; // The snapshot is out of date.
         }
         self.wanted_until.store(millis(now + WANTED_FOR), Relaxed);
         match &*latest {
@@ -73,17 +73,17 @@ impl Live {
     }
 }
 
-/// Gossip with a peer so far: messages that were sent and that arrived.
+/// The numbers of gossip messages exchanged with one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::runtime) struct Exchange {
     pub sent: u64,
     pub received: u64,
-    /// When the last arrived.
+    /// The arrival time of the last message.
     pub heard_at: Option<Duration>,
 }
 
-/// A running replica: its portrait, how long queries have been held back (since `held`), and how
-/// gossip flows between it and each peer.
+/// Describes a running replica: its [`portrait`], the age of its blocked queries, and its gossip with each
+/// peer. `held` has the time at which each query was blocked.
 pub(in crate::runtime) fn running<S: Service>(
     (me, group): (ReplicaId, Group),
     state: &ManagerState<S>,
@@ -106,8 +106,8 @@ pub(in crate::runtime) fn running<S: Service>(
     let replica = &state.replica;
     let counts = [
         ("records in the log", replica.log().len()),
-        ("updates in the executed table", replica.executed().len()),
-        ("queries held back", state.waiting.len()),
+        ("updates in the deduplication table", replica.executed().len()),
+        ("blocked queries", state.waiting.len()),
     ];
     let long = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
     let note = |(what, count)| format!("{count} {what}, of which {ROWS_MAX} are shown");

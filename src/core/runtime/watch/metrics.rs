@@ -1,4 +1,4 @@
-//! Figures of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
+//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
 
 use crate::runtime::{Condition, LostPeer, host::lag::lags, net::system_drops::SystemDrops};
 use crate::{Group, ManagerState, ReplicaId, Service};
@@ -23,13 +23,13 @@ type Real = Gauge<f64, AtomicU64>;
 /// The media type of [`Metrics::text`].
 pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A counter for each value of one label. The values are words of the program, so there are few.
+/// A counter for each value of one label. The values are string constants, so there are few.
 #[derive(Clone, Debug, Default)]
 pub(in crate::runtime) struct Counts {
     label: &'static str,
     family: Family<Label, Counter>,
-    /// A cache of counters, which avoids a lock or a search in the family. A text that is in two places has
-    /// two entries here, and one counter.
+    /// A cache of counters by the address of their text, which avoids a lock and a search in the family.
+    /// Equal texts at two addresses have two entries here, and share one counter.
     known: Vec<(&'static str, Counter)>,
 }
 
@@ -52,7 +52,7 @@ fn word(text: &str) -> String {
     parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
 }
 
-/// How long the disk takes.
+/// The durations of disk operations.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct Disk {
     pub sync: Histogram,

@@ -75,7 +75,7 @@ pub trait Observer<S: Service> {
         let _ = (state, condition);
     }
 
-    /// Does it want [`Observer::stepped`]? Inputs are kept for it.
+    /// Returns whether the host must call [`Observer::stepped`], for which it has to keep each input.
     fn wants_steps(&self) -> bool {
         false
     }
@@ -85,7 +85,7 @@ pub trait Observer<S: Service> {
         let _ = step;
     }
 
-    /// All steps since the last time are about to be journalled, and then to be sent.
+    /// The host is about to journal the steps since the last commit, and then to send their messages.
     fn about_to_commit(&mut self) {}
 
     /// Reports an event that concerns the operator.
@@ -103,9 +103,9 @@ pub struct Step<'a, S: Service> {
     pub journal: &'a [Change<S>],
     /// The messages to send.
     pub sends: &'a [(Destination, Message<S>)],
-    /// Timers that it starts.
+    /// Timers that the step starts.
     pub start_timers: &'a [Timer],
-    /// Timers that it stops.
+    /// Timers that the step stops.
     pub cancel_timers: &'a [Timer],
     /// The state after the step.
     pub state: &'a ManagerState<S>,
@@ -120,11 +120,11 @@ pub enum StepInput<'a, S: Service> {
     Handled(&'a Input<S>),
     /// The disk had no room for an update, which was refused.
     TurnedAway(Sender, &'a Message<S>),
-    /// Queries that were held back for too long were dropped.
+    /// Queries that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
 }
 
-/// Both see everything.
+/// A pair of observers passes every event to both.
 impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     fn recovered(&mut self, saved: &Saved) {
         self.0.recovered(saved);
@@ -211,10 +211,10 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     }
 }
 
-/// Sees nothing.
+/// The observer that ignores all events.
 impl<S: Service> Observer<S> for () {}
 
-/// Why a datagram was dropped, or none was made.
+/// Why an incoming or outgoing datagram was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DropReason {
     /// The datagram could not be decoded.
@@ -228,9 +228,9 @@ pub enum DropReason {
     NoAddress,
     /// The message cannot be encoded.
     Unencodable,
-    /// An update came before the peers had time to say that state was lost.
+    /// An update arrived before the peers had time to report that this replica lost data.
     Starting,
-    /// A client asked for a backup while another one gets its own.
+    /// A client asked for a backup while the backup of another client is in progress.
     Busy,
     /// A peer claims that this replica has made more updates than it has.
     Impossible,
@@ -246,9 +246,9 @@ pub enum DropReason {
     TransfersFull,
     /// The system did not take a datagram that was to be sent: no route, no buffer, a filter.
     NotSent,
-    /// The system reported an error where a datagram was awaited.
+    /// The system reported an error when the replica tried to receive a datagram.
     NotReceived,
-    /// Another process is heard as the same replica, and it is not decided yet whether it has ended.
+    /// Two processes claim to be the same replica, and it is not known yet whether the first has ended.
     Unconfirmed,
     /// The sender is not the replica that it claims to be, or takes us for another one.
     Conflict(Conflict),
@@ -292,9 +292,9 @@ pub struct Counters {
     pub sent: BTreeMap<&'static str, u64>,
     /// Batches made durable.
     pub batches: u64,
-    /// Changes in them.
+    /// Changes in these batches.
     pub changes: u64,
-    /// Bytes of them.
+    /// The total size of these batches, in bytes.
     pub journal_bytes: u64,
     /// Checkpoints taken.
     pub checkpoints: u64,

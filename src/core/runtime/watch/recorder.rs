@@ -1,8 +1,8 @@
 //! Writes a host's steps to a file, one line each: see `trace.rs`.
 //!
-//! A batch is written, in one write, before it is journalled. So a process that is killed at any moment
-//! leaves a log that holds every step of which anything got out: its last batch alone may never have
-//! happened, and then the next start shows it. The system must survive, though: nothing is synced.
+//! The recorder writes each batch before the host journals it. So the trace of a killed process contains
+//! every step that had a visible effect. Only its last batch may be missing from the journal, which the next
+//! start shows. A trace may not survive a power failure, because the recorder never syncs.
 
 use crate::runtime::{
     Observer, Step, StepInput, TraceHeader, TraceInput, TraceLine, TraceState, TraceStep,
@@ -15,16 +15,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes of one file. Beyond it, the log says that it is incomplete.
+/// Maximum size of a trace file, in bytes. At this limit, the trace ends and is marked as incomplete.
 pub const TRACE_BYTES_MAX: u64 = 1 << 32;
 
-/// Bytes of one batch that wait to be written. Beyond it, the log says that it is incomplete.
+/// Maximum size of one batch, in bytes. At this limit, the trace ends and is marked as incomplete.
 pub const TRACE_BATCH_BYTES_MAX: usize = 1 << 26;
 
-/// Starts of one replica that one directory can hold.
+/// Maximum number of starts of one replica that one directory can hold.
 pub const TRACE_BOOTS_MAX: u32 = 100_000;
 
-/// The name of a trace file: `rm0.00003.jsonl` of the fourth start of rm0.
+/// Returns the name of a trace file: `rm0.00003.jsonl` for the fourth start of rm0.
 pub fn trace_file_name(node: u16, boot: u32) -> String {
     format!("rm{node}.{boot:05}.jsonl")
 }
@@ -43,22 +43,22 @@ pub struct Recorder {
     steps_written: u64,
     commit: u64,
     last: Option<TraceState>,
-    /// Why it gave up.
+    /// The reason why the recording ended early.
     failed: Option<String>,
 }
 
 impl Recorder {
-    /// Begins a new file of this directory, which is made if it is absent. Nothing is ever overwritten.
+    /// Creates a new trace file, and the directory if it is missing. Never overwrites a trace.
     ///
-    /// The file has its name once its first line is whole: a process that is killed here leaves no trace of
-    /// this start, which did nothing, and the next one has its number.
+    /// The file gets its name only after its first line is complete. If the process is killed earlier, the
+    /// next start uses the same number.
     pub fn create(directory: &Path, header: &TraceHeader) -> io::Result<Self> {
         create_private_directory(directory)?;
         let mut header = header.clone();
         let unnamed = directory.join(format!("rm{}.unnamed", header.node));
         let (path, file, written) = loop {
             let mut path = directory.join(trace_file_name(header.node, header.boot));
-            // So that the first line is written once, however many starts there were.
+            // Skip the used numbers first, so that the header is not written once for each earlier start.
             while path.exists() && header.boot < TRACE_BOOTS_MAX {
                 header.boot += 1;
                 path = directory.join(trace_file_name(header.node, header.boot));
@@ -71,7 +71,7 @@ impl Recorder {
             file.write_all(&line)?;
             match fs::hard_link(&unnamed, &path) {
                 Ok(()) => break (path, file, line.len() as u64),
-                // Another process has just made it, or it is a link to nothing.
+                // Another process has just created the file, or the name is a dangling link.
                 Err(error)
                     if error.kind() == io::ErrorKind::AlreadyExists
                         && header.boot < TRACE_BOOTS_MAX =>
@@ -101,11 +101,11 @@ impl Recorder {
         Self { bytes_max, ..self }
     }
 
-    /// Says that the host was stopped, and that nothing is missing. Call it after the last commit.
+    /// Marks the trace as complete. Call it after the last commit.
     ///
     /// # Errors
     ///
-    /// Something is missing, or this could not be written: why.
+    /// Returns the reason if steps are missing, or if the last line could not be written.
     pub fn finish(&mut self) -> Result<(), String> {
         if let Some(why) = &self.failed {
             return Err(format!("{}: incomplete: {why}", self.path.display()));
@@ -144,7 +144,7 @@ impl Recorder {
         let line = TraceLine::<NoService>::Incomplete { steps, why };
         let mut text = serde_json::to_vec(&line).unwrap_or_default();
         text.push(b'\n');
-        // If this fails too, the log lacks its last line, which says the same.
+        // If this fails too, the trace lacks its last line, so it is still not marked as complete.
         let _ = self.file.set_len(self.written).and_then(|()| {
             io::Seek::seek(&mut self.file, io::SeekFrom::End(0))?;
             self.file.write_all(&text)
@@ -208,7 +208,7 @@ impl<S: Service> Observer<S> for Recorder {
 /// Lines without steps are equal for all services.
 type NoService = crate::services::Counter;
 
-/// Records, or does not.
+/// An optional recorder. `None` ignores all steps.
 impl<S: Service> Observer<S> for Option<Recorder> {
     fn wants_steps(&self) -> bool {
         self.as_ref().is_some_and(Observer::<S>::wants_steps)

@@ -10,7 +10,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The name and version of the format. Another form has another number.
+/// The name and version of the format. Each change of the format needs a new version.
 pub const TRACE_FORMAT: &str = "chinwag-trace/1";
 
 /// One line of a trace file.
@@ -27,11 +27,11 @@ pub enum TraceLine<S: Service> {
         /// Steps in this file.
         steps: u64,
     },
-    /// The last line of a recorder that gave up: steps followed that are not here.
+    /// The last line of a trace that ended early. Later steps are missing.
     Incomplete {
         /// Steps in this file.
         steps: u64,
-        /// Why.
+        /// The reason why the trace ended.
         why: String,
     },
 }
@@ -40,7 +40,7 @@ pub enum TraceLine<S: Service> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TraceHeader {
-    /// [`TRACE_FORMAT`].
+    /// The format of the file: [`TRACE_FORMAT`].
     pub format: String,
     /// The cluster's number, as in its datagrams.
     pub cluster: u64,
@@ -94,7 +94,7 @@ impl TraceHeader {
         Group::of(self.writable).and_read_only(self.replicas - self.writable)
     }
 
-    /// The replica that it speaks of.
+    /// Returns the replica that this header describes.
     pub fn manager(&self) -> ReplicaManager {
         let mut node = ReplicaManager::new(ReplicaId(self.node), self.group());
         node.partners.clone_from(&self.partners);
@@ -120,7 +120,7 @@ pub struct TraceStep<S: Service> {
     pub sends: Vec<(Destination, Message<S>)>,
     /// Timers that the step starts.
     pub start_timers: Vec<Timer>,
-    /// Timers that it stops.
+    /// Timers that the step stops.
     pub cancel_timers: Vec<Timer>,
     /// The state after the step.
     pub after: TraceState,
@@ -144,16 +144,16 @@ pub enum TraceInput<S: Service> {
     },
     /// A timer fires.
     Timer(Timer),
-    /// An update arrives for which the disk has no room: the driver refuses it.
+    /// An update arrives for which the disk has no room: the host refuses it.
     TurnedAway {
         /// The sender.
         from: Sender,
         /// The update.
         message: Message<S>,
     },
-    /// The driver drops queries that were held back for too long, as if they had been lost.
+    /// The host drops queries that were blocked for too long, as if they had been lost.
     GiveUp {
-        /// Which.
+        /// The identifiers of the dropped queries.
         queries: Vec<RequestId>,
     },
 }
@@ -183,7 +183,7 @@ pub struct TraceState {
     pub pending_acks: Vec<bool>,
     /// Updates since the last full batch.
     pub unsent: u32,
-    /// Queries that are held back.
+    /// Queries that are blocked.
     pub waiting: u64,
     /// The digest of the blocked queries.
     pub queries: Digest,

@@ -1,4 +1,4 @@
-//! Warnings that cannot flood a log: at most one of a kind at a time, and it says how many there were.
+//! Limits the rate of each kind of warning, and counts the suppressed ones.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -24,8 +24,8 @@ use tracing::{debug, error, info, warn};
 /// How often metrics are sampled from the state.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// A replica that has committed nothing for so long hangs: it commits every
-/// [`STOP_POLL`](crate::runtime::net::udp::STOP_POLL) when idle.
+/// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
+/// [`STOP_POLL`](crate::runtime::net::udp::STOP_POLL).
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
 
 /// How often the log repeats that a peer has no contact.
@@ -42,7 +42,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Whether it takes updates, as of its last commit.
+    /// Returns the condition of the replica at its last commit.
     pub fn condition(&self) -> Condition {
         Condition::ALL[self.condition.load(Relaxed)]
     }
@@ -56,7 +56,7 @@ impl Health {
         peers.clone_into(&mut self.lost.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Did it commit within [`HEALTHY_WITHIN`]?
+    /// Returns whether the replica has committed within [`HEALTHY_WITHIN`].
     pub fn is_alive(&self, now: Duration) -> bool {
         let at = self.committed_at.load(Relaxed);
         at > 0 && now.saturating_sub(Duration::from_millis(at)) < HEALTHY_WITHIN
@@ -69,7 +69,7 @@ impl Health {
     }
 }
 
-/// An observer for operators.
+/// An observer that writes the log, and updates the metrics and the [`Health`] of a replica.
 #[derive(Debug)]
 pub struct Watch<C> {
     me: ReplicaId,
@@ -81,7 +81,7 @@ pub struct Watch<C> {
     /// The peers without contact, and when the log last said so.
     lost: BTreeMap<ReplicaId, (Obstacle, Duration)>,
     condition: Option<Condition>,
-    /// Queries that are held back, since when. The host gives up on some without a word.
+    /// The time at which each query was blocked. The host can drop a query without reporting it here.
     held: BTreeMap<RequestId, Duration>,
     look_at: Duration,
     gossip: BTreeMap<ReplicaId, Exchange>,
@@ -251,7 +251,7 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
 
     fn held_back(&mut self, id: RequestId) {
         let now = self.clock.now();
-        // A repetition waits as long as the first did.
+        // A repeated query keeps the arrival time of its first copy.
         self.held.entry(id).or_insert_with(|| {
             self.metrics.held_back.inc();
             now

@@ -72,7 +72,7 @@ pub enum Packet<S: Service> {
     Declined {
         /// The update.
         id: RequestId,
-        /// Its timestamp.
+        /// The timestamp of the update.
         ts: Timestamp,
         /// The reason that the service gave.
         reason: String,
@@ -86,7 +86,7 @@ pub enum Packet<S: Service> {
         /// The updates that the sender has.
         replica_ts: Timestamp,
     },
-    /// A newcomer asks for pieces of a copy of the whole replica.
+    /// A replacement replica asks for pieces of a copy of the whole replica.
     CopyRequest(Wanted),
     /// A piece of a copy.
     CopyPart(CopyPart),

@@ -19,7 +19,7 @@ pub struct Status {
     pub log: u64,
     /// The number of log records that are blocked on missing dependencies.
     pub pending: u64,
-    /// Queries that are held back.
+    /// Queries that are blocked on missing dependencies.
     pub waiting: u64,
     /// Identifiers in the deduplication table.
     pub executed: u64,

@@ -8,7 +8,7 @@
 //! use chinwag::{AppliedUpdate, Service, data::{Data, Map, Register}};
 //! use serde::{Deserialize, Serialize};
 //!
-//! /// Who stands where, and what they say.
+//! /// The people in a lobby, each with their latest words.
 //! #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 //! struct Lobby(Map<String, Register<String>>);
 //!

@@ -232,7 +232,7 @@ impl Content {
         self.other.iter_mut().for_each(|other| other.forget(seen));
     }
 
-    /// Returns the part of one kind to change it. The client replaces what it had seen of other kinds.
+    /// Returns the part of one kind for writing. Removes the values of other kinds that the client had seen.
     fn only<T: Data>(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,

@@ -1,4 +1,4 @@
-//! A transport whose datagrams are sealed, if there are keys.
+//! A transport whose datagrams are encrypted, if there are keys.
 
 use super::{KeyRing, Opened, SealError, Sealer};
 use crate::FrontEndId;

@@ -1,4 +1,4 @@
-//! Keys of one boot, and the form of a sealed datagram.
+//! The keys of one process start, and the format of an encrypted datagram.
 //!
 //! `"CS" | version u8 | key u16 | boot u64 | number u48 | proof u64 | sealed | tag of 16 bytes`, numbers
 //! little-endian. `sealed` is the plain datagram without the first 12 bytes of its header, behind one byte:
@@ -103,7 +103,7 @@ impl Cipher {
         Self { aes: Box::new(Aes256Gcm::new(&subkey.into())), cluster }
     }
 
-    /// Returns the sealed datagram, including its header.
+    /// Returns the encrypted datagram, including its header.
     pub fn seal(&self, header: &Header, plain: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER + plain.len() + TAG);
         out.extend_from_slice(&header.bytes());

@@ -1,17 +1,17 @@
-//! The reasons for dropping a sealed datagram.
+//! The reasons for dropping an encrypted datagram.
 
 use std::fmt;
 
-/// Why a sealed datagram was dropped. Nothing was changed by it.
+/// Why an encrypted datagram was dropped. Nothing was changed by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SealError {
-    /// The datagram is not sealed.
+    /// The datagram is not encrypted.
     Plain,
     /// The datagram is too long or too short.
     Length,
     /// The datagram names a key that is not in the ring.
     UnknownKey,
-    /// The datagram was changed, or sealed for another key, cluster or direction.
+    /// The datagram was changed, or encrypted for another key, cluster or direction.
     Forged,
     /// The datagram was received before, or it is older than the replay window.
     Replayed,
@@ -24,7 +24,8 @@ pub enum SealError {
     NotForUs,
     /// This process sent the datagram itself.
     Mine,
-    /// An outgoing datagram cannot be sealed: there is no key, or the receiving client has sent no request.
+    /// An outgoing datagram cannot be encrypted: there is no key, or the receiving client has sent no
+    /// request.
     Unsealable,
 }
 

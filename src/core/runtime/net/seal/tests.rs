@@ -71,7 +71,7 @@ fn answer(opened: Result<Opened, SealError>) -> Vec<u8> {
 }
 
 /// Sends a plain datagram from `a` at port 1 to `b` at port 2, including the handshake. Returns the datagram
-/// that arrived, sealed.
+/// that arrived, encrypted.
 fn deliver(a: &mut Sealer, b: &mut Sealer, plain: &[u8]) -> Vec<u8> {
     let sealed = a.seal(at(2), plain).unwrap();
     let opened = b.open(at(1), &sealed).unwrap();
@@ -118,7 +118,7 @@ fn any_changed_bit_is_noticed_and_changes_nothing() {
 }
 
 #[test]
-fn a_datagram_counts_once_even_when_the_receiver_starts_again() {
+fn replay_is_rejected_after_the_receiver_restarts() {
     let ring = ring();
     let (mut a, mut b, mut c) = (replica(&ring, 1), replica(&ring, 2), client(&ring, 3));
     let hello = c.seal(at(2), &query(0)).unwrap();

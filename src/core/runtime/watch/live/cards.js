@@ -1,4 +1,4 @@
-// Draws the state: a card for each party, a row for each message. Marks the changes of the last step.
+// Draws the state: a card for each replica and client, a row for each message. Marks the changes of the last step.
 
 /** An element with attributes and children; text is never parsed as markup. */
 export function el(tag, attributes = {}, ...children) {
@@ -119,7 +119,7 @@ function frontEnd({ before, after }) {
   ];
 }
 
-/** The card of a party. */
+/** The card of a replica or client. */
 export function card(party) {
   const changed = party.changes.length > 0;
   const isManager = party.kind === 'manager';

@@ -1,4 +1,4 @@
-//! When pictures are made, and that they are bounded.
+//! The timing and the size limit of snapshots.
 
 use super::*;
 use crate::{
@@ -53,7 +53,7 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
     state
 }
 
-/// The numbers of the records that are shown, those that wait negative.
+/// Returns the numbers of the shown records. Those of blocked records are negative.
 fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
     let seen =
         running((ReplicaId(0), Group::of(2)), state, &BTreeMap::new(), &BTreeMap::new(), ms(0));
@@ -80,7 +80,7 @@ fn truncated_log_shows_blocked_records_first() {
         running((ReplicaId(0), Group::of(2)), &mixed, &BTreeMap::new(), &BTreeMap::new(), ms(0));
     let notes = [
         "200 records in the log, of which 40 are shown",
-        "190 updates in the executed table, of which 40 are shown",
+        "190 updates in the deduplication table, of which 40 are shown",
     ];
     assert_eq!(seen["notes"], json!(notes));
     assert_eq!(seen["waiting_updates"], 10);
