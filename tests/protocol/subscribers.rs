@@ -65,7 +65,7 @@ impl Subscribing {
     ) -> Vec<Message<Counter>> {
         let ((replica, feed), mut fx) = (&mut state.replicas[at.index()], Effects::default());
         ReplicaManager::new(at, self.0).handle(replica, input, &mut fx);
-        feed.note(&self.1, &fx.processed, |_| 1, usize::MAX);
+        feed.note(&fx.processed);
         fx.sends.into_iter().map(|(_, message)| message).collect()
     }
 
@@ -93,8 +93,8 @@ impl Subscribing {
                 state.is_wrong |= !state.had_fault;
                 state.told |= applied;
             }
-            Unseen::Updates(records) => {
-                for op in records.iter().map(|record| record.update.op) {
+            Unseen::Updates(updates) => {
+                for (_, op) in updates {
                     let (is_repeated, is_early) =
                         (state.told & op != 0, op == EFFECT && state.told & CAUSE == 0);
                     state.is_wrong |= is_repeated || is_early;
@@ -147,7 +147,7 @@ impl Model for Subscribing {
                 (*replica, state.had_fault) = (self.start(at, replica.0.replica.clone()), true);
             }
             Action::KeepNewest(at, count) => {
-                state.replicas[at.index()].1.note(&self.1, &[], |_| 1, count);
+                state.replicas[at.index()].1.forget_while(&self.1, |feed| feed.len() > count);
                 state.had_fault = true;
             }
         }

@@ -4,7 +4,7 @@ use crate::runtime::{
     Codec, Notification, NotificationKind, Position, SeenUpdate,
     subscription::{From, Place, digest},
 };
-use crate::{Feed, LogRecord, Rules, Service, Timestamp, Unseen};
+use crate::{Feed, Rules, Service, Timestamp, Unseen};
 use std::{rc::Rc, sync::Arc};
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
@@ -111,10 +111,7 @@ impl<'a, S: Service> Clerk<'a, S> {
         {
             return Rc::clone(after);
         }
-        let seen = |record: Arc<LogRecord<S>>| {
-            let update = &record.update;
-            SeenUpdate { id: update.id, op: Arc::new(update.op.clone()) }
-        };
+        let seen = |(id, op)| SeenUpdate { id, op: Arc::new(op) };
         let after = Rc::new(match self.feed.unseen(self.rules, position) {
             Unseen::NotYet => After::NotYet,
             Unseen::TooOld => After::TooOld,

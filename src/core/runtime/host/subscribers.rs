@@ -12,16 +12,12 @@ use super::{
 use crate::runtime::{
     Codec,
     subscription::{Desk, From, Mailbox, Newcomer, Offer, PROGRESS_EVERY_MIN, Place},
-    wire::codec::record_bytes,
 };
 use crate::{Feed, ProcessedRecord, Rules, Service, Timestamp};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The memory for applied updates after which subscribers can resume, in bytes.
 pub const FEED_BYTES_MAX: usize = 32 << 20;
-
-/// The memory of an update in the feed, besides its encoded size.
-const FEED_RECORD_BYTES: usize = 400;
 
 /// The subscribers of a replica.
 pub(super) struct Subscribers<S: Service> {
@@ -193,6 +189,6 @@ impl<S: Service> Drop for Subscribers<S> {
 
 /// Adds processed records to a feed, within its limit.
 pub(super) fn add<S: Service>(feed: &mut Feed<S>, rules: &Rules, processed: &[ProcessedRecord<S>]) {
-    let bytes = |record: &_| record_bytes(record, true).unwrap_or(0) + FEED_RECORD_BYTES;
-    feed.note(rules, processed, bytes, FEED_BYTES_MAX);
+    feed.note(processed);
+    feed.forget_while(rules, |feed| feed.bytes() > FEED_BYTES_MAX);
 }

@@ -4,7 +4,7 @@ use crate::runtime::StorageError;
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Seek, SeekFrom, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -77,7 +77,7 @@ pub struct DirectoryDisk {
     directory: PathBuf,
     /// Files that were written to, by name.
     open: BTreeMap<String, File>,
-    _lock: File,
+    lock: File,
 }
 
 impl DirectoryDisk {
@@ -89,7 +89,7 @@ impl DirectoryDisk {
             return Err(StorageError::Uninitialised { path: directory.into() });
         }
         let lock = lock(&directory.join("lock"))?;
-        Ok(Self { directory: directory.into(), open: BTreeMap::new(), _lock: lock })
+        Ok(Self { directory: directory.into(), open: BTreeMap::new(), lock })
     }
 
     fn file(&mut self, name: &str) -> io::Result<&mut File> {
@@ -98,6 +98,14 @@ impl DirectoryDisk {
             self.open.insert(name.into(), file);
         }
         Ok(self.open.get_mut(name).expect("it was just inserted"))
+    }
+}
+
+impl Drop for DirectoryDisk {
+    fn drop(&mut self) {
+        // Closing the file is not enough: while another thread starts a child process, the child shares the
+        // lock for a moment.
+        let _ = self.lock.unlock();
     }
 }
 
@@ -114,8 +122,10 @@ impl Disk for DirectoryDisk {
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.file(name)?;
-        file.seek(SeekFrom::Start(offset))?;
-        file.write_all(bytes)
+        cfg_select! {
+            unix => std::os::unix::fs::FileExt::write_all_at(file, bytes, offset),
+            _ => io::Seek::seek(file, io::SeekFrom::Start(offset)).and_then(|_| file.write_all(bytes)),
+        }
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {

@@ -230,13 +230,12 @@ impl<D: Disk> FileStorage<D> {
         name: &str,
         what: impl FnOnce(&mut D) -> std::io::Result<()>,
     ) -> Result<(), StorageError> {
-        let path = self.disk.path(name);
         if self.failed {
-            return Err(StorageError::FailedBefore { path });
+            return Err(StorageError::FailedBefore { path: self.disk.path(name) });
         }
         what(&mut self.disk).map_err(|error| {
             self.failed = true;
-            StorageError::Io { doing, path, error }
+            StorageError::Io { doing, path: self.disk.path(name), error }
         })
     }
 
