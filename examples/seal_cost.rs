@@ -92,7 +92,7 @@ fn prove(
     let (mut buffer, short) = ([0; 1_300], Duration::from_millis(20));
     client.send(to, plain).expect("a hello is sent");
     replica.receive(&mut buffer, short).expect("it is answered");
-    client.receive(&mut buffer, short).expect("what waited is sent");
+    client.receive(&mut buffer, short).expect("the queued datagram is sent");
     let received = replica.receive(&mut buffer, PATIENCE).expect("it is received");
     assert!(received.is_some());
 }

@@ -97,7 +97,7 @@ impl Site {
 /// Polls a future once, and drops it.
 fn poll_once<F: Future>(future: F) {
     let polled = pin!(future).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(polled.is_pending(), "nobody answers");
+    assert!(polled.is_pending(), "no replica answers");
 }
 
 async fn count_to_five(site: Site, number: u64) {

@@ -365,3 +365,18 @@ fn sessions_of_a_deleted_cluster_are_refused() {
     fs::remove_dir_all(&dir).unwrap();
     serve([0, 2]);
 }
+
+#[test]
+fn help_lists_only_the_commands_requests_and_options() {
+    let one = One::absent("kv");
+    let texts = ["put KEY TEXT", "deposit NUMBER", "get KEY", "--fresh", "--prefix", "--limit"];
+
+    let listed = |command| {
+        let (_, help, _) = one.says(&[command, "--help"]);
+        texts.into_iter().filter(|text| help.contains(text)).collect::<Vec<_>>()
+    };
+
+    assert_eq!(listed("update"), texts[..2]);
+    assert_eq!(listed("query"), texts[2..]);
+    assert_eq!(listed("watch"), texts[2..]);
+}

@@ -65,7 +65,7 @@ fn query_reports_updates_lost_with_a_replica() {
     cluster.kill(1);
     cluster.kill(2);
     dependent.set_timeout(Duration::from_millis(500));
-    assert!(matches!(dependent.query(()), Err(ClientError::TimedOut)), "nobody answered");
+    assert!(matches!(dependent.query(()), Err(ClientError::TimedOut)), "no replica answered");
 
     cluster.run(0, false);
     dependent.set_timeout(PATIENCE);

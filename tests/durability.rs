@@ -143,7 +143,7 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
     let config = HostConfig { ack_replicas: 2, ..config(0) };
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     let sent = send(&mut host, MS, &update(1)).unwrap();
-    assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "nobody else holds it");
+    assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
 
     let held = Timestamp::from_iter([1, 0]);
     let (log, table) = (Vec::new(), Vec::new());

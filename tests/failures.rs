@@ -289,8 +289,8 @@ fn violated_guarantees_are_detected() {
     let lose = |answer: &mut BTreeSet<String>| drop(answer.pop_first());
     assert!(alter(lose, 1).contains("replicas differ"));
     assert!(alter(lose, 3).contains("acknowledged, then lost"));
-    let invent = |answer: &mut BTreeSet<String>| answer.extend(["nobody's".to_string()]);
-    assert!(alter(invent, 3).contains("nobody asked"));
+    let invent = |answer: &mut BTreeSet<String>| answer.extend(["invented".to_string()]);
+    assert!(alter(invent, 3).contains("no client asked"));
 
     // Removes an element from the last read of the first session, so that it shows less than the previous
     // one.
@@ -362,7 +362,7 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
 /// More datagrams than the replica can process: the excess is lost, and clients repeat their requests.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_flood_of_valid_queries_stops_neither_timers_nor_clients() {
+fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
         let (before, front_end) = (answered(), FrontEndId(77));

@@ -136,7 +136,7 @@ fn a_batch_that_is_missing_is_noticed() {
 }
 
 #[test]
-fn a_directory_is_served_by_one_process_and_by_its_owner() {
+fn directory_admits_one_process_of_its_owner() {
     let (directory, _) = directory_with(&[b"one"]);
     let path = directory.path();
     let open = |identity: &Identity, init| FileStorage::open(path, identity, init);
@@ -163,7 +163,7 @@ fn empty_directory_is_created_only_on_request() {
 }
 
 #[test]
-fn a_lost_identity_file_is_not_taken_for_a_first_start() {
+fn lost_identity_file_is_no_first_start() {
     let (directory, _) = directory_with(&[b"one"]);
     fs::remove_file(directory.path().join("identity")).unwrap();
     for init in [false, true] {

@@ -153,7 +153,7 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
         fields
             .iter()
             .for_each(|(field, value)| assert_eq!(&state(&all, i)[field], value, "{field}"));
-        assert_eq!(state(&all, i)["executed"][0]["ts"], json!([1, 0, 0]));
+        assert_eq!(state(&all, i)["dedup_entries"][0]["ts"], json!([1, 0, 0]));
     }
 
     // Ann writes to rm0 while rm1 is down, so the others know that rm1 lacks the update.

@@ -185,7 +185,7 @@ fn transactions(recorder: &mut Recorder) -> Cluster {
         }
         cluster.run_for(PAUSE);
     }
-    assert!(foreign > 10, "{foreign} transactions read what another node wrote");
+    assert!(foreign > 10, "{foreign} transactions read a write of another node");
     cluster
 }
 

@@ -164,7 +164,7 @@ fn unversioned_type_change_is_refused_without_data_loss() {
 }
 
 #[test]
-fn data_of_earlier_versions_are_migrated_once_and_later_ones_refused() {
+fn older_data_migrate_once_and_newer_are_refused() {
     for checkpoint in [false, true] {
         let directory = written(checkpoint);
         let path = directory.path();

@@ -265,15 +265,15 @@ fn sent_datagrams_and_bytes_are_counted() {
 fn replica_reports_whether_it_is_ready_or_hangs() {
     let mut bench = Bench::new(0, MemoryStorage::default(), SECOND / 4);
     bench.pass(10 * SECOND);
-    assert_eq!(bench.health.condition().word(), "joining", "it remembers nothing");
-    assert_eq!(bench.figures()["chinwag_replica_state{state=\"joining\"}"], 1.0);
+    assert_eq!(bench.health.condition().word(), "recovering", "it remembers nothing");
+    assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
         let packet = Packet::<Counter>::Known { replica_ts: GROUP.zero(), newest: None };
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }
     assert_eq!(bench.health.condition().word(), "ready");
     let figures = bench.figures();
-    assert_eq!(figures["chinwag_replica_state{state=\"joining\"}"], 0.0);
+    assert_eq!(figures["chinwag_replica_state{state=\"recovering\"}"], 0.0);
     assert_eq!(figures["chinwag_replica_state{state=\"ready\"}"], 1.0);
     let now = bench.clock.now();
     assert!(bench.health.is_alive(now) && !bench.health.is_alive(now + HEALTHY_WITHIN));
@@ -366,7 +366,7 @@ fn clock_jumps_cause_only_delays() {
     bench.take(&update(3));
     let seen = |bench: &Bench<_>| {
         let status = bench.host.status();
-        (status.log, status.executed, status.pending)
+        (status.log, status.dedup_entries, status.pending)
     };
     assert_eq!(seen(&bench), (2, 2, 0), "nothing is collected because time has passed");
 

@@ -88,7 +88,7 @@ fn replaced_replica_that_still_runs_exits() {
     // Otherwise, it would first ask its peers whether it has lost state, and would learn of its replacement
     // before it sends gossip.
     wait_until("it takes updates", || {
-        cluster.status::<OrSet>(0).is_some_and(|status| !status.joining)
+        cluster.status::<OrSet>(0).is_some_and(|status| !status.recovering)
     });
     fs::copy(cluster.path(0), cluster.directory.path().join("before.toml")).unwrap();
     let by = udp::free_addresses(1).unwrap()[0].to_string();
@@ -154,10 +154,10 @@ fn replaced(cluster: &mut Cluster) -> String {
     add(cluster, "ann", "before.toml", "1", "meanwhile");
     restart(cluster, 1);
     std::thread::sleep(Duration::from_millis(300));
-    assert!(cluster.status::<OrSet>(NEWCOMER).is_none_or(|status| status.joining));
+    assert!(cluster.status::<OrSet>(NEWCOMER).is_none_or(|status| status.recovering));
     restart(cluster, 2);
     wait_until("the new replica takes updates", || {
-        cluster.status::<OrSet>(NEWCOMER).is_some_and(|status| !status.joining)
+        cluster.status::<OrSet>(NEWCOMER).is_some_and(|status| !status.recovering)
     });
 
     // Ann's session continues at the new replica.

@@ -237,6 +237,6 @@ proptest! {
         }
         run.cluster.assert_converged();
         let lost = |s: &Sender| matches!(s, Sender::Replica(_));
-        prop_assert!(!run.cluster.events.iter().any(|(s, _)| lost(s)), "nobody lost state");
+        prop_assert!(!run.cluster.events.iter().any(|(s, _)| lost(s)), "no replica lost state");
     }
 }

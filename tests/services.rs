@@ -391,7 +391,7 @@ fn reply_is_hidden_until_its_post_arrives() {
 }
 
 #[test]
-fn compare_and_set_takes_effect_only_on_the_expected_text() {
+fn compare_and_set_requires_the_expected_text() {
     let [nothing, ts0, ts1, both] = [[0, 0], [1, 0], [0, 1], [1, 1]].map(Timestamp::from_iter);
     let set = |expected: Option<&str>, value: Option<&str>| StoreOp::CompareAndSet {
         key: "k".into(),

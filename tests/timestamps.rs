@@ -113,7 +113,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn timestamps_of_any_size_form_a_lattice_that_weight_extends([a, b, c] in three()) {
+    fn timestamps_form_a_lattice_that_weight_extends([a, b, c] in three()) {
         laws_of_two(&a, &b);
         laws_of_two(&a, &join(&a, &b));
         laws_of_three(&a, &b, &c);

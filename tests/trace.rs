@@ -102,7 +102,7 @@ impl Cluster {
         let wait = Duration::from_millis(300);
         wait_until("a replica is ready", || {
             let status = self.client::<S>().status(ReplicaId(id), wait);
-            status.is_some_and(|status| !status.joining)
+            status.is_some_and(|status| !status.recovering)
         });
     }
 
@@ -157,7 +157,7 @@ fn accepted(verdict: Conformance) -> Summary {
 }
 
 #[test]
-fn recording_of_killed_processes_is_an_execution_of_the_model() {
+fn recording_with_kills_conforms_to_the_model() {
     let mut cluster = Cluster::start::<OrSet>(3, 20, true);
     let mut client = cluster.client::<OrSet>();
     for round in 0..6 {
@@ -341,7 +341,7 @@ fn harmless(path: &str, step: &SmallStep, is_idle: bool) -> Option<&'static str>
         _ if path == "/commit" => Some("the end of a batch, which matters only to a crash"),
         _ if !path.starts_with("/input/") => None,
         TraceInput::Message { from: Sender::FrontEnd(_), .. } => {
-            Some("what a client asked, who may ask what it likes")
+            Some("a request, which a client chooses freely")
         }
         TraceInput::Message { .. } if is_idle => {
             Some("another message of that peer, as much without effect")

@@ -296,7 +296,7 @@ fn outdated_directory_does_not_serve() {
 
 /// A machine is cloned, and the clone is started at another address beside the original.
 #[test]
-fn copy_of_a_data_directory_does_not_serve_beside_the_original() {
+fn copied_directory_does_not_serve_beside_the_original() {
     let cluster = Cluster::start::<Counter>(3, 0);
     let mut client = cluster.client::<Counter>(PATIENCE);
     client.set_route(Route::Only(ReplicaId(1)));

@@ -222,7 +222,7 @@ mod tests {
     use crate::catalogue::CATALOGUE;
 
     #[test]
-    fn replies_are_eager_only_where_a_request_has_one_copy() {
+    fn only_unrepeated_requests_get_eager_replies() {
         for model in CATALOGUE.iter().filter(|model| model.eager) {
             assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
         }

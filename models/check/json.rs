@@ -142,7 +142,7 @@ pub fn studied(lab: &Lab, all: &[Studied], kills: &[(&str, Vec<&str>)], exit: Ex
         let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));
         json!({
             "name": one.mutant.name,
-            "slip": one.mutant.slip,
+            "assumption": one.mutant.slip,
             "model": one.model,
             "expected": one.named.unwrap_or("survives"),
             "problem": one.problem,

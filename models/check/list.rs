@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag_models::{
     model::Expected,
-    mutants::{Fate, MUTANTS},
+    mutants::{BUGS, Bug, Fate, Mutant},
     properties::{Kind, PROPERTIES, promises},
     reachability::shown_by,
     story,
@@ -45,12 +45,19 @@ pub fn list(console: &Console, _: &Common) -> Ended {
     }
     console.say("");
     console.say(&console.ink(Ink::Bold, "Seeded bugs"));
-    for mutant in MUTANTS {
-        let fate = match mutant.fate {
-            Fate::Dies { model, by } => format!("found in {model} by: {by}"),
-            Fate::Equivalent(argument) => format!("harmless: {argument}"),
+    for bug in BUGS {
+        let (title, fate) = match *bug {
+            Bug::Model(Mutant { name, slip, fate, .. }) => {
+                let fate = match fate {
+                    Fate::Dies { model, by } => format!("found in {model} by: {by}"),
+                    Fate::Equivalent(argument) => format!("harmless: {argument}"),
+                };
+                (format!("{name}: {slip}"), fate)
+            }
+            Bug::Test(name, _) => (name.into(), "found by `cargo test`, not by `check`".into()),
+            Bug::Simulator(name, _) => (name.into(), "found by `simulate`, not by `check`".into()),
         };
-        console.say(&format!("  {}: {}", mutant.name, mutant.slip));
+        console.say(&format!("  {title}"));
         console.say(&console.ink(Ink::Dim, &format!("      {fate}")));
     }
     Ok(Exit::AsExpected)

@@ -25,7 +25,7 @@ pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     let lab = Lab::open(common);
     matrix::heading(console);
     let (mut all, mut written) = (Vec::new(), 0);
-    for mutant in MUTANTS {
+    for mutant in MUTANTS.iter() {
         let one = study(&lab, mutant, wanted);
         matrix::line(console, &one);
         if common.trace_dir.is_some() {

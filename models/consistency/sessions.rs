@@ -219,7 +219,7 @@ fn well_formed<U: Name, M>(
 ) -> Result<(), Violation> {
     for (k, update) in query.answer.iter().enumerate() {
         if !updates.contains_key(update) {
-            let why = format!("reflects {update:?}, which nobody asked for");
+            let why = format!("reflects {update:?}, which no client requested");
             return Err(query.violation("integrity", why));
         }
         if query.answer[..k].contains(update) {

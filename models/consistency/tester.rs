@@ -74,7 +74,7 @@ impl<T: Ord, RefObj: SequentialSpec> CausalConsistencyTester<T, RefObj> {
     }
 
     /// How many operations were invoked.
-    #[expect(clippy::len_without_is_empty, reason = "nobody asks whether there were none")]
+    #[expect(clippy::len_without_is_empty, reason = "no caller tests for emptiness")]
     pub fn len(&self) -> usize {
         let lens =
             self.sessions.values().map(|s| s.returned.len() + usize::from(s.pending.is_some()));

@@ -123,7 +123,7 @@ impl Model for Unsettled {
     fn properties(&self) -> Vec<stateright::Property<Self>> {
         use stateright::Property;
         vec![
-            Property::always("servers know only what clients asked", |m, s| {
+            Property::always("servers know only requested values", |m, s| {
                 m.0.judge(s).violated >> INVENTED & 1 == 0
             }),
             Property::always("idle servers agree", |m, s| m.0.judge(s).violated >> AGREE & 1 == 0),
@@ -337,7 +337,7 @@ fn a_dead_message_that_a_crash_revives_is_found() {
     let toy = Toy { crashes: 1, answers: true, bug: Bug::BuriesAnswers, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(1), &mut |_| {});
-    let flaw = check_dead(&tables).expect_err("a crash forgets what was heard");
+    let flaw = check_dead(&tables).expect_err("a crash loses the received messages");
     assert!(matches!(flaw.message, toy::Message::Heard { .. }), "{flaw:?}");
     assert!(matches!(flaw.reason, DeadReason::Revives(_)), "{flaw:?}");
 }
@@ -367,7 +367,7 @@ fn progress_and_memory_use_are_reported() {
 }
 
 #[test]
-fn the_interned_model_can_be_served_and_its_steps_read_well() {
+fn interned_model_is_served_with_readable_steps() {
     // Checks only that this compiles, because running the explorer needs a port.
     let _serve = |model: Interned<Toy>| model.checker().serve("localhost:0");
 

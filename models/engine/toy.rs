@@ -68,7 +68,7 @@ const fn property(name: &'static str, expectation: Expectation, bit: u32) -> Pro
 }
 
 const PROPERTIES: [PropertyInfo; 6] = [
-    property("servers know only what clients asked", Expectation::Always, INVENTED),
+    property("servers know only requested values", Expectation::Always, INVENTED),
     property("idle servers agree", Expectation::Always, AGREE),
     property("clients get done", Expectation::Finally, DONE),
     property("a server is behind", Expectation::Sometimes, BEHIND),

@@ -1,4 +1,4 @@
-//! Seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
+//! Changes of seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
 
 use super::mutant::Mutant;
 
@@ -31,7 +31,7 @@ pub enum StorageSlip {
     /// A checkpoint does nothing, but the host treats the data that it should contain as synced.
     SkipsCheckpoints,
     /// Recovery empties the journal before it writes the same data again.
-    RecoversByWritingAnew,
+    RecoversByRewriting,
 }
 
 /// A seeded bug of a client's session.
@@ -65,12 +65,12 @@ pub enum WireSlip {
     AllComplete,
     /// No fragment of gossip is marked as the last one.
     NoneComplete,
-    /// Gossip never asks for a receipt.
-    NobodyAsks,
+    /// Gossip never asks for an acknowledgement.
+    NeverAsks,
     /// The first record of each gossip message is missing.
     SkipsARecord,
     /// The dependencies of updates and queries are missing.
-    NoPast,
+    NoDependencies,
     /// An update acknowledges itself.
     AcknowledgesItself,
     /// The timestamp of a reply is missing.
@@ -99,36 +99,3 @@ pub enum Slip {
     /// A bug of a client.
     Client(ClientSlip),
 }
-
-/// The seeded bugs outside the protocol, by name. The simulator finds them.
-#[rustfmt::skip]
-pub const DEPLOYED: &[(&str, Slip)] = &[
-    ("host: starts without a grace", Slip::Host(HostSlip::NoGrace)),
-    ("host: ignores its peers' reports", Slip::Host(HostSlip::IgnoresKnown)),
-    ("host: never looks at its timers", Slip::Host(HostSlip::NoTimers)),
-    ("host: sends one datagram of many", Slip::Host(HostSlip::FirstDatagramOnly)),
-    ("host: stops at garbage", Slip::Host(HostSlip::StopsAtGarbage)),
-    ("wire: every fragment is complete", Slip::Wire(WireSlip::AllComplete)),
-    ("wire: no fragment is complete", Slip::Wire(WireSlip::NoneComplete)),
-    ("wire: nobody asks for receipts", Slip::Wire(WireSlip::NobodyAsks)),
-    ("wire: leaves out a record", Slip::Wire(WireSlip::SkipsARecord)),
-    ("wire: leaves out the past", Slip::Wire(WireSlip::NoPast)),
-    ("wire: an update acknowledges itself", Slip::Wire(WireSlip::AcknowledgesItself)),
-    ("wire: leaves out replies' timestamps", Slip::Wire(WireSlip::NoReplyTimestamp)),
-    ("wire: leaves out answers' timestamps", Slip::Wire(WireSlip::NoAnswerTimestamp)),
-    ("wire: cuts numbers", Slip::Wire(WireSlip::ShortNumbers)),
-    ("wire: swaps entries", Slip::Wire(WireSlip::SwapsEntries)),
-    ("storage: never syncs", Slip::Storage(StorageSlip::NeverSyncs)),
-    ("storage: writes later", Slip::Storage(StorageSlip::WritesLater)),
-    ("storage: forgets updates from gossip", Slip::Storage(StorageSlip::ForgetsGossip)),
-    ("storage: drops the last batch", Slip::Storage(StorageSlip::DropsTheLastBatch)),
-    ("storage: forgets the image", Slip::Storage(StorageSlip::ForgetsTheImage)),
-    ("storage: forgets the journal", Slip::Storage(StorageSlip::ForgetsTheJournal)),
-    ("storage: reserves nothing", Slip::Storage(StorageSlip::ReservesNothing)),
-    ("storage: skips checkpoints", Slip::Storage(StorageSlip::SkipsCheckpoints)),
-    ("storage: recovers by writing anew", Slip::Storage(StorageSlip::RecoversByWritingAnew)),
-    ("client: comes back under old numbers", Slip::Client(ClientSlip::ForgetsItsNumbers)),
-    ("client: keeps its incarnation", Slip::Client(ClientSlip::KeepsItsIncarnation)),
-    ("disk: syncs every second time", Slip::Disk(DiskSlip::SyncsEverySecondTime)),
-    ("disk: does not sync names", Slip::Disk(DiskSlip::NamesAreNotSynced)),
-];

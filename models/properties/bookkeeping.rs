@@ -9,6 +9,7 @@ use chinwag::{RecordKey, ReplicaId, Timestamp};
 
 /// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
 /// one row for each member, and the value agrees with the deduplication table.
+/// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_in_good_shape(view: &View<'_>) -> bool {
     let entries = usize::from(view.setting.group.writable);
     kept(view, broken::UNSOUND)
@@ -23,6 +24,7 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
 }
 
 /// No timestamp counts updates that its replica has not recorded.
+/// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn nothing_from_the_future(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
         !view.setting.group.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
@@ -42,6 +44,7 @@ pub fn nothing_from_the_future(view: &View<'_>) -> bool {
 
 /// The timestamp of a record contains the updates that its client had seen, and the record itself. It
 /// contains nothing else, except for ordered updates if a barrier was raised.
+/// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
 pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         m.records().all(|r| {
@@ -53,6 +56,7 @@ pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
 
 /// No two records have the same key or the same timestamp. This includes lost records, because a client may
 /// have seen their numbers.
+/// See `docs/properties.md#timestamps-are-unique`.
 pub fn stamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
@@ -61,6 +65,7 @@ pub fn stamps_are_unique(view: &View<'_>) -> bool {
 }
 
 /// The value contains only updates that are or were in the log.
+/// See `docs/properties.md#the-value-contains-only-received-updates`.
 pub fn value_within_log(view: &View<'_>) -> bool {
     view.managers
         .iter()
@@ -69,6 +74,7 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 
 /// A replica has received exactly the updates in its replica timestamp. Its log contains those that are not
 /// discarded.
+/// See `docs/properties.md#the-log-has-no-gaps`.
 pub fn log_has_no_holes(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
@@ -85,11 +91,13 @@ pub fn log_has_no_holes(view: &View<'_>) -> bool {
 }
 
 /// No timestamp decreases, except after a crash.
+/// See `docs/properties.md#timestamps-never-decrease`.
 pub fn timestamps_grow(view: &View<'_>) -> bool {
     kept(view, broken::MONOTONE)
 }
 
 /// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
+/// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
 pub fn knowledge_is_true(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (j, b))| {
         let known = &a.state.known_by_peer[j.index()];
@@ -99,6 +107,7 @@ pub fn knowledge_is_true(view: &View<'_>) -> bool {
 
 /// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
 /// for each other.
+/// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     let group = view.setting.group;
     view.manager_pairs().all(|((i, a), (j, b))| {
@@ -108,6 +117,7 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 }
 
 /// Discarded records are applied.
+/// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
 pub fn discarded_has_run(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (ran, replica) = (m.ran(), &m.state.replica);
@@ -119,32 +129,38 @@ pub fn discarded_has_run(view: &View<'_>) -> bool {
 }
 
 /// A reply covers every record of its update that the replying replica holds.
+/// See `docs/properties.md#a-reply-covers-every-record-of-its-update`.
 pub fn replies_cover(view: &View<'_>) -> bool {
     kept(view, broken::REPLY)
 }
 
 /// A read-only replica takes no update: it has no entry to count it in.
+/// See `docs/properties.md#a-read-only-replica-records-no-updates`.
 pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
     kept(view, broken::READ_ONLY)
 }
 
 /// All updates in a sent message are on disk.
+/// See `docs/properties.md#nothing-is-sent-before-it-is-durable`.
 pub fn durable_before_sent(view: &View<'_>) -> bool {
     kept(view, broken::DURABLE)
 }
 
 /// The journal reproduces the replica from an empty one.
+/// See `docs/properties.md#the-journal-reproduces-the-replica`.
 pub fn journal_accounts(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.disk == m.state.replica)
 }
 
 /// The replica replies to every update, and to every query whose dependencies it has applied, without
 /// contact to others.
+/// See `docs/properties.md#an-isolated-replica-still-serves-clients`.
 pub fn alone_it_serves(view: &View<'_>) -> bool {
     kept(view, broken::AVAILABLE)
 }
 
 /// However often an update is requested of one replica, it makes one record of it.
+/// See `docs/properties.md#a-replica-records-an-update-once`.
 pub fn one_record_each(view: &View<'_>) -> bool {
     view.managers.iter().all(|(i, m)| {
         let own = || m.records().filter(|r| r.origin == *i).map(|r| r.update.id);
@@ -153,16 +169,19 @@ pub fn one_record_each(view: &View<'_>) -> bool {
 }
 
 /// The log is a set: nothing is written twice.
+/// See `docs/properties.md#a-record-is-journalled-once`.
 pub fn journalled_once(view: &View<'_>) -> bool {
     kept(view, broken::TWICE)
 }
 
 /// No record of a forgotten identifier comes in.
+/// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
 pub fn forgotten_stays_away(view: &View<'_>) -> bool {
     kept(view, broken::FORGOTTEN)
 }
 
 /// When a replica forgets an identifier, it has received every record of that update.
+/// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
 pub fn forgotten_everywhere(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let known = |r: &crate::view::Record| a.received.contains_key(&r.key());

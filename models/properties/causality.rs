@@ -8,6 +8,7 @@ use crate::{
 use chinwag::{ReplicaId, Timestamp};
 
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
+/// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
 pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (replica, ran) = (&m.state.replica, m.ran());
@@ -20,6 +21,7 @@ pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
 
 /// A timestamp that contains an update also contains the dependencies of this update. Malicious clients are
 /// exempt.
+/// See `docs/properties.md#timestamps-are-causally-closed`.
 pub fn timestamps_are_closed(view: &View<'_>) -> bool {
     let closed = |ts: &Timestamp, r: &Record| ts.get(r.origin) != r.key().seq || ts.covers(&r.ts);
     // Behind a barrier, a client learns a position before the dependencies of that position are decided.
@@ -34,6 +36,7 @@ pub fn timestamps_are_closed(view: &View<'_>) -> bool {
 }
 
 /// A replica applies an update after all updates in its dependencies.
+/// See `docs/properties.md#updates-are-applied-in-causal-order`.
 pub fn execution_respects_causality(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let mut before = Tags::default();
@@ -53,6 +56,7 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
 }
 
 /// Causal order, judged by the actions of the clients and without timestamps.
+/// See `docs/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
 pub fn execution_respects_what_clients_saw(view: &View<'_>) -> bool {
     ran_after(view, |cause| cause.own.or(cause.read).or(cause.told))
 }
@@ -69,11 +73,13 @@ pub(super) fn ran_after(view: &View<'_>, past: fn(&Cause) -> Tags) -> bool {
 }
 
 /// No replica applies an operation twice, however often it was sent.
+/// See `docs/properties.md#an-update-is-applied-at-most-once`.
 pub fn at_most_once(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.ran().0.count_ones() as usize == m.order().len())
 }
 
 /// A record that does not wait any more belongs to an operation that ran.
+/// See `docs/properties.md#no-update-is-mistaken-for-another`.
 pub fn no_false_duplicate(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (ran, waiting) =

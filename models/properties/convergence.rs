@@ -9,6 +9,7 @@ use crate::{
 use chinwag::{LogRecord, Order, RecordKey, Replica, Request, RequestId, Service};
 
 /// After a step, no update or query with met dependencies is still blocked.
+/// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
@@ -21,6 +22,7 @@ pub fn nothing_ready_waits(view: &View<'_>) -> bool {
 }
 
 /// Two replicas with one value timestamp have executed the same updates, and have the same value.
+/// See `docs/properties.md#replicas-with-equal-timestamps-have-equal-values`.
 pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let (x, y) = (&a.state.replica, &b.state.replica);
@@ -30,6 +32,7 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
 }
 
 /// Two replicas with the same updates give the same answers, independent of the order.
+/// See `docs/properties.md#replicas-with-equal-updates-give-equal-answers`.
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let show = |m: &ManagerLocal| m.state.replica.value().value.show();
@@ -38,12 +41,14 @@ pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
 }
 
 /// The value of each replica has the properties that the service itself demands.
+/// See `docs/properties.md#values-have-the-properties-of-their-service`.
 pub fn services_own(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
 /// When no message is in flight and nobody has a reason to send one, all replicas have received and applied
 /// the same updates.
+/// See `docs/properties.md#idle-replicas-are-equal`.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let (x, y) = (&a.state.replica, &b.state.replica);
@@ -52,6 +57,7 @@ pub fn idle_is_equal(view: &View<'_>) -> bool {
 }
 
 /// Every replica has applied every update, except lost updates and those that depend on them.
+/// See `docs/properties.md#every-update-is-eventually-applied-everywhere`.
 pub fn all_executed_everywhere(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
@@ -88,6 +94,7 @@ fn lost_updates(view: &View<'_>) -> Tags {
 }
 
 /// Every client has finished its requests, except clients that wait for a lost update which they have seen.
+/// See `docs/properties.md#every-query-is-eventually-answered`.
 pub fn all_answered(view: &View<'_>) -> bool {
     view.clients.iter().all(|c| {
         c.must.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
@@ -96,6 +103,7 @@ pub fn all_answered(view: &View<'_>) -> bool {
 }
 
 /// All logs are empty, except for records that depend on a lost update.
+/// See `docs/properties.md#logs-are-eventually-empty`.
 pub fn logs_drain(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
@@ -109,6 +117,7 @@ pub fn logs_drain(view: &View<'_>) -> bool {
 
 /// The deduplication table contains only updates without a later acknowledgement, unless the acknowledging
 /// record cannot leave a log.
+/// See `docs/properties.md#the-deduplication-table-eventually-holds-only-unacknowledged-updates`.
 pub fn executed_table_drains(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;

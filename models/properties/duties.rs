@@ -11,39 +11,56 @@ macro_rules! kept {
 
 kept! {
     /// A client acknowledges all requests before its oldest open one, and no others.
+    /// See `docs/properties.md#an-update-acknowledges-exactly-the-finished-requests`.
     acknowledges_exactly => ACKNOWLEDGED;
     /// A request keeps its number, its dependencies and its content until it is answered.
+    /// See `docs/properties.md#a-request-stays-the-same-until-it-is-answered`.
     requests_stay_the_same => SAME_REQUEST;
     /// A request goes to as many replicas as it should, and to the next ones if no reply comes.
+    /// See `docs/properties.md#an-open-request-goes-to-the-next-replica`.
     requests_go_where_they_should => RETRIED;
     /// Each reply reaches the client once.
+    /// See `docs/properties.md#a-client-gets-each-reply-once`.
     replies_are_reported_once => REPORTED;
     /// No request waits that could be sent, and none overtakes one that it builds on.
+    /// See `docs/properties.md#a-request-waits-only-for-the-replies-that-it-depends-on`.
     requests_wait_for_replies_only => NEEDLESS_WAIT;
     /// The timestamp of a session contains exactly the timestamps of its replies.
+    /// See `docs/properties.md#a-sessions-timestamp-covers-exactly-its-replies`.
     sessions_cover_their_replies => SEEN;
     /// A request is answered at once, waits, or is refused for the reason that is true.
+    /// See `docs/properties.md#each-request-gets-the-correct-reply`.
     replies_are_due => REPLIED;
     /// An identifier leaves the deduplication table when a record that acknowledges it is discarded, and only
     /// then.
+    /// See `docs/properties.md#discarding-a-record-removes-the-identifiers-that-it-acknowledges`.
     acknowledged_ids_are_forgotten => FORGOT;
     /// Client requests never exceed a limit.
+    /// See `docs/properties.md#client-requests-never-exceed-a-limit`.
     limits_are_kept => LIMIT;
     /// A timer runs for each peer and each open request, and for nothing else.
+    /// See `docs/properties.md#a-timer-runs-for-each-peer-and-each-open-request`.
     timers_run => TIMERS;
     /// Gossip carries the records that its receiver may lack, and no others.
+    /// See `docs/properties.md#gossip-carries-exactly-the-records-that-a-peer-may-lack`.
     gossip_is_exact => GOSSIP;
     /// A message that is too long for a datagram loses nothing when it is cut.
+    /// See `docs/properties.md#fragments-have-the-same-content-as-their-message`.
     fragments_are_faithful => FRAGMENTS;
     /// A replica accepts gossip up to the first gap.
+    /// See `docs/properties.md#a-replica-accepts-gossip-up-to-the-first-gap`.
     gossip_is_heard => HEARD;
     /// A replica whose peers or clients know more of its updates than it does says so.
+    /// See `docs/properties.md#a-replica-that-lost-updates-reports-it`.
     loss_is_reported => LOSS;
     /// A missing update is requested, and sent after a request.
+    /// See `docs/properties.md#a-replica-requests-missing-updates-at-once`.
     missing_updates_are_fetched => PULL;
     /// A full batch does not wait for a timer.
+    /// See `docs/properties.md#a-full-batch-goes-to-every-partner-at-once`.
     batches_are_sent => BATCH;
     /// No record stays in a log that everyone is known to hold.
+    /// See `docs/properties.md#a-log-record-is-discarded-once-every-replica-is-known-to-have-it`.
     logs_are_collected => COLLECTED;
 }
 

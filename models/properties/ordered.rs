@@ -9,12 +9,14 @@ use crate::{
 use chinwag::{Order, ReplicaId, Service};
 
 /// Each update has one position and one decision, and every reply to its client reports them.
+/// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
     kept(view, broken::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
 }
 
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
+/// See `docs/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
 pub fn survive_a_loss(view: &View<'_>) -> bool {
     // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
     let mut voters = view.managers.iter().filter(|(id, _)| !view.setting.group.is_newcomer(*id));
@@ -29,12 +31,14 @@ pub fn unfounded_vote(manager: &ManagerLocal) -> Option<&Record> {
 }
 
 /// At every replica, the granted withdrawals never exceed the deposits and their interest.
+/// See `docs/properties.md#no-balance-is-ever-negative`.
 pub fn no_overdraft(view: &View<'_>) -> bool {
     let mut values = view.managers.iter().map(|(_, m)| &m.state.replica.value().value);
     !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
 }
 
 /// Each position of the total order has one update, with one decision, and replicas apply them in this order.
+/// See `docs/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
 pub fn same_order(view: &View<'_>) -> bool {
     let alike = |a: &ManagerLocal, b: &ManagerLocal| {
         let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
@@ -50,6 +54,7 @@ pub fn same_order(view: &View<'_>) -> bool {
 }
 
 /// The same updates run before an immediate one on every replica.
+/// See `docs/properties.md#an-immediate-update-has-one-place-among-all-updates`.
 pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
     let before = |m: &ManagerLocal, tag: Tag| {
         let place = m.order().iter().position(|other| *other == tag)?;

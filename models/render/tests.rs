@@ -96,7 +96,7 @@ fn the_terminal_diagram_keeps_to_its_width() {
 }
 
 #[test]
-fn text_without_colour_has_no_escape_sequences_and_ascii_is_ascii() {
+fn plain_text_has_no_escapes_or_unwanted_unicode() {
     let hostile = text(&sample::hostile(), &TextStyle::plain(80));
     assert!(!hostile.contains(|c: char| (c.is_control() && c != '\n') || c == '\u{202e}'));
 
@@ -108,7 +108,7 @@ fn text_without_colour_has_no_escape_sequences_and_ascii_is_ascii() {
 }
 
 #[test]
-fn every_arrow_of_the_terminal_diagram_that_starts_also_ends() {
+fn every_arrow_of_the_terminal_diagram_ends() {
     let diagram = text(&sample::stale_read(), &TextStyle::plain(100));
     let count = |symbols: &str| diagram.chars().filter(|c| symbols.contains(*c)).count();
 

@@ -32,8 +32,8 @@ pub use verdict::Played;
 use crate::{
     application::Application,
     mutants::{
-        Mutant,
-        deployed::{DEPLOYED, HostSlip, Slip},
+        self, Mutant,
+        deployed::{HostSlip, Slip},
     },
     party::Disk,
     party::Sent,
@@ -129,7 +129,7 @@ pub const PROTOCOL: By = By { rules: &STANDARD, disk: Disk::Honest, waits_for_pe
 impl By {
     /// Returns the seeded bug of a host with this name, if scenarios can show it.
     pub fn of_host(name: &str) -> Option<(&'static str, Self)> {
-        let (name, slip) = DEPLOYED.iter().find(|(known, _)| *known == name)?;
+        let (name, slip) = mutants::simulated().find(|(known, _)| *known == name)?;
         let by = Self { waits_for_peers: false, ..PROTOCOL };
         matches!(slip, Slip::Host(HostSlip::NoGrace)).then_some((name, by))
     }

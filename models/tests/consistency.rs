@@ -174,7 +174,7 @@ fn registers_are_judged_as_in_the_literature() -> Result<(), String> {
 }
 
 #[test]
-fn a_value_that_was_written_twice_may_come_from_either() -> Result<(), String> {
+fn repeated_value_may_come_from_either_write() -> Result<(), String> {
     // The fast checker cannot say: names are not unique. The reader's 'a' must be thread 2's.
     let mut tester = CausalConsistencyTester::new(Register('0'));
     tester.on_invret(0, Write('a'), WriteOk)?.on_invret(0, Write('b'), WriteOk)?;

@@ -88,7 +88,7 @@ fn nothing_in(complaints: &[String]) {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn exported_counterexamples_violate_the_same_property() {
     let (mut complaints, mut refused, mut exported) = (Vec::new(), Vec::new(), 0);
-    for mutant in MUTANTS {
+    for mutant in MUTANTS.iter() {
         let Fate::Dies { model, by } = mutant.fate else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
         let tables = tables(model, Some(mutant));
@@ -116,7 +116,8 @@ fn exported_counterexamples_violate_the_same_property() {
         complaints.extend(violated.err().map(|why| format!("{}: {why}\n{text}", mutant.name)));
     }
     nothing_in(&complaints);
-    let limited = ["overwrites with hearsay", "refuses nothing", "has room for one"];
+    let limited =
+        ["overwrites with another client's timestamp", "refuses nothing", "has room for one"];
     assert_eq!(refused, [&limited[..], &["forgets timers"]].concat());
     assert!(exported > 55, "{exported}");
 }

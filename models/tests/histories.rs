@@ -59,9 +59,9 @@ fn session_violations_are_detected() {
         ("does not wait for timestamps", "roams"),
         ("forgets update replies", "roams"),
         ("forgets answers' timestamps", "reads"),
-        ("does not hear timestamps", "hearsay"),
+        ("ignores other clients' timestamps", "hearsay"),
         ("answers too early", "roams"),
-        ("executes duplicates", "retries"),
+        ("applies duplicates", "retries"),
     ] {
         let model = TOLD.iter().find(|m| m.name == model).expect("it is there");
         let (all, refuted) = judged(model, name);

@@ -14,7 +14,7 @@ fn judging_nodes_and_pairs_is_judging_the_whole() {
     let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank-naive"];
     for model in SMALL.iter().filter(|model| names.contains(&model.name)) {
         for name in
-            ["no bug", "answers too early", "executes duplicates", "stamps with all it holds"]
+            ["no bug", "answers too early", "applies duplicates", "stamps with all it holds"]
         {
             let (_, rules, disk) = bug(name);
             let system = System::new(model, rules, disk);

@@ -17,7 +17,7 @@ const STATES_MAX: u64 = 2_000;
 #[rustfmt::skip]
 const FAIR: &[&str] = &[
     "no bug", "drops queries that must wait", "makes a single pass", "drops a second record",
-    "sends only its own records", "gossips records only", "assumes that sent messages arrive", "gives no receipts",
+    "sends only its own records", "gossips records only", "assumes that sent messages arrive", "never acknowledges gossip",
     "believes claims without records", "takes records beyond a gap", "never forgets",
 ];
 
@@ -80,7 +80,7 @@ fn late_replies_do_not_matter_without_timeouts() {
 #[test]
 fn eager_replies_hide_the_effects_of_timeouts() {
     let model = SMALL.iter().find(|model| model.name == "retry").expect("it is there");
-    let [whole, reduced] = compare(model, bug("executes duplicates"), true).expect("it is small");
+    let [whole, reduced] = compare(model, bug("applies duplicates"), true).expect("it is small");
     let hidden = "an update is applied at most once";
     assert!(whole.contains(hidden) && !reduced.contains(hidden));
 }

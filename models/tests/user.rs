@@ -80,7 +80,7 @@ fn operations_that_do_not_commute_are_found() {
 }
 
 #[test]
-fn a_property_of_the_service_is_judged_at_every_replica() {
+fn service_property_is_judged_at_every_replica() {
     let model = || {
         five_requests::<false>().always("each item has a text", |todo: &Todo<false>| {
             todo.0.values().all(|(text, _)| !text.is_empty())
@@ -95,7 +95,7 @@ fn a_property_of_the_service_is_judged_at_every_replica() {
     let check = || Request::Update(Op::Check(RequestId::in_model(0, 0), true));
     let alone = || told([vec![add.clone(), check(), check()]]);
     assert!(violated(&searched(alone(), None)).is_empty());
-    let report = searched(alone(), Some("executes before the past"));
+    let report = searched(alone(), Some("ignores missing dependencies"));
     assert!(!violated(&report).is_empty(), "a replica applies the mark before its item");
 }
 
@@ -118,7 +118,7 @@ fn a_counterexample_of_a_users_model_is_a_scenario() {
 }
 
 #[test]
-fn models_that_cannot_be_searched_are_refused_with_the_reason() {
+fn unsearchable_model_is_refused_with_a_reason() {
     let add = || Request::Update(Op::Add("milk".into()));
     let why = |model: Model<Todo<false>>| user::model(model).unwrap_err();
     assert!(why(model("none")).contains("use 1 to 8 clients"));

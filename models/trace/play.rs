@@ -245,7 +245,7 @@ fn compare_states(was: &TraceState, is: &TraceState, differences: &mut Vec<Diffe
     let mut counts = |what, a, b| compare(what, a, b, differences);
     counts("records in the log", &was.log, &is.log);
     counts("blocked records", &was.pending, &is.pending);
-    counts("deduplication table", &was.executed, &is.executed);
+    counts("deduplication table", &was.dedup_entries, &is.dedup_entries);
     counts("blocked queries", &was.waiting, &is.waiting);
     compare("timestamp table", &was.known_by_peer, &is.known_by_peer, differences);
     compare("pending acknowledgements", &was.pending_acks, &is.pending_acks, differences);

@@ -227,7 +227,7 @@ impl Mirror for Out {
             Out::Lost { known, remembered } => {
                 Value::made(Tag::LOST, [known.encode(), remembered.encode()])
             }
-            Out::Other(_) => unreachable!("whoever gives this to Coq has looked for it"),
+            Out::Other(_) => unreachable!("the caller has excluded other outputs"),
         }
     }
 

@@ -49,7 +49,7 @@ macro_rules! constructors {
             reason = "only counts: its variants are named as the constants are"
         )]
         enum Place { $($constant),* }
-        #[allow(dead_code, reason = "some are only inside of values that nobody here looks into")]
+        #[allow(dead_code, reason = "some are only inside of values that this crate never inspects")]
         impl Tag {
             $(pub const $constant: Tag = Tag(Place::$constant as u16);)*
         }

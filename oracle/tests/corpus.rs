@@ -65,10 +65,10 @@ impl Shows {
 /// The controls of `proofs/coq`.
 #[rustfmt::skip]
 const CONTROLS: &[(&str, Shows)] = &[
-    ("order_broken", Shows::Seeded("executes in key order", late_cause, "value")),
-    ("ran_twice", Shows::Seeded("executes duplicates", second_record, "value")),
+    ("order_broken", Shows::Seeded("applies in key order", late_cause, "value")),
+    ("ran_twice", Shows::Seeded("applies duplicates", second_record, "value")),
     ("second_uncounted", Shows::Seeded("skips a duplicate's timestamp", second_record, "value timestamp")),
-    ("ran_before_its_past", Shows::Seeded("executes before the past", builds_on_another, "value timestamp")),
+    ("ran_before_its_past", Shows::Seeded("ignores missing dependencies", builds_on_another, "value timestamp")),
     ("gap_stays", Shows::Seeded("believes claims without records", second_half, "replica timestamp")),
     ("lost_to_2", Shows::Seeded("discards records that a majority has", one_has_it, "executed records in the log")),
     ("unrun_discarded", Shows::Seeded("discards records before it applies them", all_have_what_waits, "waiting records")),
@@ -84,24 +84,24 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("taken_by_reader", Shows::Seeded("a read-only replica takes updates", at_a_reader, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "sent messages")),
-    ("never_told", Shows::Seeded("gives no receipts", asked_for_a_receipt, "pending acknowledgements")),
+    ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
     ("kept_and_waiting", Shows::Function("gossip leads to no answers and no discarding",
         &[Change::Skip("on_gossip", "do_collect"), Change::Skip("on_gossip", "answer_waiting")],
         At::Step(asked_before), "executed records in the log")),
     ("learns_early", Shows::Seeded("learns across a gap", late_half, "timestamp table")),
-    ("before_its_past", Shows::Seeded("believes any past", lie, "replica timestamp")),
-    ("past_left_out", Shows::Seeded("stamps without the past", builds_on_another, "waiting records")),
+    ("before_its_past", Shows::Seeded("accepts any dependencies", lie, "replica timestamp")),
+    ("past_left_out", Shows::Seeded("stamps without the dependencies", builds_on_another, "waiting records")),
     ("early_teaches", Shows::Seeded("accepts every epoch", said_early, "executed records in the log")),
     ("table_kept", Shows::Function("a start changes nothing", &[Change::Body("begins", "s")], At::Records,
         "timestamp table")),
     ("lost_one_heard", Shows::Seeded("accepts every epoch", lost_one_speaks, "replica timestamp")),
-    ("newcomer_not_asked", Shows::Seeded("does not count the new one", newcomer_lacks_it,
+    ("newcomer_not_asked", Shows::Seeded("does not count the replacement", newcomer_lacks_it,
         "executed records in the log")),
     ("newcomer_believed", Shows::Records("credits the new replica with the old one's data", "timestamp table")),
     ("copied_too_early", Shows::Asks("copies without confirmations")),
-    ("entry_reused", Shows::Seeded("goes on under the old name", newcomer_takes, "replica timestamp")),
-    ("copied_when_behind", Shows::Not("no handler decides it: who takes a copy holds nothing yet")),
-    ("forged_is_no_run", Shows::Trace("gossip that nobody sent")),
+    ("entry_reused", Shows::Seeded("continues under the old name", newcomer_takes, "replica timestamp")),
+    ("copied_when_behind", Shows::Not("no handler decides it: a replica that takes a copy is still empty")),
+    ("forged_is_no_run", Shows::Trace("gossip that no replica sent")),
 ];
 
 /// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
@@ -147,8 +147,8 @@ const BESIDE: [&str; 35] = [
 /// The controls of `proofs/smt` that are not named after a seeded bug which the oracle finds.
 #[rustfmt::skip]
 const SOLVERS: &[(&str, Shows)] = &[
-    ("control-a-liars-record", Shows::Not("about what is assumed of front ends")),
-    ("control-arrival-rank", Shows::Seeded("executes in key order", late_cause, "value")),
+    ("control-a-liars-record", Shows::Not("an assumption about clients")),
+    ("control-arrival-rank", Shows::Seeded("applies in key order", late_cause, "value")),
     ("control-claims-more-than-it-sends", Shows::Function("gossip carries nothing",
         &[Change::Call("make_gossip", "beyond", "Nil")], At::Step(news), "sent messages")),
     ("control-does-not-note-what-is-finished", Shows::Function("nothing is noted",
@@ -158,15 +158,15 @@ const SOLVERS: &[(&str, Shows)] = &[
         acknowledged_and_waiting, "deduplication table")),
     ("control-learns-from-a-fragment", Shows::Seeded("learns from incomplete gossip", first_half,
         "timestamp table")),
-    ("control-lies", Shows::Not("about what is assumed of front ends")),
-    ("control-naive-order", Shows::Seeded("executes in key order", late_cause, "value")),
+    ("control-lies", Shows::Not("an assumption about clients")),
+    ("control-naive-order", Shows::Seeded("applies in key order", late_cause, "value")),
     ("control-overwrites-with-update-replies", Shows::Not("front ends are not compared")),
     ("control-replies-with-more", Shows::Seeded("answers duplicates with the value's timestamp", waits_already,
         "sent messages")),
     ("control-starts-from-too-much", Shows::Function("records are kept for everyone",
         &[Change::Body("keeps", "True")], At::Restarts(reader), "timestamp table")),
-    ("control-timestamps-of-liars", Shows::Not("about what is assumed of front ends")),
-    ("control-values-in-between", Shows::Not("a handler is one step: nobody sees a value half way")),
+    ("control-timestamps-of-liars", Shows::Not("an assumption about clients")),
+    ("control-values-in-between", Shows::Not("a handler is one step: intermediate values are invisible")),
 ];
 
 /// The solvers' controls of replacement, each with the equivalent control of Coq or the reason why there is
@@ -301,7 +301,7 @@ fn gossip_that_nobody_sent_is_rejected() {
     let (accepted, _, second) = run(first, second);
     assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "the update was made, and not sent");
     let (accepted, ..) = run(Vec::new(), second);
-    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "nobody made it");
+    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "no replica made the record");
 }
 
 fn text(path: &str) -> String {

@@ -117,7 +117,7 @@ fn why(text: &str) -> String {
 }
 
 #[test]
-fn invalid_file_is_rejected_with_the_place_of_the_error() {
+fn error_names_its_place_in_the_file() {
     assert!(why(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
     assert!(why("{}").contains("in `module`: no list `declarations`"));
     let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");

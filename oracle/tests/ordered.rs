@@ -351,7 +351,7 @@ fn broken_votes_differ_from_the_proved_steps() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn broken_proved_votes_differ_from_the_steps() {
     for (bug, change) in [
-        ("asks nobody for ordered updates", changes::Change::Body("source", "o")),
+        ("asks no peer for ordered updates", changes::Change::Body("source", "o")),
         ("orders requests by identifier", changes::Change::Body("in_turn", "l")),
         ("joins a lost view without a new one", changes::Change::Skip("on_new_view", "start_view")),
     ] {

@@ -231,7 +231,7 @@ fn steps_of_short_runs_equal_the_proved_ones() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn steps_of_three_replicas_in_short_runs_equal_the_proved_ones() {
+fn steps_of_three_replicas_equal_the_proved_ones() {
     agrees::<Calls>(1, three(), runs(), 20_000);
 }
 
@@ -254,12 +254,12 @@ fn each_strategy_finds_seeded_bugs() {
     for bug in [
         "records duplicates",
         "stamps with all it holds",
-        "executes duplicates",
+        "applies duplicates",
         "drops queries that must wait",
         "records known updates again",
         "sends only its own records",
         "overwrites its knowledge of a peer",
-        "gives no receipts",
+        "never acknowledges gossip",
         "discards records that a majority has",
     ] {
         for steps in [uniform(), by_kind(), runs()] {
@@ -273,7 +273,7 @@ fn each_strategy_finds_seeded_bugs() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_execution_in_key_order() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let naive = rules_of("executes in key order");
+    let naive = rules_of("applies in key order");
     let found = |steps| hunt(&oracle, three(), steps, naive);
     assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
 }

@@ -280,7 +280,7 @@ fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn recording_over_udp_is_a_run_of_the_proved_system() {
+fn udp_recording_conforms_to_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
     let begin = Instant::now();
     let model = run(directory.path());
@@ -305,7 +305,7 @@ fn recording_over_udp_is_a_run_of_the_proved_system() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn recording_of_killed_processes_is_a_run_of_the_proved_system() {
+fn recording_with_kills_conforms_to_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
     run_with_kills(directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");

@@ -96,10 +96,10 @@ CONTROLS = {
     "naive order": dict(
         words="any stable record is applied next, in order of arrival", step="execute", breaks="causal",
         guards={"first": None}),
-    "executes before the past": dict(
+    "ignores missing dependencies": dict(
         words="a record is applied before its dependencies", step="execute", breaks="causal",
         guards={"stable": None}),
-    "executes duplicates": dict(
+    "applies duplicates": dict(
         words="each record applies its operation", step="execute", breaks="once",
         changes={"runs": "(ite (and (= i me) (= x (rid new))) (+ 1 (runs i x)) (runs i x))"}),
     "takes covered updates for applied": dict(
@@ -118,9 +118,9 @@ CONTROLS = {
         words="an identifier is looked up, but finished requests are not refused", step="accept",
         breaks="forgotten",
         guards={"unknown": "(not (or (remembers me (rid new)) (waits_for me (rid new))))"}),
-    "believes any past": dict(
+    "accepts any dependencies": dict(
         words="impossible dependencies are recorded", step="accept", breaks="record", guards={"plausible": None}),
-    "stamps without the past": dict(
+    "stamps without the dependencies": dict(
         words="the record's timestamp has the replica's own count only", step="accept", breaks="record",
         guards={"stamp": "(forall ((c Rm)) (=> (not (= c me)) (= (ts new c) 0)))"}),
     "a read-only replica takes updates": dict(

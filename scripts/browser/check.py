@@ -117,7 +117,7 @@ def the_keyboard_is_documented_and_works(page, explorer):
 
 
 def a_fair_continuation_is_walked_through(page, explorer):
-    page.open(explorer.base + "#model=pair&bug=gives+no+receipts"
+    page.open(explorer.base + "#model=pair&bug=never+acknowledges+gossip"
               "&find=gossip+terminates")
     page.wait("document.querySelector('.violated')?.innerText.includes('will never stop sending')")
     page.press("ArrowLeft")
@@ -127,7 +127,7 @@ def a_fair_continuation_is_walked_through(page, explorer):
 
 def a_counterexample_file_is_opened(page, program):
     with tempfile.TemporaryDirectory() as directory:
-        subprocess.run([program, "mutants", "executes duplicates", "--trace-dir", directory, "--quiet"],
+        subprocess.run([program, "mutants", "applies duplicates", "--trace-dir", directory, "--quiet"],
                        check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         traces = [name for name in os.listdir(directory) if name.endswith(".itf.json")]
         equal(len(traces), 1)
@@ -245,7 +245,7 @@ def record(chinwag, directory, trace):
 
 
 def files_are_saved(explorer):
-    found = explorer.post("/api/find", {"model": "twice", "mutant": "executes duplicates",
+    found = explorer.post("/api/find", {"model": "twice", "mutant": "applies duplicates",
                                         "until": "an update is applied at most once"})
     begins = {"svg": "<svg", "itf.json": "{", "shiviz.log": "", "txt": "Seeded bug", "json": "{",
               "scenario.txt": "# The seeded bug"}

@@ -177,7 +177,7 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn load(&mut self) -> Result<Saved, StorageError> {
-        if self.slip == Some(StorageSlip::RecoversByWritingAnew) {
+        if self.slip == Some(StorageSlip::RecoversByRewriting) {
             self.write_anew().map_err(|error| StorageError::Io {
                 doing: "write it anew",
                 path: PathBuf::from("journal"),

@@ -8,7 +8,7 @@ use chinwag::{
     runtime::{Codec, Packet},
 };
 use chinwag_models::{
-    mutants::{Fate, MUTANTS, Mutant},
+    mutants::{Fate, MUTANTS, Mutant, simulated},
     party::Disk,
     properties::is_of_a_step,
 };
@@ -34,7 +34,7 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
         };
         Some((mutant.name, slip, why))
     });
-    of_the_catalogue.chain(DEPLOYED.iter().map(|&(name, slip)| (name, slip, None))).collect()
+    of_the_catalogue.chain(simulated().map(|(name, slip)| (name, slip, None))).collect()
 }
 
 /// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
@@ -56,7 +56,7 @@ fn change_message<S: Service>(slip: WireSlip, message: Message<S>, zero: &Timest
             gossip.complete &= gossip.log.is_empty();
             Message::Gossip(gossip)
         }
-        (WireSlip::NobodyAsks, Message::Gossip(mut gossip)) => {
+        (WireSlip::NeverAsks, Message::Gossip(mut gossip)) => {
             gossip.asks = false;
             Message::Gossip(gossip)
         }
@@ -66,11 +66,11 @@ fn change_message<S: Service>(slip: WireSlip, message: Message<S>, zero: &Timest
             }
             Message::Gossip(gossip)
         }
-        (WireSlip::NoPast, Message::Update(mut update)) => {
+        (WireSlip::NoDependencies, Message::Update(mut update)) => {
             update.prev = zero.clone();
             Message::Update(update)
         }
-        (WireSlip::NoPast, Message::Query { id, query, .. }) => {
+        (WireSlip::NoDependencies, Message::Query { id, query, .. }) => {
             Message::Query { id, prev: zero.clone(), query }
         }
         (WireSlip::AcknowledgesItself, Message::Update(mut update)) => {

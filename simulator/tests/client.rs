@@ -74,7 +74,7 @@ fn waiting_datagrams_do_not_change_measured_delays() {
         client.query(()).unwrap();
         cluster.pass(Duration::from_secs(60));
     }
-    assert_eq!(cluster.sent()[2], [0, 3], "its answers come when nobody waits");
+    assert_eq!(cluster.sent()[2], [0, 3], "its answers come when no request waits");
 
     cluster.delays([40, 4]);
     (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
@@ -102,7 +102,7 @@ fn late_query_is_repeated_at_a_second_replica() {
 }
 
 #[test]
-fn at_most_a_tenth_of_the_queries_is_repeated_early() {
+fn few_queries_are_repeated_early() {
     let cluster = cluster(2);
     cluster.delays([2, 2]);
     let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());

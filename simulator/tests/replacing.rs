@@ -107,7 +107,7 @@ fn sessions_continue_in_other_processes() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_replacement_is_made_small() {
-    let name = "does not count the new one";
+    let name = "does not count the replacement";
     let (small, _) = shrink(&Plan::of_seed(47, false), Some(slip(name)));
     assert!(
         broken(&small, name).is_some_and(|what| what.contains("only after every replica has it"))

@@ -61,14 +61,18 @@ const FINDS: [(&str, u64, &str); FOUND] = [
     ("answers too early", 1, "read your writes"),
     ("records known updates again", 0, "a record is journalled once"),
     ("storage: never syncs", 6, "sent data survives a power failure"),
-    ("wire: leaves out the past", 1, "read your writes"),
+    ("wire: leaves out the dependencies", 1, "read your writes"),
     ("wire: swaps entries", 0, "timestamps refer only to existing updates"),
     ("disk: does not sync names", 6, "written data can be read back"),
     ("host: stops at garbage", 3, "a replica runs as long as its disk works"),
     ("sends only its own records", 0, "idle replicas are equal"),
     ("a read-only replica takes updates", 3, "a read-only replica records no updates"),
-    ("does not hear timestamps", 21, "updates are applied after everything their clients had seen"),
-    ("executes in key order", 12, "updates are applied in causal order"),
+    (
+        "ignores other clients' timestamps",
+        21,
+        "updates are applied after everything their clients had seen",
+    ),
+    ("applies in key order", 12, "updates are applied in causal order"),
     ("host: starts without a grace", 106, "every replica restarts"),
     ("host: sends one datagram of many", 192, "idle replicas are equal"),
     ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
@@ -82,9 +86,9 @@ const FINDS: [(&str, u64, &str); FOUND] = [
 /// The purpose of the later kinds of faults: the kind, the bug, a seed that finds it, and the violated
 /// property.
 const LATER: [(Kind, &str, u64, &str); 5] = [
-    (Kind::CrashStart, "storage: recovers by writing anew", 22, "written data can be read back"),
+    (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: comes back under old numbers", 11, "every request"),
-    (Kind::Boast, "believes any past", 0, "the log has no gaps"),
+    (Kind::Boast, "accepts any dependencies", 0, "the log has no gaps"),
     (
         Kind::Renew,
         "client: keeps its incarnation",
@@ -93,7 +97,7 @@ const LATER: [(Kind, &str, u64, &str); 5] = [
     ),
     (
         Kind::Replace,
-        "does not count the new one",
+        "does not count the replacement",
         47,
         "a log record is discarded only after every replica has it",
     ),
@@ -161,7 +165,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn report_of_a_failing_run_can_be_read_as_a_plan() {
+fn failure_report_can_be_read_as_a_plan() {
     let plan = Plan::of_seed(7, false);
     let printed = format!(
         "seed 7, 1 in all\nBROKEN: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
@@ -230,7 +234,7 @@ const RECORDED: [u64; 2] = [2, 13];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn recording_of_a_simulation_is_an_execution_of_the_model() {
+fn simulation_recording_conforms_to_the_model() {
     for seed in RECORDED {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
         let _ = std::fs::remove_dir_all(&directory); // It need not be there.
@@ -245,7 +249,7 @@ fn recording_of_a_simulation_is_an_execution_of_the_model() {
 }
 
 #[test]
-fn recording_with_a_seeded_bug_is_rejected_at_its_step() {
+fn recorded_seeded_bug_is_rejected_at_its_step() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
     let plan = Plan::of_seed(RECORDED[0], false);
@@ -336,5 +340,5 @@ fn false_dependencies_of_clients_are_rejected() {
     );
     let outcome = run(&plan, None, false);
     assert_eq!((outcome.end, outcome.counts.faults[&Kind::Boast]), (End::Sound, 2));
-    assert!(broken(&plan, "believes any past").is_some());
+    assert!(broken(&plan, "accepts any dependencies").is_some());
 }

@@ -362,7 +362,7 @@ fn without_any_of_its_rules_the_vote_fails() {
 /// The replaced replica can have accepted a chosen proposal that only one other replica has accepted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_replacement_replica_takes_over_the_votes_of_all_members() {
+fn replacement_inherits_the_votes_of_all_members() {
     for replicas in [2, 3, 5] {
         let run = |seed| run_replacing(seed, replicas, &STANDARD, Replaces::WithVotesOfAll);
         let told = (0..2_000).map(run).sum::<Result<usize, _>>();

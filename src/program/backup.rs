@@ -123,7 +123,7 @@ impl WithService for Take<'_> {
 fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
-    let ready = found.filter(|(_, status)| status.condition() != Condition::Joining);
+    let ready = found.filter(|(_, status)| status.condition() != Condition::Recovering);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
         .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))

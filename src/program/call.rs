@@ -46,15 +46,24 @@ pub struct CallArgs {
     /// Send the request to this replica only.
     #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
     at: Option<u16>,
-    /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
-    #[arg(long)]
-    fresh: bool,
     /// How long to wait before giving up, in milliseconds.
     #[arg(long, default_value_t = 10_000)]
     timeout_ms: u64,
     /// Print a JSON object. `token` contains the updates that the session has seen.
     #[arg(long)]
     json: bool,
+    /// The request, in one of the forms below. `-` stands for the text on standard input. Put `--` before
+    /// other words that begin with `-` and are not numbers.
+    #[arg(allow_negative_numbers = true)]
+    words: Vec<String>,
+}
+
+/// Options of `chinwag query` and `watch` only.
+#[derive(Args, Default)]
+pub struct QueryArgs {
+    /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
+    #[arg(long)]
+    fresh: bool,
     /// Query only keys that begin with this.
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
@@ -64,10 +73,6 @@ pub struct CallArgs {
     /// Query at most this number of keys.
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u32>,
-    /// The request, for example `put door open`. `-` stands for the text on standard input. Put `--` before
-    /// other words that begin with `-` and are not numbers.
-    #[arg(allow_negative_numbers = true)]
-    words: Vec<String>,
 }
 
 /// The kind of request.
@@ -82,14 +87,40 @@ pub enum Kind {
 }
 
 /// Sends the request and prints the result.
-pub fn call<P: Services>(args: &CallArgs, kind: Kind) -> Result<(), Failure> {
+pub fn call<P: Services>(args: &CallArgs, reading: &QueryArgs, kind: Kind) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = config.service.clone();
-    with::<P, _, _>(&args.config, &service, Call { args, config, kind })
+    with::<P, _, _>(&args.config, &service, Call { args, reading, config, kind })
+}
+
+/// Returns the help on the requests of each service, without the lines that only concern the other kind.
+pub fn requests<P: Services>(kind: &Kind) -> String {
+    let (heading, own, other) = match kind {
+        Kind::Update => ("Updates", "update ", "query "),
+        Kind::Query | Kind::Watch(_) => ("Queries", "query ", "update "),
+    };
+    let of_service = |name| {
+        let lines = P::with(name, Usage)?.lines();
+        let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
+        let lines: Vec<_> = lines.collect();
+        Some(format!("{heading} of the service {name}:\n  {}", lines.join("\n  ")))
+    };
+    P::names().into_iter().filter_map(of_service).collect::<Vec<_>>().join("\n\n")
+}
+
+struct Usage;
+
+impl WithService for Usage {
+    type Output = &'static str;
+
+    fn run<S: Syntax>(self) -> &'static str {
+        S::USAGE
+    }
 }
 
 struct Call<'a> {
     args: &'a CallArgs,
+    reading: &'a QueryArgs,
     config: Config,
     kind: Kind,
 }
@@ -98,10 +129,11 @@ impl WithService for Call<'_> {
     type Output = Result<(), Failure>;
 
     fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { args, config, kind } = self;
+        let Self { args, reading, config, kind } = self;
         let mut words = with_input(&args.words, io::stdin())?;
-        let limit = args.limit.map(|limit| limit.to_string());
-        let options = [("--prefix", &args.prefix), ("--after", &args.after), ("--limit", &limit)];
+        let limit = reading.limit.map(|limit| limit.to_string());
+        let options =
+            [("--prefix", &reading.prefix), ("--after", &reading.after), ("--limit", &limit)];
         for (name, value) in options {
             words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
         }
@@ -116,7 +148,7 @@ impl WithService for Call<'_> {
             result = result.and_then(|()| self::update(&mut client, op, args.json));
         }
         if let Some(query) = query {
-            if args.fresh {
+            if reading.fresh {
                 client.synchronize().map_err(|error| failed(&error))?;
             }
             // Otherwise, a query directly after an update could miss it.

@@ -25,11 +25,11 @@ fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
         "value_ts": replica.value_ts(),
         "discarded": replica.discarded(),
         "log": replica.log().len(),
-        "executed": replica.executed().len(),
+        "dedup_entries": replica.executed().len(),
     });
     if all {
         value["log"] = json!(replica.log().collect::<Vec<_>>());
-        value["executed"] = json!(replica.executed().iter().collect::<Vec<_>>());
+        value["dedup_entries"] = json!(replica.executed().iter().collect::<Vec<_>>());
         // Some values have keys that JSON does not have.
         let debug = || Value::String(format!("{:?}", replica.value()));
         value["value"] = serde_json::to_value(replica.value()).unwrap_or_else(|_| debug());

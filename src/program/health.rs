@@ -89,8 +89,8 @@ impl Asked<'_> {
                  restart is not necessary"
             ));
         }
-        // If all peers answer, joining takes only a moment and is no problem.
-        if status.joining && all.iter().any(|one| one.status.is_none()) {
+        // If all peers answer, recovering takes only a moment and is no problem.
+        if status.recovering && all.iter().any(|one| one.status.is_none()) {
             found.push(
                 "it takes no updates yet, because it waits until its peers have said which updates they know \
                  from it. Start the peers that do not run"

@@ -87,11 +87,18 @@ enum Do {
     /// Send an update, and wait until it is on disk.
     Update(call::CallArgs),
     /// Read data.
-    Query(call::CallArgs),
+    Query {
+        #[command(flatten)]
+        call: call::CallArgs,
+        #[command(flatten)]
+        query: call::QueryArgs,
+    },
     /// Read data, and print each later change.
     Watch {
         #[command(flatten)]
         call: call::CallArgs,
+        #[command(flatten)]
+        query: call::QueryArgs,
         /// Continue after the notification with this position, which --json prints.
         #[arg(long, value_name = "POSITION")]
         since: Option<Position>,
@@ -210,8 +217,17 @@ pub fn ready_made_program() -> ExitCode {
     run::<ReadyMade>()
 }
 
+/// Returns the command line, with the name of this program and the requests of its services in the help.
+fn command<P: Services>() -> clap::Command {
+    output::with_program_name(Cli::command()).mut_subcommands(|command| match command.get_name() {
+        "update" => command.after_help(call::requests::<P>(&Kind::Update)),
+        "query" | "watch" => command.after_help(call::requests::<P>(&Kind::Query)),
+        _ => command,
+    })
+}
+
 fn run<P: Services>() -> ExitCode {
-    let matches = output::with_program_name(Cli::command()).get_matches();
+    let matches = command::<P>().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     #[cfg(feature = "check")]
     if let Some(code) = check::<P>(&cli.command) {
@@ -221,10 +237,10 @@ fn run<P: Services>() -> ExitCode {
         Do::Serve { replica, logs } => logs.start().and_then(|()| serve::serve::<P>(&replica)),
         Do::Gateway { gateway, logs } => logs.start().and_then(|()| gateway::run::<P>(&gateway)),
         Do::Cluster(args) => cluster::run::<P>(&args),
-        Do::Update(args) => call::call::<P>(&args, Kind::Update),
-        Do::Query(args) => call::call::<P>(&args, Kind::Query),
-        Do::Watch { call, since } => {
-            call::call::<P>(&call, Kind::Watch(since.map_or(Since::Now, Since::Position)))
+        Do::Update(args) => call::call::<P>(&args, &call::QueryArgs::default(), Kind::Update),
+        Do::Query { call, query } => call::call::<P>(&call, &query, Kind::Query),
+        Do::Watch { call, query, since } => {
+            call::call::<P>(&call, &query, Kind::Watch(since.map_or(Since::Now, Since::Position)))
         }
         #[cfg(feature = "bench")]
         Do::Bench(what) => bench::run::<P>(&what),
@@ -236,10 +252,8 @@ fn run<P: Services>() -> ExitCode {
         Do::Status(args) => status::status(&args),
         Do::Members(args) => health::members(&args),
         Do::Doctor(args) => health::doctor(&args),
-        Do::Completions(args) => {
-            generate::completions(&args, output::with_program_name(Cli::command()))
-        }
-        Do::Man(args) => generate::man(&args, output::with_program_name(Cli::command())),
+        Do::Completions(args) => generate::completions(&args, command::<P>()),
+        Do::Man(args) => generate::man(&args, command::<P>()),
         Do::Top(args) => top::run(&args),
         Do::Keygen(args) => keys::generate(&args),
         Do::Keys(args) => keys::run(&args),

@@ -199,8 +199,8 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
         println!(
             "{}",
             json!({
-                "replaced": old.0, "newcomer": new.0, "address": by, "files": files,
-                "newcomer_file": newcomer, "dry_run": args.dry_run,
+                "replaced": old.0, "replacement": new.0, "address": by, "files": files,
+                "new_config": newcomer, "dry_run": args.dry_run,
             })
         );
         return;

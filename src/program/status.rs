@@ -57,11 +57,11 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
                 s.log,
                 s.pending,
                 s.waiting,
-                s.executed,
+                s.dedup_entries,
                 s.dropped,
                 acknowledges(s),
                 if s.leads { " LEADER" } else { "" },
-                if s.joining { " JOINING" } else { "" },
+                if s.recovering { " RECOVERING" } else { "" },
                 if s.full { " DISK FULL" } else { "" },
                 if s.log_full { " LOG FULL" } else { "" },
                 if s.conflicts.is_empty() {

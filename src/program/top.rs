@@ -167,13 +167,13 @@ fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
     let Some(status) = &row.status else { return format!("{name:<5}DOWN     {address}") };
     let rate = |rate: Option<f64>| rate.map_or("-".into(), |rate| short(rate.round() as u64));
     let start = format!(
-        "{name:<5}{:<8}{:>7}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
+        "{name:<5}{:<10}{:>5}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
         status.condition().word(),
         rate(row.rates.map(|(updates, _)| updates)),
         rate(row.rates.map(|(_, queries)| queries)),
         short(status.log),
         short(status.pending),
-        short(status.executed),
+        short(status.dedup_entries),
         short(status.waiting),
         acknowledges(status).replace(" of ", "/"),
     );
@@ -279,7 +279,7 @@ mod tests {
             log: 99_999,
             pending: 123_456,
             waiting: 10_000,
-            executed: 98_765_432,
+            dedup_entries: 98_765_432,
             other_versions: 0,
             dropped: 0,
             durability: Level::Interval,
@@ -287,7 +287,7 @@ mod tests {
             full: true,
             log_full: false,
             was_full: false,
-            joining: false,
+            recovering: false,
             updates: 0,
             queries: 0,
             lag,

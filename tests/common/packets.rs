@@ -154,17 +154,17 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             replica_ts,
             value_ts,
             discarded,
-            [log, pending, waiting, executed, dropped, other_versions],
+            [log, pending, waiting, dedup_entries, dropped, other_versions],
         )| {
             Packet::Status(Status {
-                leads: executed % 2 == 1,
+                leads: dedup_entries % 2 == 1,
                 replica_ts,
                 value_ts,
                 discarded,
                 log,
                 pending,
                 waiting,
-                executed,
+                dedup_entries,
                 dropped,
                 other_versions,
                 durability: [Level::Fsync, Level::Interval, Level::Os][dropped as usize % 3],
@@ -172,12 +172,12 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                 full: waiting % 2 == 1,
                 log_full: true,
                 was_full: true,
-                joining: executed % 2 == 1,
-                updates: executed,
+                recovering: dedup_entries % 2 == 1,
+                updates: dedup_entries,
                 queries: waiting,
                 lag: vec![log as u32; (pending % 64) as usize],
                 service_version: log as u32,
-                lost: vec![lost_peer(log as u32); (executed % 8) as usize],
+                lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                 conflicts: vec![
                     (ReplicaId(log as u16), Conflict::OtherDirectory);
                     (dropped % 64) as usize

@@ -66,7 +66,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
 }
 
 #[test]
-fn disk_that_the_log_filled_drains_when_absent_replicas_return() {
+fn full_disk_drains_when_absent_replicas_return() {
     let mut host = on_disk(Durability::Fsync);
     host.storage_mut().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);

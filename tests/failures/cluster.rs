@@ -149,7 +149,7 @@ impl Cluster {
     pub fn wait_until_ready(&self) {
         (0..REPLICAS).for_each(|id| {
             wait_until("a replica takes updates", || {
-                self.status(id).is_some_and(|status| !status.joining)
+                self.status(id).is_some_and(|status| !status.recovering)
             });
         });
     }
@@ -211,7 +211,8 @@ impl Cluster {
         let end = Instant::now() + PATIENCE;
         loop {
             let all: Vec<_> = client.statuses(Duration::from_millis(500)).into_iter().collect();
-            let is_quiet = |s: &Status| s.log + s.pending + s.waiting == 0 && !s.full && !s.joining;
+            let is_quiet =
+                |s: &Status| s.log + s.pending + s.waiting == 0 && !s.full && !s.recovering;
             let first = all[0].as_ref().map(|first| first.replica_ts.clone());
             let done = |s: &Option<Status>| {
                 let held = s.as_ref().filter(|s| is_quiet(s) && s.value_ts == s.discarded);

@@ -155,7 +155,7 @@ pub fn verdict(sessions: &Sessions, answers: &[BTreeSet<String>]) -> Result<(), 
     let asked: BTreeSet<_> = added(sessions, |o| o != Outcome::Failed).collect();
     let invented: Vec<_> = answers[0].iter().filter(|element| !asked.contains(element)).collect();
     if !invented.is_empty() {
-        return Err(format!("nobody asked for {invented:?}, or it was refused"));
+        return Err(format!("no client asked for {invented:?}, or it was refused"));
     }
     judged(sessions)
 }

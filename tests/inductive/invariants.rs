@@ -24,7 +24,7 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "the value reflects no more than was received",
         holds: |s| s.after.replica.replica_ts().covers(s.after.replica.value_ts()),
-        slip: "executes before the past",
+        slip: "ignores missing dependencies",
     },
     Invariant {
         name: "the log has all received records that were not discarded",
@@ -62,7 +62,7 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "no update in the deduplication table is applied again",
         holds: nothing_known_runs_again,
-        slip: "executes duplicates",
+        slip: "applies duplicates",
     },
     Invariant {
         name: "the value reflects all discarded records",
@@ -99,7 +99,7 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "no query stays blocked once its dependencies are applied",
         holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
-        slip: "holds every query back",
+        slip: "blocks every query",
     },
     Invariant {
         name: "a query with missing dependencies stays blocked, except in a crash",

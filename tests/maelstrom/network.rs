@@ -119,7 +119,7 @@ impl Cluster {
     fn take(&mut self, message: Value) {
         let node = |key: &str| message[key].as_str().and_then(number);
         let Some(to) = node("dest") else {
-            let client = message["dest"].as_str().expect("messages say whom they are for");
+            let client = message["dest"].as_str().expect("messages have a destination");
             let id = message["body"]["in_reply_to"].as_u64().expect("a reply names its request");
             self.replies.insert((client.to_owned(), id), message["body"].clone());
             return;

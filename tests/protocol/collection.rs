@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 /// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
 /// had never received it from the client.
+/// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
 #[test]
 fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {
@@ -28,7 +29,7 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
         cluster.arrive(copy);
 
         assert_eq!(cluster.records_of(id).len(), 1, "at rm{late_at}");
-        assert!(cluster.network.is_empty(), "nobody waits for an answer");
+        assert!(cluster.network.is_empty(), "no client waits for an answer");
     }
 }
 
@@ -79,6 +80,7 @@ fn lost_replies_leave_nothing_behind() {
 }
 
 /// An unreachable replica makes all others keep their logs, and receives all records when it returns.
+/// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
 #[test]
 fn record_is_kept_for_an_unreachable_replica() {
     let mut cluster = Cluster::of(3);
@@ -119,6 +121,7 @@ fn blocked_record_stays_in_the_log() {
 }
 
 /// After the last update, every replica learns that all replicas hold it.
+/// See `docs/corner-cases.md#c14-logs-must-become-empty`.
 #[test]
 fn logs_drain_on_a_mesh() {
     for replicas in 1..=5 {
@@ -208,6 +211,7 @@ fn logs_drain_with_read_only_replicas_too() {
 }
 
 /// A record stays in the log until the read-only replica has it.
+/// See `docs/corner-cases.md#c23-read-only-replicas`.
 #[test]
 fn a_record_is_kept_for_a_read_only_replica() {
     let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());

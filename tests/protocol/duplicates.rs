@@ -22,6 +22,7 @@ fn recorded_twice() -> (Cluster, usize, RequestId) {
 }
 
 /// Without the second record, a client that has received both timestamps would wait at rm2 forever.
+/// See `docs/corner-cases.md#c10-one-update-two-records`.
 #[test]
 fn update_with_two_records_is_applied_once() {
     let (mut cluster, ann, id) = recorded_twice();
@@ -60,6 +61,7 @@ fn reply_to_a_copy_covers_all_records() {
 }
 
 /// Without a reply to the copy, the client would be blocked forever.
+/// See `docs/corner-cases.md#c12-duplicates-get-a-reply`.
 #[test]
 fn repeated_request_gets_a_new_reply() {
     let mut cluster = Cluster::of(1);
@@ -75,6 +77,7 @@ fn repeated_request_gets_a_new_reply() {
 }
 
 /// Every gossip message contains the blocked record again, but the log contains it once.
+/// See `docs/corner-cases.md#c16-blocked-records-arrive-again`.
 #[test]
 fn repeated_blocked_record_is_stored_once() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
@@ -108,6 +111,7 @@ fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
 
 /// A client knows five updates of a replica that has none. The replica must not assign the number of the
 /// first one to a new update.
+/// See `docs/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
 #[test]
 fn replica_detects_its_lost_state_from_a_request() {
     let (party, mut state, mut fx) = amnesiac();
@@ -156,6 +160,7 @@ fn replica_detects_its_lost_state_from_gossip() {
 }
 
 /// Without waiting, the query would carry an old timestamp, even to the same replica.
+/// See `docs/corner-cases.md#c20-what-a-client-has-seen`.
 #[test]
 fn a_query_waits_behind_the_updates_of_its_session() {
     let mut cluster = Cluster::of(2);
@@ -226,6 +231,7 @@ fn restarted_client_ignores_earlier_replies() {
 }
 
 /// A repeated request is equal to the first one in every respect.
+/// See `docs/corner-cases.md#c21-repeating-a-request`.
 #[test]
 fn a_repeated_update_keeps_its_dependencies() {
     let mut cluster = Cluster::of(2);
@@ -260,6 +266,7 @@ fn outstanding_query_gets_no_new_dependencies() {
 }
 
 /// Equal queries of two clients with equal dependencies are two queries.
+/// See `docs/corner-cases.md#c24-blocked-queries`.
 #[test]
 fn equal_queries_of_two_clients_are_both_answered() {
     let mut cluster = Cluster::of(2);

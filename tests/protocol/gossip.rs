@@ -22,6 +22,7 @@ fn a_client_never_learns_of_an_update_that_waits() {
 
 /// If the timestamp of a reply covered all records of the replica, the client would wait for updates that it
 /// has never seen.
+/// See `docs/corner-cases.md#c4-received-is-not-applied`.
 #[test]
 fn update_depends_only_on_seen_updates() {
     let mut cluster = Cluster::of(3);
@@ -65,6 +66,7 @@ fn concurrent_records_are_taken() {
 }
 
 /// Gossip in flight contains the records and the timestamp of the moment at which it was sent.
+/// See `docs/corner-cases.md#c28-copies-of-timestamps`.
 #[test]
 fn gossip_in_flight_does_not_change() {
     let mut cluster = Cluster::of(2);
@@ -81,6 +83,7 @@ fn gossip_in_flight_does_not_change() {
 }
 
 /// A replica repeats a record until the peer acknowledges it, because messages can be lost.
+/// See `docs/corner-cases.md#c7-sent-is-not-received`.
 #[test]
 fn lost_gossip_is_repeated_with_all_its_records() {
     let mut cluster = Cluster::of(2);
@@ -206,6 +209,7 @@ fn fragments() -> (Cluster, Vec<Packet>) {
 }
 
 /// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap.
+/// See `docs/corner-cases.md#c8-fragments-overtake-each-other`.
 #[test]
 fn reordered_or_lost_fragments_leave_no_gap() {
     let (cluster, packets) = fragments();
@@ -238,6 +242,7 @@ fn fragments_in_order_have_the_effect_of_the_message() {
 }
 
 /// Old gossip that arrives after newer gossip changes nothing, especially not the timestamp table.
+/// See `docs/corner-cases.md#c15-old-gossip-arrives-late`.
 #[test]
 fn late_gossip_takes_nothing_back() {
     let mut cluster = Cluster::of(2);
@@ -327,6 +332,7 @@ fn a_late_pull_does_no_harm() {
 
 /// An update that was lost with its replica blocks only the clients that have seen it, and no replica claims
 /// to have it.
+/// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
 #[test]
 fn lost_update_blocks_only_sessions_that_saw_it() {
     let mut cluster = Cluster::build(Group::of(3), |manager| manager.batch = 1);

@@ -52,8 +52,12 @@ fn configured_replacements_give_the_same_group() {
     let group = Group { writable: 5, replicas: 5, ..said };
     assert_eq!(Some(group), of_three().replacing(rm(3)));
     let last = REPLACEABLE_MAX - 1;
-    assert_eq!(Group::replaced(&[last, last + 1]).absent, 1 << last, "what has no bit is left out");
-    assert_eq!(Group::replaced(&[0, 0]).absent, 1, "and nobody comes back by being named twice");
+    assert_eq!(
+        Group::replaced(&[last, last + 1]).absent,
+        1 << last,
+        "a replica without a bit is left out"
+    );
+    assert_eq!(Group::replaced(&[0, 0]).absent, 1, "a replica that is named twice stays absent");
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn next_replica_is_always_a_member() {
     assert_eq!(after(1, 1), 2, "also after a place that is empty");
     assert_eq!(after(2, 0), 2);
     let alone = Group::of(1).replacing(rm(0)).unwrap();
-    assert_eq!(alone.after(rm(1), 1), rm(1), "there is nobody else");
+    assert_eq!(alone.after(rm(1), 1), rm(1), "there is no other replica");
 }
 
 // ---- state and actions of a member ----
@@ -266,20 +270,20 @@ fn impossible_replica_is_rejected() {
     let first = || made(0, 1, ts([0, 0]), 1);
     let own = || logged(ts([1, 0]), [first()]);
     let collected = || Change::Discard { upto: ts([1, 0]) };
-    let early = mutants::find("executes before the past").unwrap().rules;
+    let early = mutants::find("ignores missing dependencies").unwrap().rules;
     let astray = mutants::rules_of("awaits the wrong record");
     let unsound: [(&str, Replica<Transcript>); 9] = [
         ("a record is missing", after([logged(ts([2, 0]), [first()])])),
-        ("a record is in its own past", after([logged(ts([1, 0]), [made(0, 1, ts([1, 0]), 1)])])),
+        ("a record depends on itself", after([logged(ts([1, 0]), [made(0, 1, ts([1, 0]), 1)])])),
         (
-            "a timestamp is not its past and one",
+            "a timestamp is not its dependencies plus itself",
             after([logged(
                 ts([1, 1]),
                 [record(0, ts([1, 1]), ts([0, 0]), 1), made(1, 1, ts([0, 0]), 2)],
             )]),
         ),
         (
-            "a record is beyond what was received",
+            "a record is beyond the replica timestamp",
             after([logged(ts([1, 0]), [made(0, 2, ts([1, 0]), 1)])]),
         ),
         (

@@ -176,7 +176,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
 }
 
 #[test]
-fn session_of_a_restored_cluster_is_refused_after_another_restore() {
+fn second_restore_refuses_sessions_of_the_first() {
     let mut cluster = Cluster::start::<OrSet>(2, 1);
     let add = |cluster: &Cluster, session: &str, element: &str| {
         text(&run(

@@ -39,7 +39,7 @@ fn replica_pulls_missing_dependencies() {
 
 /// Statement 24 of `docs/protocol.md`.
 #[test]
-fn an_update_carries_its_operation_its_dependencies_and_its_identifier() {
+fn update_carries_operation_dependencies_and_identifier() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
@@ -301,7 +301,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
 
 /// Statement 43 of `docs/protocol.md`.
 #[test]
-fn the_replica_timestamp_is_merged_with_that_of_the_gossip() {
+fn gossip_is_merged_into_the_replica_timestamp() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(rm(n)));
     cluster.post(ann, "a1");

@@ -20,7 +20,7 @@ fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize
 /// Statement 45 of `docs/protocol.md`: the exact cost of an update is a request, a reply, and a share of the
 /// R-1 gossip messages that carry G updates each.
 #[test]
-fn an_update_costs_two_messages_and_its_share_of_gossip() {
+fn update_costs_two_messages_plus_shared_gossip() {
     for replicas in [2, 3, 5, 10] {
         for batch in [1, 5, 10] {
             for loaded in [1, replicas] {
@@ -48,7 +48,7 @@ fn an_update_costs_two_messages_and_its_share_of_gossip() {
 /// (R-1)(2R-1) in all.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn gossip_after_a_load_does_not_depend_on_its_size() {
+fn gossip_after_load_is_independent_of_its_size() {
     for (replicas, settling) in [(2, 3), (3, 10), (5, 36), (10, 171)] {
         for batch in [1, 5, 10] {
             for (batches, loaded) in [(2, 1), (4, 1), (2, replicas)] {

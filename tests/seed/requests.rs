@@ -205,7 +205,7 @@ fn causally_ordered_updates_run_in_that_order_everywhere() {
 
 /// Statement 14 of `docs/protocol.md`.
 #[test]
-fn a_client_that_saw_nothing_newer_may_read_stale_data() {
+fn client_without_newer_dependencies_may_read_stale_data() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(rm(n)));
 

@@ -38,8 +38,12 @@ fn results_match_the_golden_vectors() {
     assert!(place("u4") > place("u2"));
 }
 
-/// Plays the *master interleaving*, a run that combines the first three cases of `docs/corner-cases.md`,
-/// until rm2 holds all updates except `a`.
+/// Plays the *master interleaving*, a run that combines three corner cases, until rm2 holds all updates
+/// except `a`.
+///
+/// - `docs/corner-cases.md#c1-a-timestamp-is-not-a-count-of-applied-updates`
+/// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`
+/// - `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster = Cluster::build(chinwag::Group::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));

@@ -23,7 +23,7 @@ pub fn catalogue() -> Value {
             Fate::Dies { model, by } => (model, Some(by), None),
             Fate::Equivalent(why) => ("pair", None, Some(why)),
         };
-        json!({ "name": mutant.name, "slip": mutant.slip, "model": model, "by": by, "why": why })
+        json!({ "name": mutant.name, "assumption": mutant.slip, "model": model, "by": by, "why": why })
     });
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
         let listed = WITNESSED.iter().find(|(sentence, _)| *sentence == p.sentence);

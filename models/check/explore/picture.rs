@@ -52,7 +52,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, scene: &Sce
     json!({
         "about": story::describe_model(&system.model, mutant),
         "purpose": system.model.purpose,
-        "slip": mutant.map(|mutant| mutant.slip),
+        "assumption": mutant.map(|mutant| mutant.slip),
         "at": scene.at,
         "length": scene.length,
         "texts": scene.texts,

@@ -125,7 +125,7 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     json!({
         "about": format!("{}: {}", run.title, run.model),
         "tale": recording.tale,
-        "slip": bug.map(|bug| bug.slip),
+        "assumption": bug.map(|bug| bug.slip),
         "read_only": notes,
         "at": at,
         "length": length,

@@ -259,7 +259,7 @@ fn unwritable_path_is_reported_before_the_search() {
 }
 
 #[test]
-fn an_unknown_name_is_a_usage_error_with_a_suggestion() {
+fn unknown_name_gets_a_suggestion() {
     for args in [&["--model", "piar"][..], &["show", "piar"], &["random", "piar"]] {
         let output = check(args);
         assert_exit(&output, 2);
@@ -275,7 +275,9 @@ fn everything_is_listed() {
     let output = check(&["--list"]);
 
     assert_exit(&output, 0);
-    for name in ["pair", MUTANT, "updates are applied in causal order", "a query waits"] {
+    let bugs = [MUTANT, "accepts every epoch", "storage: never syncs"];
+    let others = ["pair", "updates are applied in causal order", "a query waits"];
+    for name in bugs.into_iter().chain(others) {
         assert!(stdout(&output).contains(name), "{name} is not listed");
     }
 }

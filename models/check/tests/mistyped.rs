@@ -58,7 +58,7 @@ fn invalid_number_is_not_reported_as_unknown_option() {
 }
 
 #[test]
-fn a_typing_error_in_a_history_of_dbcop_is_named() {
+fn typing_error_in_dbcop_history_is_named() {
     let right = example("stale-initial.dbcop.json");
     for (what, typed, words) in [
         ("\"Write\"", "\"Wirte\"", "an event must be"),

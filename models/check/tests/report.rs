@@ -84,7 +84,8 @@ fn report_shows_the_counterexample_of_a_seeded_bug() {
     let (_, diagram) = page.split_once("<svg xmlns=").expect("the diagram is in it");
     let (diagram, _) = diagram.split_once("</svg>").expect("and whole");
     assert!(diagram.contains("VIOLATED: fe0 had written a"), "{diagram}");
-    let (code, said, _) = check(&["--model", "reader", "--mutant", "believes any past", "--quiet"]);
+    let (code, said, _) =
+        check(&["--model", "reader", "--mutant", "accepts any dependencies", "--quiet"]);
     assert!(code == Some(0) && said.contains("NOT FOUND."), "{said}");
     assert_eq!(check(&["--mutant", "answers too early", "show", "bank-naive"]).0, Some(2));
 }

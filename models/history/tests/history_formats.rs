@@ -290,7 +290,7 @@ fn a_value_can_stand_for_the_initial_one() {
 }
 
 #[test]
-fn deep_nesting_is_refused_and_does_not_overflow_the_stack() {
+fn deep_nesting_is_refused_without_stack_overflow() {
     let deep = "[".repeat(1_000_000);
     for (text, format) in [
         (format!("{{:value {deep}"), Format::Elle),
@@ -322,7 +322,7 @@ fn the_tester_judges_transactions_for_stateright() -> Result<(), String> {
 
 #[test]
 #[should_panic(expected = "x=1 is written twice")]
-fn the_tester_does_not_guess_where_values_are_not_unique() {
+fn tester_does_not_guess_between_equal_values() {
     let mut recorder = Recorder::new();
     recorder.begin("a", Outcome::Committed, 0).write("x", "1");
     recorder.begin("b", Outcome::Committed, 0).write("x", "1");

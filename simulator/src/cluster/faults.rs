@@ -17,7 +17,7 @@ impl<J: Judge> Cluster<J> {
         if kind == Kind::Sever {
             let waits = |id: u16| {
                 let host = self.nodes[usize::from(id)].host.as_ref();
-                host.is_none_or(|host| host.status().joining)
+                host.is_none_or(|host| host.status().recovering)
             };
             if waits(who) || waits(much as u16) {
                 // A replica with an empty disk would correctly wait for the other one forever.

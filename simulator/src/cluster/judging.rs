@@ -39,7 +39,8 @@ impl<J: Judge> Cluster<J> {
     pub fn unfinished(&mut self) -> Option<String> {
         // A replica with an empty disk correctly waits for a peer behind a severed link. All is judged again
         // when the links are whole.
-        let joins = |node: &Node<_>| node.host.as_ref().is_some_and(|host| host.status().joining);
+        let joins =
+            |node: &Node<_>| node.host.as_ref().is_some_and(|host| host.status().recovering);
         if self.network.is_severed() && self.nodes.iter().any(joins) {
             return None;
         }

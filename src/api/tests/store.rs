@@ -39,7 +39,7 @@ fn keys_have_paths() {
 }
 
 #[test]
-fn replicas_tell_whether_they_have_the_updates_of_a_session() {
+fn replicas_report_whether_they_cover_a_session() {
     let cluster = Cluster::start::<Store>(2, &open_to_all());
     let session = cluster.ask(0, "PUT kv/door", &[], "open").session;
     let end = Instant::now() + Duration::from_secs(60);

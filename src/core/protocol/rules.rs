@@ -71,6 +71,7 @@ rules! {
     /// A request waits until every earlier update of its session has a timestamp.
     ///
     /// Otherwise the client could miss its own update, even at the same replica.
+    /// See `docs/corner-cases.md#c20-what-a-client-has-seen`.
     fn waits_for_timestamps() -> bool { true }
 
     /// After a reply to an update, the client has also seen the timestamp of the reply.
@@ -86,6 +87,7 @@ rules! {
     fn acknowledge(oldest: Serial, next: Serial) -> Serial { oldest }
 
     /// A repeated request keeps its number, because replicas recognise it by this number.
+    /// See `docs/corner-cases.md#c21-repeating-a-request`.
     fn repeat_as(number: u64, next: u64) -> u64 { number }
 
     // ---- limits ----
@@ -99,17 +101,20 @@ rules! {
     fn is_duplicate(known: Known) -> bool { known.finished || known.executed || known.waiting }
 
     /// A repeated update gets a reply, because the first reply can have been lost.
+    /// See `docs/corner-cases.md#c12-duplicates-get-a-reply`.
     fn repeat(known: Known) -> Repeat {
         if known.finished { Repeat::Silence } else { Repeat::Recorded }
     }
 
     /// The dependencies of an update are impossible if they count more updates of this replica than it has
     /// made.
+    /// See `docs/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
     fn is_plausible(prev: &Timestamp, me: ReplicaId, replica_ts: &Timestamp) -> bool {
         prev.get(me) <= replica_ts.get(me)
     }
 
     /// A replica records updates under its own entry. A read-only replica has none and records no updates.
+    /// See `docs/corner-cases.md#c23-read-only-replicas`.
     fn own_entry(me: ReplicaId, writable: u16) -> Option<ReplicaId> { (me.0 < writable).then_some(me) }
 
     /// The timestamp of a record is its dependencies, with the replica's own count in the replica's entry.
@@ -120,6 +125,7 @@ rules! {
     /// Recording an update raises only the replica's own entry of its replica timestamp.
     ///
     /// The dependencies can name records that have not arrived here.
+    /// See `docs/corner-cases.md#c9-accepting-an-update-raises-one-entry`.
     fn count(replica_ts: &Timestamp, me: ReplicaId, ts: &Timestamp) -> Timestamp {
         replica_ts.with(me, ts.get(me))
     }
@@ -127,6 +133,7 @@ rules! {
     // ---- execution ----
 
     /// The first record that must be applied before this update. Without one, the update is ready.
+    /// See `docs/corner-cases.md#c4-received-is-not-applied`.
     fn awaits(prev: &Timestamp, value_ts: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
         first_beyond(prev, value_ts)
     }
@@ -137,15 +144,18 @@ rules! {
     fn rank(prev: &Timestamp, key: RecordKey) -> u128 { prev.weight() }
 
     /// Updates that become ready during a pass are applied in the same pass.
+    /// See `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`.
     fn runs_to_fixpoint() -> bool { true }
 
     /// An update is new if its identifier is not in the deduplication table.
     ///
     /// The value timestamp cannot tell: it can cover an update that was never applied here, and an update can
     /// have a second record with another timestamp.
+    /// See `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`.
     fn is_fresh(executed: bool, ts: &Timestamp, value_ts: &Timestamp) -> bool { !executed }
 
     /// The value timestamp covers every processed record, also a second record of an applied update.
+    /// See `docs/corner-cases.md#c10-one-update-two-records`.
     fn reflect(value_ts: &mut Timestamp, ts: &Timestamp, fresh: bool, replica_ts: &Timestamp) {
         value_ts.merge(ts)
     }
@@ -158,6 +168,7 @@ rules! {
     }
 
     /// A query that cannot be answered yet is kept until it can.
+    /// See `docs/corner-cases.md#c24-blocked-queries`.
     fn holds_back() -> bool { true }
 
     // ---- gossip is sent ----
@@ -170,11 +181,13 @@ rules! {
     /// There is news for a peer if it is not known to have everything that this replica has.
     ///
     /// A timestamp without records can be news, because it confirms that its sender has the records.
+    /// See `docs/corner-cases.md#c14-logs-must-become-empty`.
     fn has_news(known: &Timestamp, replica_ts: &Timestamp, records: usize) -> bool {
         !known.covers(replica_ts)
     }
 
     /// Sending a message teaches nothing about the peer, because the message can be lost.
+    /// See `docs/corner-cases.md#c7-sent-is-not-received`.
     fn known_after_send(known: &Timestamp, sent: &Timestamp) -> Timestamp { known.clone() }
 
     /// Gossip that asks for an acknowledgement gets one, unless its sender has sent newer gossip since.
@@ -189,6 +202,7 @@ rules! {
     fn accepts_epoch(said: u16, mine: u16) -> bool { said == mine }
 
     /// The log accepts the next expected record of each origin, as far as the message claims to reach.
+    /// See `docs/corner-cases.md#c5-filter-before-merging`.
     fn takes(key: RecordKey, next: u64, claimed: &Timestamp, ts: &Timestamp, held: &Timestamp) -> bool {
         key.seq == next && next <= claimed.get(key.origin)
     }
@@ -197,11 +211,13 @@ rules! {
     fn keeps(executed: bool) -> bool { true }
 
     /// The replica timestamp counts the records that have arrived, not those that a message claims.
+    /// See `docs/corner-cases.md#c8-fragments-overtake-each-other`.
     fn new_prefix(contiguous: u64, claimed: u64) -> u64 { contiguous }
 
     /// Only a complete message without gaps teaches which records its sender has.
     ///
     /// Otherwise it would be unsafe to forget identifiers: see `Replica::forget`.
+    /// See `docs/corner-cases.md#c6-a-gap-in-the-records`.
     fn learn(known: &Timestamp, ts: &Timestamp, complete: bool, covered: bool) -> Timestamp {
         let mut known = known.clone();
         if complete && covered {
@@ -227,6 +243,7 @@ rules! {
     /// Records leave the log when every member has them and this replica has applied them.
     ///
     /// A replica can know that all peers have a record that is still blocked here.
+    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
     fn discardable(known: &[&Timestamp], me: ReplicaId, executed: &Timestamp) -> Timestamp {
         let mut floor = executed.clone();
         known.iter().for_each(|peer| floor.meet(peer));
@@ -238,6 +255,7 @@ rules! {
     fn collects_on_arrival(everywhere: bool) -> bool { everywhere }
 
     /// An identifier can be forgotten when every replica is known to refuse further copies of its update.
+    /// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
     fn forgets(f: Forgetting) -> bool { f.everywhere && f.candidate < f.acknowledged && !f.waiting }
 
     // ---- subscriptions ----

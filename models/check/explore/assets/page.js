@@ -148,7 +148,7 @@ function drawHead() {
   }
   for (const id of ['violation', 'random', 'search', 'group']) $(id).disabled = Boolean(here.run);
   $('footer').hidden = Boolean(here.run); // The footer applies only to models.
-  if (shown.slip) about.push(el('br'), `The bug: “${here.mutant}” — ${shown.slip}.`);
+  if (shown.assumption) about.push(el('br'), `The bug: “${here.mutant}” — ${shown.assumption}.`);
   $('about').replaceChildren(...about);
   $('position').textContent = `step ${shown.at} of ${shown.length}`;
   for (const id of ['first', 'back']) $(id).disabled = shown.at === 0;
@@ -282,9 +282,9 @@ function drawFamous() {
     line(name, about, el('a', { href: hash, onclick: () => $('famous').close() }, name));
   const lists = [
     ['Seeded bugs and their counterexamples', catalogue.mutants.filter((m) => m.by).map((m) =>
-      link(hashOf(start(m.model, m.name), m.by), m.name, `${m.slip}; “${m.by}” in ${m.model}`))],
+      link(hashOf(start(m.model, m.name), m.by), m.name, `${m.assumption}; “${m.by}” in ${m.model}`))],
     ['Harmless seeded bugs: they have no counterexample',
-      catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.slip}; ${m.why}`))],
+      catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.assumption}; ${m.why}`))],
     ['Corner cases: runs in which …', catalogue.witnesses.map((w) =>
       w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],
     ['Corner cases, as scenarios', catalogue.scenarios.flatMap((s) => [

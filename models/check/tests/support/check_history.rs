@@ -33,7 +33,7 @@ fn exit_code_shows_whether_a_history_is_consistent() {
 }
 
 #[test]
-fn a_violation_of_a_history_is_written_as_text_and_picture() {
+fn history_violation_is_written_as_text_and_picture() {
     let dir = directory("history-trace");
     let json = dir.join("found.json");
     let output = check(&[

@@ -67,7 +67,7 @@ pub struct Session<S: Service> {
     pub(super) must_look_up: bool,
     /// Names whose last lookup found no address.
     pub(super) nameless: BTreeMap<ReplicaId, String>,
-    /// The replica that gets the next request, because it has executed all that the request builds on.
+    /// The replica that gets the next request, because it has applied all that the request builds on.
     pub(super) first_choice: Option<ReplicaId>,
     pub(super) probes: Probes,
     /// Budget for additional copies of late requests. Each request adds one.

@@ -7,7 +7,7 @@ use std::{borrow::Cow, fmt};
 ///
 /// The updates may come back, if a replica that did not answer holds them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MissingPast {
+pub struct UnavailableDependencies {
     /// The missing updates: one range for each origin.
     pub missing: Vec<MissingUpdates>,
     /// The replicas that answered.
@@ -26,7 +26,7 @@ pub struct MissingUpdates {
 }
 
 /// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
-impl fmt::Display for MissingPast {
+impl fmt::Display for UnavailableDependencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
             let and = if i == 0 { "" } else { " and " };
@@ -63,7 +63,7 @@ pub enum ClientError {
     /// replica refused.
     ///
     /// Try again when a replica with these updates is back. A new session does not depend on them.
-    DependencyUnavailable(MissingPast),
+    DependencyUnavailable(UnavailableDependencies),
     /// The answer exceeds the size limit.
     AnswerTooLarge {
         /// The size of the answer, in bytes.
@@ -79,7 +79,7 @@ pub enum ClientError {
         /// Why a replica refused it, if one did.
         refused: Option<Refusal>,
         /// The dependencies that no answering replica has, if this is the reason.
-        missing: Option<MissingPast>,
+        missing: Option<UnavailableDependencies>,
     },
 }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// How often a session asks again while no replica has executed all updates that the cluster has logged.
+/// How often a session asks again while no replica has applied all updates that the cluster has logged.
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(10);
 
 /// The preparation of one request, between the caller's call and the first datagram of the request.
@@ -108,10 +108,10 @@ impl<S: Service> Session<S> {
             && !self.statuses.iter().flatten().any(is_lost)
     }
 
-    /// Returns the replica to which the request goes, and the updates that it has executed.
+    /// Returns the replica to which the request goes, and the updates that it has applied.
     ///
-    /// The replica must have executed all of `target`, so that it can serve the request at once. If that
-    /// takes too long, the replica that has executed most is enough: an update in `target` may wait for one
+    /// The replica must have applied all of `target`, so that it can serve the request at once. If that
+    /// takes too long, the replica that has applied most is enough: an update in `target` may wait for one
     /// that is lost, and everything that builds on it would wait as well.
     fn most_recent(
         &self,
@@ -131,8 +131,8 @@ impl<S: Service> Session<S> {
             // Any other replica would forward an ordered update to the leader.
             let is_direct = is_ordered && status.leads;
             let rank = (!status.full, if is_late { value_ts.weight() } else { 0 }, is_direct);
-            // A replica that is joining drops updates.
-            let is_able = !(is_update && status.joining);
+            // A replica that is recovering drops updates.
+            let is_able = !(is_update && status.recovering);
             let is_enough = is_able && (is_late || value_ts.covers(target));
             is_enough.then_some((replica, rank))
         };

@@ -6,7 +6,7 @@
 
 use super::{
     Session,
-    error::{MissingPast, MissingUpdates},
+    error::{MissingUpdates, UnavailableDependencies},
 };
 use crate::{ReplicaId, Service};
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Returns the dependencies of the request that no answering replica has.
-    pub(super) fn missing(&self, number: u64) -> Option<MissingPast> {
+    pub(super) fn missing(&self, number: u64) -> Option<UnavailableDependencies> {
         let prev = &self.state.in_flight.get(&number)?.prev;
         let said = self.setup.codec.group.members().zip(&self.statuses);
         let said = said.filter_map(|(replica, status)| Some((replica, status.as_ref()?)));
@@ -36,6 +36,6 @@ impl<S: Service> Session<S> {
             (most < to).then_some(MissingUpdates { origin, from: most + 1, to })
         };
         let missing: Vec<_> = prev.entries().filter_map(of).collect();
-        (!missing.is_empty()).then_some(MissingPast { missing, answered })
+        (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
     }
 }

@@ -36,7 +36,7 @@ fn ports(core: &mut Session<Counter>) -> Vec<u16> {
 }
 
 #[test]
-fn request_in_progress_goes_to_a_new_address_at_once() {
+fn open_request_follows_a_new_address_at_once() {
     let mut core = session(found(Some(1)).address);
     core.begin_query(Duration::ZERO, ()).unwrap();
     assert_eq!(ports(&mut core), [1]);
@@ -76,7 +76,7 @@ fn session_expects_no_answer_from_a_replica_without_address() {
 }
 
 #[test]
-fn request_fails_at_once_if_no_name_has_an_address() {
+fn request_fails_at_once_without_any_address() {
     let mut core = session(None);
     let ticket = core.begin_query(Duration::ZERO, ()).unwrap();
     assert!(core.poll(Duration::ZERO, ticket).is_none(), "the lookup is in progress");
@@ -87,7 +87,7 @@ fn request_fails_at_once_if_no_name_has_an_address() {
 }
 
 #[test]
-fn token_contains_the_ordered_updates_that_a_session_has_seen() {
+fn token_contains_the_seen_ordered_updates() {
     let codec = Codec::new(ClusterId(7), Group::of(2));
     for ordered in [0, 3] {
         let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);

@@ -14,7 +14,7 @@ use std::{fmt, marker::PhantomData};
 
 /// How the operations, queries and answers of a service look on a command line. The default is JSON.
 pub trait Syntax: Service {
-    /// The updates and queries, as lines for the error that follows an invalid request.
+    /// The updates and queries, as lines for `--help` and for the error that follows an invalid request.
     const USAGE: &'static str = "an update or a query is the JSON of its Rust value";
 
     /// Parses an update from the words of the command line. The error is a message for the user.

@@ -9,7 +9,7 @@ use std::fmt;
 pub enum Condition {
     /// The replica has started, and its peers may still report that it has lost data.
     #[default]
-    Joining,
+    Recovering,
     /// The disk is full.
     Full,
     /// The log is full, because a member is absent.
@@ -20,12 +20,12 @@ pub enum Condition {
 
 impl Condition {
     /// All conditions.
-    pub const ALL: [Self; 4] = [Self::Joining, Self::Full, Self::LogFull, Self::Ready];
+    pub const ALL: [Self; 4] = [Self::Recovering, Self::Full, Self::LogFull, Self::Ready];
 
     /// Combines three conditions into one state.
-    pub(in crate::runtime) fn of(joining: bool, disk_full: bool, log_full: bool) -> Self {
-        match (joining, disk_full, log_full) {
-            (true, _, _) => Self::Joining,
+    pub(in crate::runtime) fn of(recovering: bool, disk_full: bool, log_full: bool) -> Self {
+        match (recovering, disk_full, log_full) {
+            (true, _, _) => Self::Recovering,
             (_, true, _) => Self::Full,
             (_, _, true) => Self::LogFull,
             _ => Self::Ready,
@@ -35,7 +35,7 @@ impl Condition {
     /// Returns the condition as a short text, for metrics and tables.
     pub fn word(self) -> &'static str {
         match self {
-            Self::Joining => "joining",
+            Self::Recovering => "recovering",
             Self::Full => "full",
             Self::LogFull => "log full",
             Self::Ready => "ready",
@@ -46,7 +46,7 @@ impl Condition {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Joining => "joining: waiting for its peers to confirm that it lost no data",
+            Self::Recovering => "recovering: waiting for its peers to confirm that it lost no data",
             Self::Full => "its disk is full: updates are refused",
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"

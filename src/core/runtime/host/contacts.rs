@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_peer_is_asked_rarely_and_reported_once_it_is_lost() {
+    fn idle_peer_is_rarely_probed_but_reported_lost() {
         let mut contacts = Contacts::new(ReplicaId(0), Group::of(2), Duration::ZERO);
         let mut asked = 0;
         for tick in 0..100 {

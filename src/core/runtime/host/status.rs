@@ -59,7 +59,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             log: replica.log().len() as u64,
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,
-            executed: replica.executed().len() as u64,
+            dedup_entries: replica.executed().len() as u64,
             dropped: self.dropped + self.refused,
             leads: matches!(self.state.sequencer.phase, Phase::Leader { .. }),
             other_versions: self.other_versions,
@@ -68,7 +68,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             full: self.room.for_updates.is_full,
             log_full: self.room.is_log_full,
             was_full: self.room.for_updates.was_full,
-            joining: self.is_joining,
+            recovering: self.is_joining,
             updates: self.updates,
             queries: self.queries,
             lag: lags(self.config.node.id, self.config.node.group, &self.state)

@@ -149,7 +149,7 @@ pub fn portrait<S: Service>(
         "replica_ts": entries(replica.replica_ts()),
         "discarded": entries(replica.discarded()),
         "log": log.collect::<Vec<_>>(),
-        "executed": executed.collect::<Vec<_>>(),
+        "dedup_entries": executed.collect::<Vec<_>>(),
         "table": peers.collect::<Vec<_>>(),
         "queries": queries.collect::<Vec<_>>(),
     })

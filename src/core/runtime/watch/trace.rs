@@ -176,7 +176,7 @@ pub struct TraceState {
     /// The number of records that are blocked on missing dependencies.
     pub pending: u64,
     /// Identifiers in the deduplication table.
-    pub executed: u64,
+    pub dedup_entries: u64,
     /// The timestamp table.
     pub known_by_peer: Vec<Timestamp>,
     /// Peers that asked for an acknowledgement.
@@ -212,7 +212,7 @@ impl TraceState {
             discarded: replica.discarded().clone(),
             log: replica.log().len() as u64,
             pending: replica.pending_count() as u64,
-            executed: replica.executed().len() as u64,
+            dedup_entries: replica.executed().len() as u64,
             known_by_peer: known_by_peer.clone(),
             pending_acks: pending_acks.clone(),
             unsent: *unsent,
@@ -226,7 +226,7 @@ impl TraceState {
     }
 
     fn has_the_replica_of(&self, other: &Self) -> bool {
-        let of = |s: &Self| (s.log, s.pending, s.executed);
+        let of = |s: &Self| (s.log, s.pending, s.dedup_entries);
         of(self) == of(other)
             && self.replica_ts == other.replica_ts
             && self.value_ts == other.value_ts

@@ -128,7 +128,7 @@ impl<C: Clock> Watch<C> {
                 );
             }
             Condition::Full => warn!("{me:?}: {condition}"),
-            Condition::Joining | Condition::Ready => info!("{me:?}: {condition}"),
+            Condition::Recovering | Condition::Ready => info!("{me:?}: {condition}"),
         }
         self.condition = Some(condition);
         if let Some(tell) = self.tell {

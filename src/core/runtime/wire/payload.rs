@@ -109,7 +109,7 @@ pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Poll(_) => "poll",
         Packet::PollReply { .. } => "poll reply",
         Packet::Status(_) => "status",
-        Packet::Joining { .. } => "joining",
+        Packet::Joining { .. } => "recovering",
         Packet::Known { .. } => "known",
         Packet::CopyRequest(_) => "copy request",
         Packet::CopyPart(_) => "copy part",

@@ -22,7 +22,7 @@ pub struct Status {
     /// Queries that are blocked on missing dependencies.
     pub waiting: u64,
     /// Identifiers in the deduplication table.
-    pub executed: u64,
+    pub dedup_entries: u64,
     /// Number of dropped datagrams, for any reason.
     pub dropped: u64,
     /// The number of dropped datagrams with another version of the protocol or the service.
@@ -38,7 +38,7 @@ pub struct Status {
     /// Whether the replica has refused an update within the last minute because its disk was full.
     pub was_full: bool,
     /// Whether the replica refuses updates until its peers have answered after a start.
-    pub joining: bool,
+    pub recovering: bool,
     /// Whether the replica leads the vote on ordered updates, as far as it knows.
     pub leads: bool,
     /// The number of client updates that the replica has recorded since its start.
@@ -60,6 +60,6 @@ pub struct Status {
 impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn condition(&self) -> Condition {
-        Condition::of(self.joining, self.full, self.log_full)
+        Condition::of(self.recovering, self.full, self.log_full)
     }
 }

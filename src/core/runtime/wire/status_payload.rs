@@ -9,10 +9,10 @@ use crate::runtime::{
 pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut Writer {
     let Status { replica_ts, value_ts, discarded, .. } = status;
     out.timestamp(replica_ts).timestamp(value_ts).timestamp(discarded);
-    let Status { log, pending, waiting, executed, dropped, other_versions, .. } = status;
-    out.put(&[*log, *pending, *waiting, *executed, *dropped, *other_versions]);
-    let Status { durability, ack_replicas, full, joining, .. } = status;
-    out.put(durability).put(ack_replicas).put(full).put(joining);
+    let Status { log, pending, waiting, dedup_entries, dropped, other_versions, .. } = status;
+    out.put(&[*log, *pending, *waiting, *dedup_entries, *dropped, *other_versions]);
+    let Status { durability, ack_replicas, full, recovering, .. } = status;
+    out.put(durability).put(ack_replicas).put(full).put(recovering);
     let Status { updates, queries, lag, .. } = status;
     out.put(&[*updates, *queries]).put(&(lag.len() as u16));
     for updates in lag {
@@ -34,9 +34,9 @@ pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status)
 pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError> {
     let (replica_ts, value_ts) = (reader.timestamp()?, reader.timestamp()?);
     let discarded = reader.timestamp()?;
-    let [log, pending, waiting, executed, dropped, other_versions] = reader.take()?;
+    let [log, pending, waiting, dedup_entries, dropped, other_versions] = reader.take()?;
     let (durability, ack_replicas, full) = (reader.take()?, reader.take()?, reader.take()?);
-    let (joining, [updates, queries], lags) = (reader.take()?, reader.take()?, reader.take()?);
+    let (recovering, [updates, queries], lags) = (reader.take()?, reader.take()?, reader.take()?);
     if lags > LAGS_MAX {
         return Err(DecodeError::Count);
     }
@@ -51,7 +51,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         log,
         pending,
         waiting,
-        executed,
+        dedup_entries,
         dropped,
         other_versions,
         durability,
@@ -60,7 +60,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         log_full,
         was_full: flags & 1 != 0,
         leads: flags & 2 != 0,
-        joining,
+        recovering,
         updates,
         queries,
         lag,

@@ -143,7 +143,7 @@ fn replay_is_rejected_after_the_receiver_restarts() {
         assert!(challenge.len() <= datagram.len(), "{} {}", challenge.len(), datagram.len());
     }
     assert_eq!(again.open(at(2), &reply), Err(SealError::NotForUs));
-    assert_eq!(restarted.senders.len(), (0, 0), "nothing is remembered of whom proved nothing");
+    assert_eq!(restarted.senders.len(), (0, 0), "unvalidated senders leave no state");
 }
 
 #[test]

@@ -21,14 +21,14 @@ fn snapshots_are_on_demand_and_rate_limited() {
         });
         made.get()
     };
-    assert_eq!(show(ms(1_000)), 0, "nobody ever asked");
+    assert_eq!(show(ms(1_000)), 0, "the page was never requested");
     assert_eq!(live.ask(ms(1_010)), Value::Null);
     assert_eq!(show(ms(1_020)), 1);
     assert_eq!(show(ms(1_219)), 1, "the last one is young");
     assert_eq!(show(ms(1_220)), 2);
     assert_eq!(live.ask(ms(1_250)), json!({ "age_ms": 30, "state": 2 }));
     assert_eq!(show(ms(6_249)), 3, "someone asked five seconds ago");
-    assert_eq!(show(ms(6_500)), 3, "nobody asks any more");
+    assert_eq!(show(ms(6_500)), 3, "the page is no longer requested");
     assert_eq!(live.ask(ms(60_000)), Value::Null, "the old picture is not taken for a new one");
 }
 
