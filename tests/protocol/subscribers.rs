@@ -191,3 +191,29 @@ fn model_finds_each_seeded_bug_of_subscriptions() {
         assert!(search.discovery(PROMISE).is_some(), "{bug}: not found");
     }
 }
+
+/// The operations have 1 to 9 bytes, and go around the feed's ring buffer many times.
+#[test]
+fn feed_returns_operations_of_different_sizes() {
+    let (mut feed, zero) =
+        (Feed::<Counter>::starting_at(&STANDARD, &Timestamp::zero(1)), Timestamp::zero(1));
+    let (origin, ts) = (ReplicaId(0), |seq| zero.with(ReplicaId(0), seq));
+    let request = |seq| {
+        (RequestId { front_end: FrontEndId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
+    };
+
+    for seq in 1..500_u64 {
+        let (id, op) = request(seq);
+        let update = Update { id, acknowledged: id.serial, prev: zero.clone(), op };
+        let record = chinwag::LogRecord { origin, ts: ts(seq), update }.into();
+        feed.note(&[chinwag::ProcessedRecord { record, is_first: true }]);
+        feed.forget_while(&STANDARD, |feed| feed.len() > 7);
+
+        let seen = seq.saturating_sub(7);
+        assert_eq!(
+            feed.unseen(&STANDARD, &ts(seen)),
+            Unseen::Updates((seen + 1..=seq).map(request).collect())
+        );
+    }
+    assert!(feed.bytes() < 3_000, "forgotten operations still use memory: {}", feed.bytes());
+}
