@@ -4,6 +4,7 @@
 //! session can continue after it. A [`SessionFile`] is one session that continues in one process at a time.
 //! Replicas store one entry for it, however often it continues.
 
+use crate::runtime::storage::disk::Locked;
 use crate::runtime::{
     ClusterId, Codec,
     storage::disk::{private_file, replace_file},
@@ -14,7 +15,7 @@ use crate::{FrontEndId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
-    fs::{self, File, TryLockError},
+    fs::{self, TryLockError},
     io,
     path::{Path, PathBuf},
     str::FromStr,
@@ -164,7 +165,7 @@ pub struct SessionFile {
     path: PathBuf,
     front_end: FrontEndId,
     incarnation: u32,
-    _lock: File,
+    _lock: Locked,
 }
 
 impl SessionFile {
@@ -226,10 +227,10 @@ fn read(
     Ok((FrontEndId(front_end), incarnation, ts))
 }
 
-fn lock(path: &Path) -> Result<File, SessionError> {
+fn lock(path: &Path) -> Result<Locked, SessionError> {
     let file = private_file().open(path).map_err(SessionError::Io)?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Locked(file)),
         Err(TryLockError::WouldBlock) => Err(SessionError::InUse),
         Err(TryLockError::Error(error)) => Err(SessionError::Io(error)),
     }

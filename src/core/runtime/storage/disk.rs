@@ -77,7 +77,7 @@ pub struct DirectoryDisk {
     directory: PathBuf,
     /// Files that were written to, by name.
     open: BTreeMap<String, File>,
-    lock: File,
+    _lock: Locked,
 }
 
 impl DirectoryDisk {
@@ -89,7 +89,7 @@ impl DirectoryDisk {
             return Err(StorageError::Uninitialised { path: directory.into() });
         }
         let lock = lock(&directory.join("lock"))?;
-        Ok(Self { directory: directory.into(), open: BTreeMap::new(), lock })
+        Ok(Self { directory: directory.into(), open: BTreeMap::new(), _lock: lock })
     }
 
     fn file(&mut self, name: &str) -> io::Result<&mut File> {
@@ -98,14 +98,6 @@ impl DirectoryDisk {
             self.open.insert(name.into(), file);
         }
         Ok(self.open.get_mut(name).expect("it was just inserted"))
-    }
-}
-
-impl Drop for DirectoryDisk {
-    fn drop(&mut self) {
-        // Closing the file is not enough: while another thread starts a child process, the child shares the
-        // lock for a moment.
-        let _ = self.lock.unlock();
     }
 }
 
@@ -182,11 +174,23 @@ fn make(directory: &Path) -> io::Result<()> {
     }
 }
 
-fn lock(path: &Path) -> Result<File, StorageError> {
+/// A locked file, which is unlocked when it is dropped.
+#[derive(Debug)]
+pub(in crate::runtime) struct Locked(pub File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing the file is not enough: while another thread starts a child process, the child shares the
+        // lock for a moment.
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock(path: &Path) -> Result<Locked, StorageError> {
     let open = private_file().open(path);
     let file = open.map_err(io_error("open it", path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Locked(file)),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path: path.into() }),
         Err(TryLockError::Error(error)) => Err(io_error("lock it", path)(error)),
     }

@@ -4,7 +4,7 @@ use crate::runtime::{
     HostError, Identity, StorageError, decode_changes,
     migrating::recover_from,
     storage::{
-        disk::{io_error, read_if_there},
+        disk::{Locked, io_error, read_if_there},
         file_storage::{IDENTITY, IMAGE, JOURNAL},
         frames::{Chain, read_frames},
         identity::{HEADER_BYTES, Header},
@@ -109,11 +109,11 @@ impl Inspection {
 }
 
 /// Prevents that a replica starts in the meantime, because it would change the files.
-fn lock(directory: &Path) -> Result<Option<File>, StorageError> {
+fn lock(directory: &Path) -> Result<Option<Locked>, StorageError> {
     let path: PathBuf = directory.join("lock");
     let Ok(file) = File::open(&path) else { return Ok(None) };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(file)),
+        Ok(()) => Ok(Some(Locked(file))),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path }),
         Err(TryLockError::Error(error)) => Err(io_error("lock it", &path)(error)),
     }
