@@ -96,7 +96,9 @@ impl Cluster {
         let mut cluster = Self { directory, config, children };
         cluster.write_configs(durability, gossip_interval_ms);
         (0..count).for_each(|id| cluster.run(id, true));
-        (0..count).for_each(|id| cluster.wait_for::<S>(id));
+        // After its first start, a replica takes updates only when all peers have answered it.
+        let is_ready = |id| cluster.status::<S>(id).is_some_and(|status| !status.recovering);
+        wait_until("all replicas are ready", || (0..count).all(is_ready));
         cluster
     }
 
