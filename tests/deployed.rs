@@ -11,6 +11,7 @@ mod bench;
 mod cli;
 mod connections;
 mod dependency;
+mod directory;
 mod embedded;
 mod failures;
 mod live;

@@ -1,5 +1,4 @@
 //! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
-#![cfg(feature = "program")]
 
 use chinwag::{
     FrontEndId, Group, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
@@ -14,20 +13,11 @@ use std::{
     net::SocketAddr,
     path::Path,
     process::{Command, Output},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 const GROUP: Group = Group::of(1);
 const HEADER: usize = 36;
-
-/// The tests run one after the other, because a child process holds a copy of our file locks for a moment
-/// after its start.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
-fn alone() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 type DiskHost = Host<Counter, FileStorage>;
 
@@ -90,7 +80,6 @@ fn chinwag(words: &[&str], directory: &Path) -> (i32, String, String) {
 
 #[test]
 fn verify_and_dump_do_not_change_a_directory() {
-    let _alone = alone();
     let directory = directory();
     let before = fs::read(directory.path().join("journal")).unwrap();
 
@@ -121,7 +110,6 @@ fn verify_and_dump_do_not_change_a_directory() {
 
 #[test]
 fn incomplete_last_batch_is_no_damage() {
-    let _alone = alone();
     let directory = directory();
     let journal = directory.path().join("journal");
     let mut bytes = fs::read(&journal).unwrap();
@@ -137,7 +125,6 @@ fn incomplete_last_batch_is_no_damage() {
 
 #[test]
 fn damage_is_located_and_earlier_data_stay_readable() {
-    let _alone = alone();
     let directory = directory();
     let path = |name| directory.path().join(name);
     let journal = fs::read(path("journal")).unwrap();
@@ -170,7 +157,6 @@ fn damage_is_located_and_earlier_data_stay_readable() {
 
 #[test]
 fn foreign_and_used_directories_are_rejected() {
-    let _alone = alone();
     let empty = tempfile::tempdir().unwrap();
     let (code, _, why) = chinwag(&["verify"], empty.path());
     assert!(
@@ -205,7 +191,6 @@ impl Drop for Mounted {
 
 #[test]
 fn real_full_disk_refuses_updates_until_space_returns() {
-    let _alone = alone();
     let Some(mounted) = Mounted::new("size=3m") else {
         return eprintln!("not tried: only root may mount");
     };
@@ -221,4 +206,17 @@ fn real_full_disk_refuses_updates_until_space_returns() {
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
     drop(host);
     assert_eq!(open(&directory, false).state().replica.replica_ts().weight(), 1);
+}
+
+#[test]
+fn directory_can_be_reopened_while_child_processes_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Command::new("true").status().unwrap();
+    let starter = std::thread::spawn(move || (0..200).all(|_| start().success()));
+
+    while !starter.is_finished() {
+        chinwag::runtime::DirectoryDisk::open(directory.path(), true).unwrap();
+    }
+
+    assert!(starter.join().unwrap());
 }

@@ -19,6 +19,7 @@ mod scenarios;
 mod schedules;
 mod seed;
 mod services;
+mod simulated_service;
 mod tidy;
 mod timestamps;
 mod wire;

@@ -6,12 +6,11 @@ use crate::{
 };
 use chinwag::{Rules, rules::STANDARD};
 use chinwag_models::{
-    engine::{
-        End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace, search, shortest,
-    },
+    engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
     model::Model,
     mutants::Mutant,
     party::Disk,
+    search::{search, shortest},
     system::System,
 };
 use std::{

@@ -40,15 +40,7 @@ mod watch;
 mod worker;
 
 #[cfg(test)]
-mod fan;
-#[cfg(test)]
-mod measure;
-#[cfg(test)]
-mod naive;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod toy;
 
 pub use closure::{Checked, DeadFlaw, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;

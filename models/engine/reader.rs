@@ -196,6 +196,7 @@ impl<'t, S: System> Reader<'t, S> {
         state.net.truncate(kept);
     }
 
+    #[inline]
     fn concerns(&self, post: u32, touched: Touched) -> bool {
         let entry = self.tables.posts.get(post);
         (entry.receivers | entry.mooter) & touched.nodes != 0

@@ -22,7 +22,7 @@
 //! cycle can take longer than to find any cycle. Beyond [`WALK_STEPS_MAX`], the shortest cycle so far is
 //! shown.
 //!
-//! `models/history/tests/history_small.rs` compares with the definitions on all small histories.
+//! `models/tests/history/small.rs` compares with the definitions on all small histories.
 
 mod causal;
 mod explain;

@@ -59,8 +59,13 @@ pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
 /// See `docs/properties.md#timestamps-are-unique`.
 pub fn stamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
+        // Equal timestamps have equal weights, which are faster to compare.
+        let others: Vec<_> = b.records().map(|s| (s.ts.weight(), s)).collect();
         a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
-            && a.records().all(|r| b.records().all(|s| r.key() == s.key() || r.ts != s.ts))
+            && a.records().all(|r| {
+                let weight = r.ts.weight();
+                others.iter().all(|(w, s)| *w != weight || r.key() == s.key() || r.ts != s.ts)
+            })
     })
 }
 

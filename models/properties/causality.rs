@@ -39,17 +39,15 @@ pub fn timestamps_are_closed(view: &View<'_>) -> bool {
 /// See `docs/properties.md#updates-are-applied-in-causal-order`.
 pub fn execution_respects_causality(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
-        let mut before = Tags::default();
+        let own: Vec<_> = a.records().collect();
+        let further =
+            b.records().filter(|r| a.received.get(&r.key()).is_none_or(|same| **same != **r));
+        let mut unapplied: Vec<_> = a.records().chain(further).collect();
         a.order().iter().all(|tag| {
-            let pasts = a.records().filter(|r| r.update.op.tag == *tag).map(|r| &r.update.prev);
-            let ordered = pasts.into_iter().all(|prev| {
-                let past = |r: &&Record| prev.covers(&r.ts);
-                let in_past = |m: &crate::party::ManagerLocal| {
-                    m.records().filter(past).all(|r| before.has(r.update.op.tag))
-                };
-                in_past(a) && in_past(b)
-            });
-            before = before.with(*tag);
+            let mut applied = own.iter().filter(|r| r.update.op.tag == *tag);
+            let ordered =
+                applied.all(|r| unapplied.iter().all(|later| !r.update.prev.covers(&later.ts)));
+            unapplied.retain(|r| r.update.op.tag != *tag);
             ordered
         })
     })

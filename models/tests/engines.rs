@@ -3,15 +3,18 @@
 //! they agree on every count, every verdict and every shortest path.
 
 use super::small;
-use chinwag_models::{engine::Interned, model::Model, plain::Plain};
+use chinwag_models::{
+    engine::{Interned, Report},
+    model::Model,
+    plain::Plain,
+};
 use small::{Bug, Opinion, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
-fn packed(model: &Model, bug: Bug) -> Opinion {
-    let report = complete(&tables(model, bug, false), false, None);
+fn opinion(report: &Report) -> Opinion {
     let (unique, generated, depth) = (report.unique, report.generated, report.depth);
-    Opinion { unique, generated, depth, verdicts: verdicts(&report) }
+    Opinion { unique, generated, depth, verdicts: verdicts(report) }
 }
 
 fn plain(model: &Model, (_, rules, disk): Bug) -> Plain {
@@ -38,7 +41,7 @@ where
 fn engines_agree_on_counts_verdicts_and_shortest_ways() {
     let none = bug("no bug");
     for model in SMALL {
-        let packed = packed(model, none);
+        let packed = opinion(&complete(&tables(model, none, false), false, None));
         let interned = Interned::over(tables(model, none, false));
         let unreduced = plain(model, none);
 
@@ -63,7 +66,7 @@ fn engines_agree_on_every_bug() {
             if !whole.is_exhaustive() {
                 continue; // Too large, some without end.
             }
-            let (packed, other) = (packed(model, bug), explore(&plain(model, bug), |_| {}));
+            let (packed, other) = (opinion(&whole), explore(&plain(model, bug), |_| {}));
             assert_eq!(packed, other, "{} / {}", model.name, bug.0);
             compared += 1;
         }

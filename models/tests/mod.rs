@@ -10,6 +10,7 @@ mod consistency;
 mod engines;
 mod exported;
 mod histories;
+mod history;
 mod judges;
 mod reductions;
 mod user;

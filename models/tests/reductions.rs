@@ -33,7 +33,9 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
         assert!(report.is_exhaustive(), "{} {}", model.name, bug.0);
         verdicts(&report).into_keys().collect()
     };
-    Some([found(model, false), found(&Model { eager, ..model.clone() }, true)])
+    let unreduced =
+        if liveness { found(model, false) } else { verdicts(&whole).into_keys().collect() };
+    Some([unreduced, found(&Model { eager, ..model.clone() }, true)])
 }
 
 /// Bugs with which a node forgets state. The reduction of dead messages assumes that nodes do not do this, so

@@ -42,9 +42,13 @@ impl Program {
     }
 
     fn eval(&self, term: TermId, scope: Scope, budget: &mut Budget) -> Result<Value, Error> {
-        let too_deep =
-            Error::Limit { what: "evaluations within each other", max: budget.depth_max };
-        budget.depth = budget.depth.checked_sub(1).ok_or(too_deep)?;
+        if budget.depth == 0 {
+            return Err(Error::Limit {
+                what: "evaluations within each other",
+                max: budget.depth_max,
+            });
+        }
+        budget.depth -= 1;
         let value = self.eval_within(term, scope, budget);
         budget.depth += 1;
         value
@@ -57,7 +61,10 @@ impl Program {
         budget: &mut Budget,
     ) -> Result<Value, Error> {
         loop {
-            budget.steps = budget.steps.checked_sub(1).ok_or(TOO_LONG)?;
+            if budget.steps == 0 {
+                return Err(TOO_LONG);
+            }
+            budget.steps -= 1;
             match &self.terms[term as usize] {
                 Term::Variable(place) => return lookup(&scope, *place),
                 Term::Global(global) => (term, scope) = (self.globals[*global], None),
@@ -65,12 +72,12 @@ impl Program {
                     if let Some(body) = self.body(*function, arguments.len()) {
                         let mut inner = None;
                         for argument in arguments {
-                            inner = bind(self.eval(*argument, scope.clone(), budget)?, inner);
+                            inner = bind(self.operand(*argument, &scope, budget)?, inner);
                         }
                         (term, scope) = (body, inner);
                         continue;
                     }
-                    let function = self.eval(*function, scope.clone(), budget)?;
+                    let function = self.operand(*function, &scope, budget)?;
                     let arguments = self.each(arguments, &scope, budget)?;
                     match self.enter(function, arguments, budget)? {
                         Entered::Done(value) => return Ok(value),
@@ -95,14 +102,14 @@ impl Program {
                     return successor(&number);
                 }
                 Term::Let(bound, body) => {
-                    let value = self.eval(*bound, scope.clone(), budget)?;
+                    let value = self.operand(*bound, &scope, budget)?;
                     (term, scope) = (*body, bind(value, scope));
                 }
                 Term::Arithmetic(function) => {
                     return compute(*function, &lookup(&scope, 1)?, &lookup(&scope, 0)?);
                 }
                 Term::Case(subject, cases) => {
-                    let value = self.eval(*subject, scope.clone(), budget)?;
+                    let value = self.operand(*subject, &scope, budget)?;
                     (term, scope) = choose(&value, cases, scope)?;
                 }
             }
@@ -125,7 +132,20 @@ impl Program {
         scope: &Scope,
         budget: &mut Budget,
     ) -> Result<Vec<Value>, Error> {
-        terms.iter().map(|term| self.eval(*term, scope.clone(), budget)).collect()
+        let mut values = Vec::with_capacity(terms.len());
+        for term in terms {
+            values.push(self.operand(*term, scope, budget)?);
+        }
+        Ok(values)
+    }
+
+    /// Evaluates a part of a term. Most parts are variables, which need no nested evaluation.
+    #[inline]
+    fn operand(&self, term: TermId, scope: &Scope, budget: &mut Budget) -> Result<Value, Error> {
+        match self.terms[term as usize] {
+            Term::Variable(place) => lookup(scope, place),
+            _ => self.eval(term, scope.clone(), budget),
+        }
     }
 
     /// Applies a function to arguments. With too few arguments, the result is a function that waits for the

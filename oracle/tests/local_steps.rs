@@ -133,7 +133,11 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
         Fate::Dies { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
         Fate::Equivalent(_) => None,
     };
-    HUNTED_IN.into_iter().map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
+    // A short search of the bug's own model finds most bugs.
+    let likely = own
+        .map(|(model, _)| model)
+        .filter(|model| catalogue::find(model).is_some_and(|m| m.limits == Limits::STANDARD));
+    likely.into_iter().chain(HUNTED_IN).map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
         |(name, states)| {
             let model = catalogue::find(name).expect("it is in the catalogue");
             let (_, compared) = compare(oracle, model, mutant.rules, Some(states));

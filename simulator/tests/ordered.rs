@@ -1,6 +1,6 @@
 //! Ordered updates on deployed hosts.
 
-use chinwag::runtime::command::ReadyMade;
+use crate::support::OnlyModels;
 use chinwag_models::trace;
 use chinwag_simulator::{End, Plan, draw, fault::Kind, recorded, run};
 use std::path::Path;
@@ -38,7 +38,7 @@ fn recording_of_immediate_updates_is_accepted() {
         assert_eq!(outcome.end, End::Sound);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
         assert_eq!(outcome.story.iter().any(pays), is_paid, "{:#?}", outcome.story);
-        let verdict = trace::check_directory::<ReadyMade>(&directory).unwrap();
+        let verdict = trace::check_directory::<OnlyModels>(&directory).unwrap();
         assert!(!verdict.is_refused(), "{verdict:?}");
     }
 }

@@ -118,7 +118,8 @@ where
     M::State: Eq + Hash + Clone,
 {
     let mut level = model.init_states();
-    let mut seen: HashSet<M::State> = level.iter().cloned().collect();
+    let mut undecided = model.properties();
+    let mut seen: HashSet<M::State, ahash::RandomState> = level.iter().cloned().collect();
     let mut opinion = Opinion { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
     for depth in 0.. {
         opinion.unique += level.len() as u64;
@@ -126,12 +127,13 @@ where
         let mut next = Vec::new();
         for state in level {
             look(&state);
-            for property in model.properties() {
-                let is_true = (property.condition)(model, &state);
-                if is_true == (property.expectation == stateright::Expectation::Sometimes) {
-                    opinion.verdicts.entry(property.name).or_insert(depth);
-                }
-            }
+            let is_decided = |property: &mut stateright::Property<M>| {
+                (property.condition)(model, &state)
+                    == (property.expectation == stateright::Expectation::Sometimes)
+            };
+            opinion
+                .verdicts
+                .extend(undecided.extract_if(.., is_decided).map(|found| (found.name, depth)));
             let mut actions = Vec::new();
             model.actions(&state, &mut actions);
             for after in actions.into_iter().filter_map(|a| model.next_state(&state, a)) {

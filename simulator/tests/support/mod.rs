@@ -2,6 +2,7 @@
 
 pub mod blocking;
 
+use chinwag::runtime::command::{Services, WithService};
 use chinwag_simulator::{
     End, Plan, run,
     slips::{self, Slip},
@@ -18,5 +19,18 @@ pub fn broken(plan: &Plan, name: &str) -> Option<String> {
     match run(plan, Some(slip(name)), false).end {
         End::Broken(what) => Some(what),
         End::Sound | End::Refused | End::Excused => None,
+    }
+}
+
+/// No service besides that of the models. The trace checker is compiled again for each service.
+pub struct OnlyModels;
+
+impl Services for OnlyModels {
+    fn names() -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    fn with<W: WithService>(_: &str, _: W) -> Option<W::Output> {
+        None
     }
 }

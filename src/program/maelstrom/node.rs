@@ -192,7 +192,7 @@ impl<S: Service> Transport for Loop<S> {
             std::thread::sleep(wait);
             return Ok(None);
         };
-        debug_assert!(bytes.len() <= DATAGRAM_BYTES_MAX, "a datagram exceeds the size limit");
+        assert!(bytes.len() <= DATAGRAM_BYTES_MAX, "a datagram exceeds the size limit");
         buffer[..bytes.len()].copy_from_slice(&bytes);
         Ok(Some((bytes.len(), address(inside.me))))
     }

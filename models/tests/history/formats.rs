@@ -10,7 +10,7 @@ use stateright::semantics::ConsistencyTester;
 use std::{fs, path::Path};
 
 fn file(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("history/tests/histories").join(name);
     fs::read_to_string(path).expect("the examples are there")
 }
 

@@ -1,6 +1,6 @@
 //! A small test system that makes several messages eager at once.
 
-use super::*;
+use crate::*;
 use std::sync::Arc;
 
 /// Node 0 tells two nodes a number, once; each keeps the first it hears, and hears it at once.

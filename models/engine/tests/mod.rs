@@ -1,13 +1,18 @@
 //! The engines agree with each other and with a search that shares nothing with them.
 
-use super::naive::{Counted, explore};
-use super::toy::{AGREE, BEHIND, Bug, CRASHED, DONE, IDLE, INVENTED, Toy};
+mod fan;
+mod measure;
+mod naive;
+mod toy;
+
 use super::*;
+use naive::{Counted, explore};
 use stateright::{Checker, Model};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use toy::{AGREE, BEHIND, Bug, CRASHED, DONE, IDLE, INVENTED, Toy};
 
 const NETWORKS: [Network; 3] = [Network::Set, Network::Once, Network::Bag];
 

@@ -1,8 +1,6 @@
 //! The history checker on histories of stores whose verdict is known, from ten operations to a million.
 
-#[path = "support/stores.rs"]
-mod stores;
-
+use super::stores;
 use chinwag_history::{
     Access, MEMORY_TRANSACTIONS_MAX, Question, Store, Verdict,
     formats::{self, Format},
@@ -119,7 +117,7 @@ fn single_bug_in_a_long_history_is_located() {
 }
 
 /// Not run with the others, since it measures. The figures of the README are from
-/// `cargo test --release -p chinwag-history --test all history_large -- --ignored --nocapture`.
+/// `cargo test --release -p chinwag-models history::large -- --ignored --nocapture`.
 #[test]
 #[ignore = "measures, for minutes"]
 fn a_million_operations_take_seconds() {

@@ -2,9 +2,7 @@
 //! consistency and causal memory, and a literal search of all causal orders and all arbitrations for
 //! causal convergence.
 
-#[path = "support/definitions.rs"]
-mod definitions;
-
+use super::definitions;
 use chinwag_history::{Access, Pattern, Question, Verdict, Violation, judge};
 use chinwag_models::consistency::Level;
 use definitions::*;

@@ -1,5 +1,0 @@
-//! Tests of the history checker.
-
-mod history_formats;
-mod history_large;
-mod history_small;
