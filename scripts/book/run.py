@@ -47,7 +47,7 @@ MASKS = [
     (r"\b\d+(\.\d+)? (ns|us|ms|s|min|h)\b", "TIME"),
     (r"\b[\d,.]+ (MiB|GiB)\b", "SIZE"),
     (r"\b\d{4}-\d\d-\d\dT[\d:.]+Z", "DATE"),
-    (r"/\S*/target/book/[^/]+/", ""),                             # The working directory.
+    (re.escape(TARGET) + r"/book/[^/]+/", ""),                    # The working directory.
 ]
 
 
