@@ -20,7 +20,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
-        let Effects { journal, processed, mut sends, .. } = std::mem::take(&mut self.queued);
+        let Effects { mut journal, processed, mut sends, .. } = std::mem::take(&mut self.queued);
         self.subscribers.note(processed);
         self.ask_for_missing(now, &mut sends);
         let tells_peers = sends.iter().any(|(to, _)| matches!(to, Destination::Replica(_)));
@@ -29,7 +29,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             &journal,
             tells_peers || !self.packets.is_empty() || !self.notices.is_empty(),
         )?;
-        let mut datagrams = Vec::new();
+        // The next batch is probably as long as this one.
+        journal.clear();
+        self.queued.journal = journal;
+        self.queued.sends.reserve(sends.len());
+        let mut datagrams = Vec::with_capacity(sends.len());
         // A peer must hear of the end of a transfer before the request for more records.
         self.release_transfers(now, &mut datagrams);
         for (to, message) in sends {

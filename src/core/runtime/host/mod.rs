@@ -101,6 +101,8 @@ pub struct Host<S: Service, D, O = ()> {
     pacing: pacing::Pacing,
     /// The effects of all inputs since the last commit.
     queued: Effects<S>,
+    /// Empty lists for the effects of the next step, so that steps do not allocate them.
+    spare: Effects<S>,
     /// The requests for a status since the last commit.
     status_to: Vec<SocketAddr>,
     /// Runtime packets to send with the next commit.
@@ -341,7 +343,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: Option<Sender>,
         input: NodeInput<S>,
     ) -> Result<(), HostError> {
-        let mut fx = Effects::default();
+        let mut fx = std::mem::take(&mut self.spare);
         let query = match &input {
             NodeInput::Message(_, Message::Query { id, .. }) => Some(*id),
             _ => None,
@@ -356,13 +358,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
             self.observer.held_back(id);
         }
-        for timer in fx.start_timers {
+        for timer in fx.start_timers.drain(..) {
             self.timers.insert(timer, now + self.duration(timer));
         }
-        for timer in fx.cancel_timers {
+        for timer in fx.cancel_timers.drain(..) {
             self.timers.remove(&timer);
         }
-        for event in &fx.events {
+        for event in &std::mem::take(&mut fx.events) {
             self.observer.event(event);
             // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
             // replica.
@@ -376,6 +378,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.queued.journal.append(&mut fx.journal);
         self.queued.processed.append(&mut fx.processed);
         self.queued.sends.append(&mut fx.sends);
+        self.spare = fx;
         Ok(())
     }
 

@@ -70,6 +70,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             room: Room::new(now),
             held_back: BTreeSet::new(),
             look_at: now + QUERY_PATIENCE,
+            spare: Effects::default(),
             dropped: 0,
             updates: 0,
             queries: 0,
