@@ -1,12 +1,16 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
-use crate::processes::{Cluster, PATIENCE, wait_until};
+use crate::processes::{Cluster, PATIENCE, text, wait_until};
 use chinwag::{
-    ReplicaId, Service,
-    runtime::{ClientError, Route, udp::UdpClient},
+    AppliedUpdate, Order, ReplicaId, Service,
+    runtime::{
+        ClientError, Route, Server,
+        udp::{self, UdpClient},
+    },
     services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
 };
 use chinwag_history::{Outcome, Question, Recorder, judge};
+use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{sync::Mutex, thread, time::Duration};
 
@@ -204,4 +208,73 @@ fn exactly_one_client_gets_a_lock() {
         assert!(matches!(client.post(change(None, None)), Err(ClientError::Declined(_))));
         client.update(change(Some(holder), None)).unwrap();
     }
+}
+
+#[test]
+fn read_only_replica_reads_fresh_and_blocks_no_immediate_update() {
+    let mut cluster = Cluster::start::<BankAccount>(1, 1);
+    let mut client = cluster.client::<BankAccount>(PATIENCE);
+    client.update(BankOp::Deposit(100)).unwrap();
+
+    cluster.kill(1);
+    client.update(BankOp::Interest(10)).unwrap();
+    cluster.run(1, false);
+
+    assert_eq!(text(&cluster.call(&["query", "--fresh", "--replica", "1", "balance"])), "110");
+}
+
+#[test]
+fn fresh_read_and_doctor_name_the_missing_majority() {
+    let mut cluster = Cluster::start::<BankAccount>(2, 0);
+    cluster.client::<BankAccount>(PATIENCE).synchronize().unwrap();
+    cluster.wait_until_all_agree::<BankAccount>();
+
+    cluster.kill(1);
+
+    let says = |words: &[&str], text| format!("{:?}", cluster.call(words)).contains(text);
+    let fresh = ["query", "--fresh", "--timeout-ms", "500", "balance"];
+    wait_until("the read names the cause", || says(&fresh, "no majority"));
+    wait_until("doctor names the cause", || says(&["doctor"], "need 2 of the 2 writable replicas"));
+}
+
+/// A service with ordered operations whose fence is causal, and therefore useless.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Unfenced;
+
+impl Service for Unfenced {
+    const NAME: &'static str = "unfenced";
+    type Op = usize;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, usize>) {}
+
+    fn answer(&self, (): &()) {}
+
+    fn order(op: &usize) -> Order {
+        [Order::Causal, Order::Forced, Order::Immediate][*op]
+    }
+
+    fn fence() -> Option<usize> {
+        Some(0)
+    }
+}
+
+#[test]
+fn fresh_reads_and_immediate_updates_need_a_fence() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, address) = (directory.path().join("rm0.toml"), udp::free_addresses(1).unwrap()[0]);
+    let cluster = format!("cluster = 'c'\nservice = 'unfenced'\nreplicas = ['{address}']");
+    std::fs::write(&path, cluster + "\n[replica]\nid = 0\ndata_dir = 'rm0'").unwrap();
+    let server = Server::<Unfenced>::create(&path).unwrap();
+    let (stop, serving) = (server.stop_flag(), thread::spawn(|| server.run()));
+    let mut client = udp::session::<Unfenced>(&path).unwrap();
+    client.synchronize().expect("no ordered update exists");
+
+    client.update(1).unwrap();
+
+    assert!(matches!(client.synchronize(), Err(ClientError::NoFence)));
+    assert!(matches!(client.update(2), Err(ClientError::NoFence)));
+    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    serving.join().unwrap().unwrap();
 }

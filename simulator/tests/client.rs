@@ -371,3 +371,13 @@ fn token_is_valid_only_in_its_cluster() {
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());
 }
+
+#[test]
+fn fresh_read_without_a_fence_needs_all_replicas() {
+    let cluster = cluster(3);
+    cluster.client(0, PATIENCE, PLAIN).synchronize().unwrap();
+
+    cluster.cut_off(2);
+
+    assert!(matches!(cluster.client(1, PATIENCE, PLAIN).synchronize(), Err(ClientError::NoFence)));
+}

@@ -54,8 +54,9 @@ impl From<ClientError> for Problem {
                 Refusal::OtherVersion { .. } => (unavailable, "other_version"),
             },
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
+            ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
             ClientError::NoAddress(_) => (unavailable, "no_address"),
-            ClientError::EarlierUpdatePending | ClientError::TimedOut => {
+            ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {
                 (StatusCode::GATEWAY_TIMEOUT, "timeout")
             }
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),

@@ -35,9 +35,8 @@ pub struct CallArgs {
     /// The key ring, instead of the configuration's.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
-    /// Continue the session in this file, or start one in it. Its updates replace only values that the
-    /// session has seen, except for the first one: that one, and every update without a session, replaces all
-    /// values that the reachable replicas have.
+    /// Continue the session in this file, or start one in it. A session reads its own writes, and
+    /// its reads never go back in time.
     #[arg(long)]
     session: Option<PathBuf>,
     /// Continue after the session with this token, which --json prints.
@@ -149,7 +148,10 @@ impl WithService for Call<'_> {
         }
         if let Some(query) = query {
             if reading.fresh {
+                // The selected replica may be read-only, so any replica can take the fence.
+                client.set_route(Route::Fastest);
                 client.synchronize().map_err(|error| failed(&error))?;
+                client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
             }
             // Otherwise, a query directly after an update could miss it.
             else if args.session.is_none() && args.token.is_none() && args.at.is_none() {

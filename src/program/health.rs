@@ -2,7 +2,7 @@
 
 use crate::{Failure, config_with, output::named, status, status::StatusArgs};
 use chinwag::{
-    ReplicaId,
+    Group, ReplicaId,
     runtime::{LostPeer, Obstacle, Status, kept_for, udp},
 };
 use serde_json::json;
@@ -54,6 +54,7 @@ pub fn doctor(args: &StatusArgs) -> Result<(), Failure> {
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
+    problems.extend(minority(group, &statuses).map(|problem| (None, problem)));
     problems.extend(among(&statuses).map(|problem| (None, problem)));
     problems.extend(behind(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
@@ -154,6 +155,20 @@ impl Asked<'_> {
              this command uses the right key ring, and that no firewall drops UDP in between"
         )
     }
+}
+
+/// Finds out whether a cluster that uses ordered updates has too few replicas for them.
+fn minority(group: Group, answers: &[(ReplicaId, &Status)]) -> Option<String> {
+    let voters = group.members().filter(|replica| group.is_writable(*replica)).count();
+    let present = answers.iter().filter(|(replica, _)| group.is_writable(*replica)).count();
+    let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
+    let needed = voters / 2 + 1;
+    (has_order && present < needed).then(|| {
+        format!(
+            "ordered updates and fresh reads need {needed} of the {voters} writable replicas, and have only \
+             {present}. Start the others"
+        )
+    })
 }
 
 /// Finds differences between the replicas.

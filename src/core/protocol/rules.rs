@@ -331,7 +331,7 @@ rules! {
     /// Before an immediate update, the leader must have all updates that were recorded without the barrier.
     fn has_caught_up(reported: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(reported) }
 
-    /// The client of an immediate update gets the reply when all replicas have the update.
+    /// The client of an immediate update gets the reply when all writable replicas have the update.
     fn is_everywhere(known: &Timestamp, ts: &Timestamp) -> bool { known.covers(ts) }
 
     /// A replica accepts a proposal only if it holds all dependencies.

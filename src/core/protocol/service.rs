@@ -78,7 +78,7 @@ pub enum Order {
     /// replicas that take updates is necessary.
     Forced,
     /// As `Forced`, and the same set of *all* updates is applied before it on every replica. So it need not
-    /// commute with any other update. The client gets the reply when every replica has applied it.
+    /// commute with any other update. The client gets the reply when every writable replica has applied it.
     ///
     /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
     /// service must have a [`fence`](Service::fence).
@@ -187,6 +187,9 @@ pub trait Service: Datum + Default {
     /// This method runs once, on one replica, before the operation gets its place in the total order. All
     /// forced operations with earlier places are reflected in the value or listed in `so_far`. Causal updates
     /// that this replica has not seen may be missing.
+    ///
+    /// The method must not panic. A panic stops the leader, and then each replica that takes over while the
+    /// client repeats its request.
     fn decide(&self, so_far: &[Self::Op], op: &Self::Op) -> Self::Op {
         let _ = so_far;
         op.clone()

@@ -138,12 +138,12 @@ impl<S: Service> AsyncClient<S> {
     /// the reachable replicas hold now.
     ///
     /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
-    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update, except that a
-    /// missing reply is [`ClientError::TimedOut`], because a fence has no effect.
+    /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
+    /// of an update, except that a missing reply is [`ClientError::NoMajority`].
     pub async fn synchronize(&mut self) -> Result<(), ClientError> {
         self.catch_up().await?;
-        let Some(fence) = S::fence() else { return Ok(()) };
-        after_fence(Some(self.update(fence).await))
+        let Some(fence) = self.core.fence()? else { return Ok(()) };
+        after_fence(self.update(fence).await)
     }
 
     async fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {

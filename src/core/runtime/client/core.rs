@@ -6,7 +6,7 @@ use super::{
     probes::Probes,
 };
 use crate::{
-    Effects, Event, FrontEnd, FrontEndState, Input, Message, ReplicaId, Request, RequestId,
+    Effects, Event, FrontEnd, FrontEndState, Input, Message, Order, ReplicaId, Request, RequestId,
     Routing, Serial, Service, Timer, Timestamp, Update,
     runtime::{
         COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Packet, Route, SessionError, SessionToken,
@@ -129,7 +129,7 @@ impl<S: Service> Session<S> {
     /// An update waits for the result of all earlier requests before it is sent. Errors: the update is too
     /// large, and has no effect.
     pub fn update(&mut self, now: Duration, op: S::Op) -> Result<RequestId, ClientError> {
-        self.check_size(&op)?;
+        self.check_op(&op)?;
         Ok(self.request(now, Request::Update(op)))
     }
 
@@ -140,7 +140,7 @@ impl<S: Service> Session<S> {
         now: Duration,
         op: S::Op,
     ) -> Result<RequestId, ClientError> {
-        self.check_size(&op)?;
+        self.check_op(&op)?;
         Ok(self.request(now, Request::Independent(op)))
     }
 
@@ -194,8 +194,13 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    /// Checks the size with the largest possible numbers, so that the limit never changes.
-    pub(super) fn check_size(&self, op: &S::Op) -> Result<(), ClientError> {
+    /// Checks that the replicas can process an operation.
+    pub(super) fn check_op(&self, op: &S::Op) -> Result<(), ClientError> {
+        // Without a fence, one absent replica would block all later updates.
+        if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
+            return Err(ClientError::NoFence);
+        }
+        // The largest possible numbers give a size limit that never changes.
         let group = self.setup.codec.group;
         let prev = std::iter::repeat_n(COUNT_MAX, group.writable.into()).collect();
         let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
@@ -301,4 +306,9 @@ impl<S: Service> Session<S> {
 
 fn due(all: impl Iterator<Item = (u64, Duration)>, now: Duration) -> Vec<u64> {
     all.filter(|(_, at)| *at <= now).map(|(number, _)| number).collect()
+}
+
+/// Returns the fence of the service. A causal operation cannot serve as one.
+pub(super) fn ordered_fence<S: Service>() -> Option<S::Op> {
+    S::fence().filter(|fence| S::order(fence) != Order::Causal)
 }

@@ -30,9 +30,14 @@ impl fmt::Display for UnavailableDependencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
             let and = if i == 0 { "" } else { " and " };
+            let whose = if *origin == ReplicaId::SEQUENCER {
+                "ordered".into()
+            } else {
+                format!("{origin:?}'s")
+            };
             match from == to {
-                true => write!(f, "{and}{origin:?}'s update {from}")?,
-                false => write!(f, "{and}{origin:?}'s updates {from}..{to}")?,
+                true => write!(f, "{and}{whose} update {from}")?,
+                false => write!(f, "{and}{whose} updates {from}..{to}")?,
             }
         }
         let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
@@ -58,6 +63,11 @@ pub enum ClientError {
     EarlierUpdatePending,
     /// A query was not answered in time. It has no effect, and may be asked again.
     TimedOut,
+    /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
+    NoMajority,
+    /// Nothing was sent: an immediate update or a fresh read needs a service with an ordered
+    /// [`fence`](crate::Service::fence).
+    NoFence,
     /// The request cannot be served at present: it depends on updates that the session has seen, and no
     /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
     /// replica refused.
@@ -110,6 +120,14 @@ impl fmt::Display for ClientError {
                 "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
                  replicas answer. Replicas do not answer an unknown or revoked key",
             ),
+            Self::NoMajority => f.write_str(
+                "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which \
+                 replicas answer. An ordinary read needs only one",
+            ),
+            Self::NoFence => f.write_str(
+                "not sent: immediate updates and fresh reads need `Service::fence`. Implement it with a \
+                 forced operation that changes nothing",
+            ),
             Self::DependencyUnavailable(missing) => {
                 write!(f, "dependency unavailable: this session depends on missing updates: {missing}")
             }
@@ -158,7 +176,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "this session has seen an update that the replica lacks: the replica lost data, or \
              the session belongs to another cluster"
         }
-        Refusal::Overloaded => "too many requests are waiting at the replica",
+        Refusal::Overloaded => {
+            "the request would have to wait, but too many are waiting at the replica, or it has \
+             `missing_dependencies = \"reject\"`. Try again"
+        }
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \

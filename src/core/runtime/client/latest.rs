@@ -4,7 +4,7 @@
 //! session has seen nothing, so its first `put` or `delete` would replace nothing. The session therefore asks
 //! all replicas for their timestamps first. This costs one round trip, and only for the first update.
 
-use super::Session;
+use super::{Session, core::ordered_fence};
 use crate::{
     Order, ReplicaId, Service, Timestamp,
     runtime::{ClientError, Route, Status},
@@ -38,7 +38,7 @@ impl CatchUp {
 impl<S: Service> Session<S> {
     /// Begins to prepare an update. Errors: the operation is too large, and nothing was sent.
     pub(super) fn prepare(&mut self, now: Duration, op: &S::Op) -> Result<CatchUp, ClientError> {
-        self.check_size(op)?;
+        self.check_op(op)?;
         let is_idle = self.state.in_flight.is_empty() && self.state.outbox.is_empty();
         let is_new = is_idle && self.state.ts.weight() == 0;
         let done = !(self.builds_on_latest && is_new);
@@ -99,6 +99,23 @@ impl<S: Service> Session<S> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns the update that a fresh read needs after the session has caught up.
+    ///
+    /// A service without a fence needs none if all replicas have just reported that no ordered update exists.
+    pub(super) fn fence(&self) -> Result<Option<S::Op>, ClientError> {
+        let group = self.setup.codec.group;
+        let mut voters = group.members().filter(|replica| group.is_writable(*replica));
+        let has_no_order = |replica: ReplicaId| {
+            self.statuses[replica.index()]
+                .as_ref()
+                .is_some_and(|status| status.replica_ts.ordered() == 0)
+        };
+        match ordered_fence::<S>() {
+            None if !voters.all(has_no_order) => Err(ClientError::NoFence),
+            fence => Ok(fence),
+        }
     }
 
     fn is_awaited(&self, replica: ReplicaId) -> bool {

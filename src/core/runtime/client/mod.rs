@@ -63,12 +63,12 @@ pub struct Acknowledged {
 }
 
 /// The service may decline a fence, because it changes nothing anyway.
-fn after_fence(end: Option<Result<Acknowledged, ClientError>>) -> Result<(), ClientError> {
+fn after_fence(end: Result<Acknowledged, ClientError>) -> Result<(), ClientError> {
     match end {
-        None | Some(Ok(_) | Err(ClientError::Declined(_))) => Ok(()),
+        Ok(_) | Err(ClientError::Declined(_)) => Ok(()),
         // A fence has no effect, whether it is applied later or not.
-        Some(Err(ClientError::OutcomeUnknown { .. })) => Err(ClientError::TimedOut),
-        Some(Err(error)) => Err(error),
+        Err(ClientError::OutcomeUnknown { .. }) => Err(ClientError::NoMajority),
+        Err(error) => Err(error),
     }
 }
 
@@ -228,12 +228,12 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// the reachable replicas hold now.
     ///
     /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
-    /// replicas, if the service has a [`fence`](Service::fence). Errors: those of an update, except that a
-    /// missing reply is [`ClientError::TimedOut`], because a fence has no effect.
+    /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
+    /// of an update, except that a missing reply is [`ClientError::NoMajority`].
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
         self.catch_up()?;
-        let ordered = S::fence().map(|fence| self.update(fence));
-        after_fence(ordered)
+        let Some(fence) = self.core.fence()? else { return Ok(()) };
+        after_fence(self.update(fence))
     }
 
     fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {

@@ -132,7 +132,7 @@ impl Service for Store {
 
     fn refusal(decided: &StoreOp) -> Option<String> {
         let StoreOp::Unexpected(key) = decided else { return None };
-        Some(format!("key {key:?} has another value than expected"))
+        Some(format!("key {key:?} does not match the condition: query it for its current state"))
     }
 
     fn fence() -> Option<StoreOp> {
