@@ -6,16 +6,15 @@
 
 mod player;
 
-pub use player::Player;
+pub use player::{Msg, Player};
 
 use crate::{
-    application::Application,
     model::{Model, Net},
     party::{Disk, Local, Party},
     properties::{Kind, PROPERTIES, Property, Scope},
     view::{Setting, View},
 };
-use chinwag::{Group, Message, ReplicaId, Rules, Timer, actor::Sortable};
+use chinwag::{Group, Message, ReplicaId, Rules, Timer};
 use player::{ANY_REPLICA, ANY_WRITABLE};
 use stateright::Model as _;
 use stateright::actor::{
@@ -28,9 +27,6 @@ pub type PlainState = ActorModelState<Player, ()>;
 
 /// An action.
 pub type PlainAction = ActorModelAction<Msg, Timer, ()>;
-
-/// A message.
-pub type Msg = Sortable<Application>;
 
 type Envelopes = Network<Msg>;
 

@@ -1,6 +1,5 @@
 //! A party as an actor.
 
-use super::Msg;
 use crate::{
     application::Application,
     party::{Local, Party, Sent},
@@ -10,6 +9,9 @@ use chinwag::{
 };
 use stateright::actor::{Actor, Id, Out, model_timeout};
 use std::borrow::Cow;
+
+/// A message.
+pub type Msg = Sortable<Application>;
 
 /// A party as an actor.
 #[derive(Clone, Debug)]

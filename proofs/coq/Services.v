@@ -122,7 +122,7 @@ Proof.
 Qed.
 End Keyed.
 
-(** ** Registers that keep concurrent values side by side (src/core/services/register_map.rs). The observed-remove set
+(** ** Registers that keep concurrent values side by side (src/core/services/store/mod.rs). The observed-remove set
     (src/core/services/or_set.rs) is the same with nothing to keep: an addition puts, a removal deletes. *)
 Inductive register_op (X : Type) :=
 | Put (k : list nat) (x : X)     (* replaces the values of this key that the client had seen *)

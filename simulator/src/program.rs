@@ -30,7 +30,7 @@ const AFTER: &str = "Examples:
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
   simulate --seeds 20 --large            runs of thousands of updates
   simulate --seed 7 --record DIR         record one run for `check explore DIR`
-  simulate --plan FILE               repeat the plan that a failing run printed
+  simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
   simulate --mutant \"makes a single\" --seeds 100
                                          the smallest plan that finds one

@@ -1,7 +1,7 @@
 //! A whole replica in one value: storage, socket, metrics and pages, as the configuration describes them.
 
 use super::{
-    Channel, Config, FileStorage, Health, HostError, Metrics, Recorder, ReplicaConfig,
+    Channel, Config, FileStorage, Health, HostError, Metrics, Recorder, ReplicaConfig, SealError,
     Subscriptions, TimedStorage, TraceHeader, Watch,
     net::udp::{self, ServeError, SystemClock, UdpTransport},
     replacement,
@@ -17,7 +17,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 type Host<S> =
     super::Host<S, TimedStorage<FileStorage, SystemClock>, (Watch<SystemClock>, Option<Recorder>)>;
@@ -162,7 +162,11 @@ impl<S: Service> Server<S> {
             warn!("{id:?}: the recording is incomplete: {why}");
         }
         for (reason, count) in transport.dropped() {
-            info!(count, "{id:?}: dropped: {reason}");
+            match reason {
+                // Every first contact begins with such a datagram.
+                SealError::Unproved => debug!(count, "{id:?}: dropped: {reason}"),
+                _ => info!(count, "{id:?}: dropped: {reason}"),
+            }
         }
         let (held, dropped) = (host.state().replica.replica_ts(), host.status().dropped);
         info!(dropped, "{id:?}: stopped, with timestamp {held:?}");
