@@ -22,7 +22,7 @@ pub type Tag = u8;
 pub const TAGS_MAX: usize = 32;
 
 /// The tag of a leader's empty update. No client waits for it, so it counts as a member of every set.
-const FENCE: Tag = Tag::MAX;
+pub(crate) const FENCE: Tag = Tag::MAX;
 
 /// A set of tags.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

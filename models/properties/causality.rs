@@ -1,7 +1,7 @@
 //! Properties of applied updates: which, in which order, and how often.
 
 use crate::{
-    application::Tags,
+    application::{FENCE, Tags},
     party::Cause,
     view::{Record, View},
 };
@@ -43,6 +43,8 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
         let further =
             b.records().filter(|r| a.received.get(&r.key()).is_none_or(|same| **same != **r));
         let mut unapplied: Vec<_> = a.records().chain(further).collect();
+        // A fence has no effect, so the order of the applied operations omits it.
+        unapplied.retain(|r| r.update.op.tag != FENCE);
         a.order().iter().all(|tag| {
             let mut applied = own.iter().filter(|r| r.update.op.tag == *tag);
             let ordered =
