@@ -1,6 +1,6 @@
 //! Builds a [`Model`]: a small cluster for the model checker, described in terms of a service.
 
-use crate::{FrontEndId, Model, Property, Request, RequestId, Serial, Service};
+use crate::{FrontEndId, Model, Request, RequestId, Serial, Service};
 use std::{fmt, sync::Arc};
 
 /// Begins the description of a small cluster for the model checker.
@@ -52,6 +52,7 @@ impl<S: Service> Model<S> {
     }
 
     /// Adapts the model to a service that wraps this one.
+    #[cfg(feature = "runtime")]
     pub(crate) fn wrapped<W>(self, inner: fn(&W) -> &S) -> Model<W>
     where
         W: Service<Op = S::Op, Query = S::Query>,
@@ -63,8 +64,8 @@ impl<S: Service> Model<S> {
             Request::Tell { to, body } => Request::Tell { to, body },
         };
         let clients = self.clients.into_iter();
-        let property = |(name, holds): (String, Property<S>)| {
-            let holds: Property<W> = Arc::new(move |value: &W| holds(inner(value)));
+        let property = |(name, holds): (String, crate::Property<S>)| {
+            let holds: crate::Property<W> = Arc::new(move |value: &W| holds(inner(value)));
             (name, holds)
         };
         Model {
