@@ -1,7 +1,5 @@
 //! Small models of every kind that the catalogue has, and verdicts that can be compared.
 
-#![allow(dead_code, reason = "each test program uses its share")]
-
 use chinwag::{Rules, rules::STANDARD};
 use chinwag_models::{
     catalogue,

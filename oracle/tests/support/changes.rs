@@ -10,10 +10,8 @@ pub enum Change {
     /// Replaces the whole body by this term.
     Body(&'static str, &'static str),
     /// Replaces each call of another function by this term.
-    #[allow(dead_code, reason = "not every test that uses this file makes every kind of change")]
     Call(&'static str, &'static str, &'static str),
     /// Replaces each call of another function by its last argument.
-    #[allow(dead_code, reason = "as above")]
     Skip(&'static str, &'static str),
 }
 

@@ -48,7 +48,6 @@ pub struct Setting {
 
 /// The next event. Numbers are taken modulo the number of candidates.
 #[derive(Clone, Debug)]
-#[allow(dead_code, reason = "not every test takes every step")]
 pub enum Step {
     /// One of all possible steps, with equal probability.
     Any(usize),
