@@ -171,9 +171,9 @@ fn lost_identity_file_is_no_first_start() {
     }
 }
 
-/// The format of version 3. After a change here, the directory needs a new version number.
+/// The format of version 4. After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_3_is_unchanged() {
+fn format_of_version_4_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -182,9 +182,9 @@ fn format_of_version_3_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a03000100070000000000000009000000000000000000000000000000f808a455\
-         00000000010000000000000000000000e2d770941cdf4421\
-         0500000002000000000000000000000004d8b799626174636867b120d8"
+        "43574a0a04000100070000000000000009000000000000000000000000000000abfbad51\
+         00000000010000000000000000000000723fd9ddabfbad51\
+         0500000002000000000000000000000094301ed06261746368d3cf9bdc"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -194,13 +194,13 @@ fn format_of_version_3_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 3", "format = 4");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 4", "format = 5");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 4, and this program reads format 3 only. Use the program that wrote";
+        "written in format 5, and this program reads format 4 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal")).unwrap(), journal);
@@ -282,4 +282,21 @@ fn replies_wait_for_the_common_append() {
 
     assert_eq!(output.datagrams.len(), 5);
     assert_eq!(host.into_storage().load().unwrap().batches.len(), 1);
+}
+
+/// The system provides no memory for zeros that nobody touches.
+#[test]
+fn frame_of_four_gibibytes_is_refused_without_loss() {
+    let mut disk = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    storage.load().unwrap();
+    storage.append(b"before").unwrap();
+    let huge = vec![0; chinwag::runtime::FRAME_BYTES_MAX + 1];
+
+    assert!(matches!(storage.checkpoint(&huge), Err(StorageError::TooLarge { .. })));
+    assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
+
+    storage.append(b"after").unwrap();
+    let saved = FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
+    assert_eq!(saved.batches, [&b"before"[..], b"after"]);
 }

@@ -282,7 +282,7 @@ fn invalid_datagram_is_rejected_with_its_reason() {
 
     assert_eq!(changed(0, b'X'), DecodeError::Magic);
     assert_eq!(changed(2, 9), DecodeError::Version);
-    assert_eq!(changed(2, 0x12), DecodeError::Version);
+    assert_eq!(changed(2, 0x11), DecodeError::Version);
     assert_eq!(changed(2, 0x10), DecodeError::Version);
     assert_eq!(changed(3, 99), DecodeError::Kind);
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
@@ -343,7 +343,7 @@ fn datagram_of_a_later_version_is_only_counted() {
     let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
     let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
     let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
-    bytes[2] = 0x12;
+    bytes[2] = 0x11;
     let before = host.state().clone();
     host.take(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
@@ -362,13 +362,13 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "435721003f26958b871bc2b001070001000100000000016b02767600000000"
+        "435722003f26958b871bc2b001070001000100000000016b02767600000000"
     );
     let (log, ts) = (record_of_lengths(&[2, 0, 1]), Timestamp::from_iter([3, 0, 0]));
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "435721053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
+        "435722053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }

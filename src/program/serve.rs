@@ -153,6 +153,7 @@ fn exit_code(error: &HostError) -> u8 {
             // Another process that still stops, a full disk, a disk that is not mounted yet.
             StorageError::Locked { .. }
             | StorageError::NoSpace { .. }
+            | StorageError::TooLarge { .. }
             | StorageError::Uninitialised { .. } => 1,
             StorageError::Corrupt { .. }
             | StorageError::Initialised { .. }

@@ -281,7 +281,7 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "damaged: it has"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "its checksum is wrong"),
-        (replaced("format = 1", "format = 2"), "format 2"),
+        (replaced("format = 2", "format = 3"), "format 3"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "its checksum is wrong"),
         (b"something else".to_vec(), "not a backup"),
     ];

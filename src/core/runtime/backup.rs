@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 1;
+pub const BACKUP_VERSION: u16 = 2;
 
 const TITLE: &str = "chinwag backup\n";
 const CHECKSUM_BYTES: usize = 32;

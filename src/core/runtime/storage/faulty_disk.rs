@@ -131,7 +131,7 @@ impl Disk for FaultyDisk {
         if !self.is_off() {
             let (used, space) = (self.used(), self.space);
             let inode = self.inode(name)?;
-            let offset = offset as usize;
+            let offset = usize::try_from(offset).expect("the file is in memory");
             let grows = (offset + bytes.len()).saturating_sub(inode.content.len());
             let room = space.map_or(usize::MAX, |space| space.saturating_sub(used));
             // A full disk writes the part that fits, and then fails.

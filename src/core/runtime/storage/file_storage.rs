@@ -21,7 +21,7 @@ use crate::ReplicaId;
 use crate::runtime::{
     DirectoryDisk, Disk, Identity, Saved, ServiceTypes, Storage, StorageError,
     storage::disk::io_error,
-    storage::frames::{Chain, FRAME_OVERHEAD, Frames},
+    storage::frames::{Chain, FRAME_OVERHEAD, Frames, frame_length},
     storage::identity::{HEADER_BYTES, Header, Numbers},
     storage::journal_file::{beginning, corrupt, read_journal, repair},
 };
@@ -166,7 +166,7 @@ impl<D: Disk> FileStorage<D> {
                 return Err(StorageError::Initialised { path });
             }
         }
-        self.replace(JOURNAL, &[&beginning(&self.header, &[]).0])?;
+        self.replace(JOURNAL, &[&beginning(&self.header, &[])?.0])?;
         let text = identity.text(&self.numbers);
         self.replace(IDENTITY, &[text.as_bytes()])
     }
@@ -180,7 +180,7 @@ impl<D: Disk> FileStorage<D> {
     ) -> Result<D, StorageError> {
         let (replica, cluster) = (identity.replica, identity.cluster_id);
         let header = Header { replica, cluster, base: self.chain.sequence, ..self.header };
-        self.replace(JOURNAL_NEXT, &[&beginning(&header, image).0])?;
+        self.replace(JOURNAL_NEXT, &[&beginning(&header, image)?.0])?;
         let text = identity.text(&self.numbers);
         self.replace(IDENTITY, &[text.as_bytes()])?;
         self.header = header;
@@ -255,7 +255,7 @@ impl<D: Disk> FileStorage<D> {
         let zeros = vec![0; self.capacity - self.end];
         let (start, end) = (synced as u64, self.end as u64);
         self.certain("write it", JOURNAL, |disk| {
-            disk.write_at(JOURNAL, start, &bytes[synced..end as usize])
+            disk.write_at(JOURNAL, start, &bytes[synced..HEADER_BYTES + found.end])
         })?;
         self.certain("erase its torn end", JOURNAL, |disk| disk.write_at(JOURNAL, end, &zeros))?;
         self.sync()
@@ -330,9 +330,10 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        frame_length(batch)?;
         self.reserve(batch.len())?;
         let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
-        let frame = self.chain.frame(unsynced, batch);
+        let frame = self.chain.frame(unsynced, batch)?;
         let at = self.end as u64;
         self.certain("append to it", JOURNAL, |disk| disk.write_at(JOURNAL, at, &frame))?;
         self.end += frame.len();
@@ -347,7 +348,7 @@ impl<D: Disk> Storage for FileStorage<D> {
 
     fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
         let header = Header { base: self.chain.sequence, ..self.header };
-        let (beginning, chain) = beginning(&header, image);
+        let (beginning, chain) = beginning(&header, image)?;
         let extent = self.or_without_reserve(|storage| {
             storage.by_extent(|storage, extent| {
                 let zeros = vec![0; extent];

@@ -11,7 +11,9 @@
 //! a later frame shows that a broken frame was synced, the file was damaged afterwards. Otherwise, power was
 //! lost while the broken frame was written.
 
-/// Maximum size of the payload of a frame, in bytes. A greater length means corruption.
+use crate::runtime::StorageError;
+
+/// Maximum size of a checkpoint or a batch, in bytes.
 pub const FRAME_BYTES_MAX: usize = u32::MAX as usize;
 
 /// Bytes before a frame's payload.
@@ -37,17 +39,18 @@ impl Chain {
     }
 
     /// The next frame; `unsynced` of those before it are not known to be synced.
-    pub fn frame(&mut self, unsynced: u32, payload: &[u8]) -> Vec<u8> {
+    pub fn frame(&mut self, unsynced: u32, payload: &[u8]) -> Result<Vec<u8>, StorageError> {
+        let length = frame_length(payload)?;
         self.sequence += 1;
         self.crc = crc(self.crc, payload);
         let mut bytes = Vec::with_capacity(payload.len() + FRAME_OVERHEAD);
-        bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(&length.to_le_bytes());
         bytes.extend_from_slice(&self.sequence.to_le_bytes());
         bytes.extend_from_slice(&unsynced.to_le_bytes());
         bytes.extend_from_slice(&crc(self.seed, &bytes).to_le_bytes());
         bytes.extend_from_slice(payload);
         bytes.extend_from_slice(&self.crc.to_le_bytes());
-        bytes
+        Ok(bytes)
     }
 
     /// The frame at the start of `bytes`, if the next one is there.
@@ -62,6 +65,11 @@ impl Chain {
         (self.crc, self.sequence) = (crc, header.sequence);
         Some(payload)
     }
+}
+
+/// Returns the length field for a payload, if a frame can hold it.
+pub(in crate::runtime) fn frame_length(payload: &[u8]) -> Result<u32, StorageError> {
+    u32::try_from(payload.len()).map_err(|_| StorageError::TooLarge { bytes: payload.len() })
 }
 
 /// The result of reading frames.

@@ -161,7 +161,8 @@ impl Header {
     /// Where the chain of checksums starts. Nobody outside can know it, so no operation's bytes can be made
     /// to look like a frame.
     pub fn seed(&self) -> u32 {
-        crc32fast::hash(&self.bytes())
+        // Leave out the header's own checksum, because a CRC over data and their CRC is a constant.
+        crc32fast::hash(&self.bytes()[..HEADER_BYTES - 4])
     }
 
     /// Reads the start of a file of `owner`'s directory; its `base` is the file's own.

@@ -74,7 +74,9 @@ impl Inspection {
     fn read_journal(&mut self, path: &Path, owner: &Header, bytes: &[u8]) {
         self.damage = read_journal(path, owner, bytes).err();
         let whole = match &self.damage {
-            Some(StorageError::Corrupt { offset, .. }) => *offset as usize,
+            Some(StorageError::Corrupt { offset, .. }) => {
+                usize::try_from(*offset).expect("the file is in memory")
+            }
             _ => bytes.len(),
         };
         // If the header is intact, read up to the first damage.

@@ -6,7 +6,7 @@ use crate::runtime::ServiceTypes;
 use std::{cmp::Ordering, fmt, io, path::PathBuf};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 3;
+pub const FORMAT_VERSION: u16 = 4;
 
 /// Durable storage of one replica.
 pub trait Storage {
@@ -132,6 +132,11 @@ pub enum StorageError {
         /// The file that could not grow.
         path: PathBuf,
     },
+    /// A checkpoint or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
+    TooLarge {
+        /// The size of the data, in bytes.
+        bytes: usize,
+    },
     /// The disk failed earlier in this process, and is not tried again.
     FailedBefore {
         /// The file that was not written.
@@ -212,6 +217,11 @@ impl fmt::Display for StorageError {
                 crate::runtime::FORMAT_VERSION
             ),
             Self::NoSpace { path } => write!(f, "{}: no space is left for it", path.display()),
+            Self::TooLarge { bytes } => write!(
+                f,
+                "the data take {bytes} bytes, and must be smaller than 4 GiB. Delete data, or start \
+                 absent replicas so that the log becomes shorter"
+            ),
             Self::FailedBefore { path } => {
                 write!(f, "{}: not written, because of an earlier disk failure", path.display())
             }

@@ -25,7 +25,7 @@ const HAS_ORDER: u8 = 0x80;
 fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
     match change {
         Change::Log { replica_ts, records } => {
-            out.put(&flags).timestamp(replica_ts).put(&(records.len() as u32));
+            out.put(&flags).timestamp(replica_ts).put(&records.len());
             for record in records {
                 out.record(record);
             }

@@ -9,10 +9,13 @@ use std::path::Path;
 
 /// Returns the beginning of a journal: its header and a frame with the image, which is empty at first. Also
 /// returns the checksum chain for the next frame.
-pub(in crate::runtime) fn beginning(header: &Header, image: &[u8]) -> (Vec<u8>, Chain) {
+pub(in crate::runtime) fn beginning(
+    header: &Header,
+    image: &[u8],
+) -> Result<(Vec<u8>, Chain), StorageError> {
     let mut chain = Chain::new(header.seed(), header.base);
-    let frame = chain.frame(0, image);
-    ([&header.bytes(), frame.as_slice()].concat(), chain)
+    let frame = chain.frame(0, image)?;
+    Ok(([&header.bytes(), frame.as_slice()].concat(), chain))
 }
 
 /// Puts the second copy of a journal's beginning in place of the first. Returns whether the copy belongs to

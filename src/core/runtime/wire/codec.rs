@@ -380,7 +380,7 @@ impl<'a> Reader<'a> {
         &mut self,
         read: impl Fn(&mut Self, Option<&LogRecord<S>>) -> Result<LogRecord<S>, DecodeError>,
     ) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
-        let count: u32 = self.take()?;
+        let count: usize = self.take()?;
         let mut records: Vec<Arc<LogRecord<S>>> = Vec::new();
         for _ in 0..count {
             let record = read(self, records.last().map(Arc::as_ref))?;

@@ -37,7 +37,7 @@ pub(in crate::runtime) fn write_records<'a, S: Service>(
 }
 
 fn write_ascending<S: Service>(out: &mut Writer, log: &[&Arc<LogRecord<S>>]) {
-    out.put(&(log.len() as u32));
+    out.put(&log.len());
     let mut before = None;
     for record in log {
         write_record(out, before, record);
@@ -60,7 +60,7 @@ fn write_record<S: Service>(
         (SAME_PAST, before.is_some_and(|b| b.update.prev == *prev)),
     ];
     let flags = left_out.iter().filter(|(_, is)| *is).fold(0, |all, (flag, _)| all | flag);
-    out.raw(&[origin.0 as u8 & ORIGIN | flags]);
+    out.raw(&[origin.0.to_le_bytes()[0] & ORIGIN | flags]);
     if flags & NEXT == 0 {
         out.put(&seq);
     }

@@ -294,7 +294,7 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
 
 fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {
     let Gossip { log, ts, complete, asks, table, .. } = gossip;
-    out.put(complete).put(asks).timestamp(ts).put(&(table.len() as u16));
+    out.put(complete).put(asks).timestamp(ts).put(&table.len());
     for row in table {
         out.timestamp(row);
     }

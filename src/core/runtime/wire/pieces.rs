@@ -172,7 +172,8 @@ impl Pieces {
             self.asked.push_back(Asked { piece, at: now, is_timed: is_new });
             mask |= 1 << (piece - first);
         }
-        Some(Wanted { digest: self.name, first: first as u32, mask })
+        let first = u32::try_from(first).expect("an image has at most `COPY_BYTES_MAX` bytes");
+        Some(Wanted { digest: self.name, first, mask })
     }
 
     /// Returns whether the sender has left too many requests unanswered.
@@ -299,11 +300,11 @@ impl Given {
         let (digest, total) = (self.name, self.image.len() as u64);
         let (first, mask) =
             if wanted.digest == digest { (wanted.first, wanted.mask) } else { (0, 1) };
-        let part = |offset: u64| {
-            let bytes = self.image[offset as usize..total.min(offset + PART) as usize].to_vec();
-            CopyPart { digest, total, offset, bytes }
+        let part = |piece: u64| {
+            let bytes = self.image.chunks(COPY_PART_BYTES).nth(piece.try_into().ok()?)?.to_vec();
+            Some(CopyPart { digest, total, offset: piece * PART, bytes })
         };
         let bits = (0..u64::from(u64::BITS)).filter(|bit| mask >> bit & 1 == 1);
-        bits.map(|bit| (u64::from(first) + bit) * PART).filter(|at| *at < total).map(part).collect()
+        bits.filter_map(|bit| part(u64::from(first) + bit)).collect()
     }
 }

@@ -14,17 +14,17 @@ pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status)
     let Status { durability, ack_replicas, full, recovering, .. } = status;
     out.put(durability).put(ack_replicas).put(full).put(recovering);
     let Status { updates, queries, lag, .. } = status;
-    out.put(&[*updates, *queries]).put(&(lag.len() as u16));
+    out.put(&[*updates, *queries]).put(&lag.len());
     for updates in lag {
         out.put(updates);
     }
     out.put(&status.service_version).put(&status.log_full);
     out.put(&(u8::from(status.was_full) | u8::from(status.leads) << 1));
-    out.put(&(status.lost.len() as u16));
+    out.put(&status.lost.len());
     for LostPeer { peer, seconds, obstacle } in &status.lost {
         out.put(&peer.0).put(seconds).put(obstacle);
     }
-    out.put(&(status.conflicts.len() as u16));
+    out.put(&status.conflicts.len());
     for (peer, conflict) in &status.conflicts {
         out.put(&peer.0).put(conflict);
     }

@@ -17,7 +17,7 @@ const TRIP: Duration = Duration::from_millis(20);
 const PEER: Sender = Sender::Replica(ReplicaId(1));
 
 fn image(length: usize) -> Vec<u8> {
-    (0..length).map(|i| (i / 7) as u8).collect()
+    (0..length).map(|i| (i / 7).to_le_bytes()[0]).collect()
 }
 
 /// Transfers an image. The `n`-th piece that is sent arrives `arrivals(n)` times. Returns the duration and
@@ -115,7 +115,7 @@ fn computed_sizes_equal_the_encoded_sizes() {
     for (n, key) in
         [(0, ""), (127, "a"), (128, "b"), (1 << 20, "a longer one"), (COUNT_MAX, "last")]
     {
-        let serial = Serial { incarnation: n as u32, number: n };
+        let serial = Serial { incarnation: n.try_into().unwrap(), number: n };
         let id = RequestId { front_end: FrontEndId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();

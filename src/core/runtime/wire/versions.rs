@@ -7,7 +7,7 @@ use crate::runtime::{ClusterId, Codec, Mark, VALUE_BYTES_DEFAULT, fingerprint};
 use crate::{Group, Service};
 
 /// The version of the wire format. Datagrams of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 1;
+pub const WIRE_VERSION: u8 = 2;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -46,14 +46,14 @@ impl Codec {
 
 /// The byte in the header for this version of a service.
 pub(in crate::runtime) fn version_byte(service_version: u32) -> u8 {
-    WIRE_VERSION | (service_version as u8) << WIRE_BITS
+    WIRE_VERSION | service_version.to_le_bytes()[0] << WIRE_BITS
 }
 
 /// The version of the service in this byte, for a program with the service `S`. `None`: the wire format is
 /// another one.
 pub(in crate::runtime) fn service_version<S: Service>(byte: u8) -> Option<u32> {
     let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
-    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::VERSION as u8) & 0xf);
+    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::VERSION.to_le_bytes()[0]) & 0xf);
     let version = match ahead <= SERVICE_VERSIONS_APART_MAX {
         true => S::VERSION.saturating_add(ahead),
         false => S::VERSION.saturating_sub(16 - ahead),
