@@ -380,3 +380,15 @@ fn help_lists_only_the_commands_requests_and_options() {
     assert_eq!(listed("query"), texts[2..]);
     assert_eq!(listed("watch"), texts[2..]);
 }
+
+#[test]
+fn copies_of_a_session_file_lose_no_update() {
+    let one = One::serving("kv");
+    let add = |file| one.says(&["update", "--session", &one.path(file), "add", "visits", "1"]).0;
+    assert_eq!(add("first"), 0);
+    fs::copy(one.path("first"), one.path("copy")).unwrap();
+
+    assert_eq!([add("first"), add("copy")], [0, 0]);
+
+    assert_eq!(one.says(&["query", "get", "visits"]).1, "3");
+}

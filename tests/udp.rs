@@ -3,7 +3,7 @@
 
 use crate::processes;
 use chinwag::{
-    FrontEndId, Group, ReplicaId, Service,
+    Group, ReplicaId, Service,
     runtime::{
         ClientError, ClusterId, Codec, Conflict, DurabilityConfig, Level, Route, SessionError,
         SessionFile,
@@ -185,38 +185,33 @@ fn session_continues_in_another_process_at_another_replica() {
 }
 
 #[test]
-fn session_file_is_exclusive_and_never_reuses_identifiers() {
+fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
     let group = Group::of(2);
     let codec = Codec::new(ClusterId::of("test", "kv", group), group);
-    let open = |fresh| SessionFile::open(&path, FrontEndId(fresh), codec, &[]);
+    let open = || SessionFile::open(&path, codec, &[]);
     // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
         let mut opened = None;
         wait_until("the session is free", || {
-            opened = open(2).ok();
+            opened = open().ok();
             opened.is_some()
         });
         opened.unwrap()
     };
 
-    let (first, seen) = open(1).unwrap();
-    assert_eq!((first.front_end(), first.incarnation(), seen), (FrontEndId(1), 0, group.zero()));
-    assert!(matches!(open(2), Err(SessionError::InUse)));
+    let (first, seen) = open().unwrap();
+    assert_eq!(seen, group.zero());
+    assert!(matches!(open(), Err(SessionError::InUse)));
     drop(first);
-    for incarnation in 1..4 {
-        let (again, _) = open_again();
-        assert_eq!((again.front_end(), again.incarnation()), (FrontEndId(1), incarnation));
-    }
+    open_again();
 
-    let (_one, _) =
-        SessionFile::open(&directory.path().join("s.1"), FrontEndId(1), codec, &[]).unwrap();
-    let (_two, _) =
-        SessionFile::open(&directory.path().join("s.2"), FrontEndId(2), codec, &[]).unwrap();
+    let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec, &[]).unwrap();
+    let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec, &[]).unwrap();
 
     let other = Codec::new(ClusterId::of("other", "kv", group), group);
-    let foreign = || SessionFile::open(&path, FrontEndId(3), other, &[]);
+    let foreign = || SessionFile::open(&path, other, &[]);
     wait_until("a foreign session is refused", || matches!(foreign(), Err(SessionError::Foreign)));
 }
 

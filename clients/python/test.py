@@ -1,8 +1,12 @@
 """Tests the Python client with a running cluster of the store, whose URLs are the arguments."""
 
+import json
+import os
+import signal
 import socket
 import sys
 import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from chinwag import Client, Error
 
@@ -52,10 +56,78 @@ change = next(client.watch(key="python/door", since=change["position"]))
 assert change["answer"] == {"values": [{"text": "ajar"}]}, change
 assert client.get("python/door") == ["ajar"]
 
+
+def failure(request, *arguments):
+    try:
+        request(*arguments)
+    except Error as error:
+        return error.status, error.code, error.may_take_effect
+
+
+assert failure(client.update, {"fly": 1}) == (400, "invalid_request", False)
+assert failure(client.put, "python/large", "x" * 30_000_000) == (413, "request_too_large", False)
+
+# Parent and children have their own keys and connections, and each gets all changes.
+changes = client.watch(key="python/forks")
+next(changes)
+
+
+def count_with_others():
+    signal.alarm(60)
+    for _ in range(5):
+        client.update({"add": {"key": "python/forks", "amount": 1}})
+    seen = 0
+    while seen < 15:
+        seen += len(next(changes)["updates"])
+    assert client.get("python/forks") == [15]
+
+
+for _ in range(2):
+    if os.fork() == 0:
+        count_with_others()
+        os._exit(0)
+count_with_others()
+assert [os.wait()[1] for _ in range(2)] == [0, 0]
+
+
+class Scripted(BaseHTTPRequestHandler):
+    """Responds with the next status, code and token of `script`. Before status 202, it interrupts the client."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_DELETE(self):
+        tokens.append(self.headers["Chinwag-Session"])
+        status, code, token = script.pop(0)
+        if status == 202:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            requests_after_interruption.append(self.rfile.readline())
+            return
+        body = json.dumps({"id": code, "code": code, "message": "", "may_take_effect": False}) if code else "<html>"
+        self.wfile.write(f"HTTP/1.1 {status} X\r\nChinwag-Session: {token}\r\n".encode())
+        self.wfile.write(f"Content-Length: {len(body)}\r\n\r\n{body}".encode())
+
+
+server = ThreadingHTTPServer(("127.0.0.1", 0), Scripted)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+client = Client(f"http://127.0.0.1:{server.server_port}")
+
+# All attempts have the same token, although the session advances.
+tokens = []
+script = [(428, "session_required", "a"), (502, None, "b"), (409, "declined", "c")]
+assert failure(client.delete, "k") == (409, "declined", True)
+assert tokens == ["", "a", "a"] and "c" in client.session, tokens
+
+# A lost session is reported once.
+script = [(410, "session_lost", "")]
+assert failure(client.delete, "k") == (410, "session_lost", False) and client.session == ""
+
+# The connection of an interrupted request is not used again.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+requests_after_interruption = []
+script = [(202, None, ""), (200, "second", "d")]
 try:
-    client.update({"fly": 1})
-except Error as error:
-    assert (error.status, error.code, error.may_take_effect) == (400, "invalid_request", False)
-else:
-    raise AssertionError("the server took an unknown operation")
+    client.delete("k")
+except KeyboardInterrupt:
+    assert client.delete("k") == "second"
+assert not script and not any(requests_after_interruption)
 print("the Python client: passed")

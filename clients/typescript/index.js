@@ -2,13 +2,16 @@
 // `index.d.ts` is generated from these comments: clients/test.sh shows how.
 
 /** Errors that another replica, or the same one later, may not have. */
-const PASSING = ["no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"];
+const PASSING = ["no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"];
 
 /** Milliseconds between two attempts. */
 const PAUSE = 100;
 
 /** Milliseconds after which a watcher leaves a silent server. A server sends something every 15 seconds. */
 const SILENCE = 40_000;
+
+/** The greatest number in an idempotency key. */
+const KEY_NUMBER_MAX = 2 ** 30 - 1;
 
 /**
  * A value of the store. It has one property, which names its type.
@@ -100,7 +103,8 @@ export class Client {
    * @param {string} key
    * @param {string} text
    */
-  put(key, text) {
+  async put(key, text) {
+    if (typeof text !== "string") throw new TypeError("a value is a text: use JSON.stringify for other data");
     return this.#change("PUT", `/v1/kv/${encodeURIComponent(key)}`, text);
   }
 
@@ -162,9 +166,11 @@ export class Client {
         return awaited.finally(() => clearTimeout(timer));
       };
       try {
-        const headers = { ...this.#headers, "Chinwag-Session": this.session };
+        // A position takes the place of the session.
+        const sent = selection.has("since") ? [] : [...this.#seen];
+        const headers = { ...this.#headers, "Chinwag-Session": sent.join(",") };
         const response = await inTime(fetch(`${url}/v1/watch?${selection}`, { headers, signal: end.signal }));
-        if (!response.ok) throw failure(await response.json());
+        if (!response.ok) throw await inTime(this.#failure(response, sent, false));
         const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
         const decoder = new TextDecoder();
         for (let text = "", part; !(part = await inTime(reader.read())).done; ) {
@@ -204,7 +210,8 @@ export class Client {
   #change(method, path, body) {
     const run = async () => {
       this.#number += 1;
-      const key = { "Idempotency-Key": `${this.#name};n=${this.#number}` };
+      const series = Math.floor(this.#number / KEY_NUMBER_MAX);
+      const key = { "Idempotency-Key": `${this.#name}-${series};n=${this.#number % KEY_NUMBER_MAX}` };
       return (await this.#send(method, path, body, key)).id;
     };
     const done = this.#last.then(run);
@@ -222,19 +229,25 @@ export class Client {
   async #send(method, path, body, key) {
     const end = Date.now() + this.#timeout;
     let mayTakeEffect = false;
+    // With other tokens, a repetition would be a second update. Queries and watchers add tokens at any time.
+    let sent = [...this.#seen];
     for (;;) {
       const url = this.#urls[0];
       let error;
       try {
-        return await this.#exchange(url + path, method, body, key, end);
+        return await this.#exchange(url + path, method, body, key, sent, end);
       } catch (problem) {
         if (problem instanceof ChinwagError) {
+          if (problem.code === "session_required" && !sent.length && this.#seen.size) {
+            sent = [...this.#seen];
+            continue;
+          }
           mayTakeEffect ||= problem.mayTakeEffect;
           problem.mayTakeEffect = mayTakeEffect;
           if (!PASSING.includes(problem.code)) throw problem;
           error = problem;
         } else {
-          mayTakeEffect ||= key !== undefined;
+          mayTakeEffect ||= key !== undefined && sent.length > 0;
           error = new ChinwagError(0, "no_answer", `${url} does not answer: ${problem}`, mayTakeEffect);
         }
       }
@@ -257,29 +270,44 @@ export class Client {
    * @param {string} method
    * @param {string | undefined} body
    * @param {Record<string, string> | undefined} key
+   * @param {string[]} sent The session tokens.
    * @param {number} end
    */
-  async #exchange(url, method, body, key, end) {
-    const sent = [...this.#seen];
+  async #exchange(url, method, body, key, sent, end) {
     const headers = { ...this.#headers, ...key, "Chinwag-Session": sent.join(",") };
     // A server that hangs must leave time for the others.
     const share = Math.ceil(this.#timeout / this.#urls.length);
     const signal = AbortSignal.timeout(Math.max(Math.min(end - Date.now(), share), PAUSE));
     const response = await fetch(url, { method, body, headers, signal });
-    const content = await response.json();
     const token = response.headers.get("Chinwag-Session");
     if (token) {
       sent.forEach((old) => this.#seen.delete(old));
       this.#seen.add(token);
     }
-    if (response.ok) return content;
-    throw failure(content);
+    if (response.ok) return await response.json();
+    throw await this.#failure(response, sent, key !== undefined && sent.length > 0);
   }
-}
 
-/** @param {{ status: number, code: string, message: string, may_take_effect: boolean }} content */
-function failure({ status, code, message, may_take_effect }) {
-  return new ChinwagError(status, code, message, may_take_effect);
+  /**
+   * Returns the error in a response of the API, or of a proxy before it.
+   * @param {Response} response
+   * @param {string[]} sent The session tokens. If they are lost, the next request begins a new session.
+   * @param {boolean} mayTakeEffect Whether the request is an update that a server would accept.
+   */
+  async #failure(response, sent, mayTakeEffect) {
+    const { status, url } = response;
+    const text = await response.text();
+    try {
+      const { code, message, may_take_effect } = JSON.parse(text);
+      if (code === "session_lost") sent.forEach((old) => this.#seen.delete(old));
+      if (typeof may_take_effect === "boolean") return new ChinwagError(status, code, message, may_take_effect);
+    } catch {
+      // The page of a proxy is not JSON.
+    }
+    const message = `${url} answers with status ${status}, which is not an error of chinwag`;
+    if (status >= 500 || [408, 429].includes(status)) return new ChinwagError(status, "no_answer", message, mayTakeEffect);
+    return new ChinwagError(status, status === 413 ? "request_too_large" : "unexpected_response", message, false);
+  }
 }
 
 /** @param {unknown} value */

@@ -41,4 +41,21 @@ for await (const { answer } of client.watch({ key: "js/door" }, change.position)
 await client.delete("js/door");
 assert.deepEqual(await client.get("js/door"), []);
 await assert.rejects(client.update({ fly: 1 }), (error: ChinwagError) => error.code === "invalid_request");
+await assert.rejects(client.put("js/large", "x".repeat(30_000_000)), { code: "request_too_large", mayTakeEffect: false });
+
+// The response to an update is lost, and a query advances the session before the repetition.
+const realFetch = fetch;
+globalThis.fetch = async (...request) => {
+  globalThis.fetch = realFetch;
+  await fetch(...request);
+  await client.get("js/once");
+  return new Response("<html>", { status: 502 });
+};
+await client.update({ add: { key: "js/once", amount: 1 } });
+assert.deepEqual(await client.get("js/once"), [{ counter: "1" }]);
+
+// A lost session is reported once.
+globalThis.fetch = async () => Response.json({ code: "session_lost", may_take_effect: false }, { status: 410 });
+await assert.rejects(client.get("js/once"), { code: "session_lost" });
+assert.equal(client.session, "");
 console.log("the TypeScript client: passed");

@@ -218,7 +218,7 @@ impl Client {
     /// The front end in its present incarnation.
     fn node_of(&self, local: &ClientLocal) -> FrontEnd {
         let mut node = self.node.clone();
-        node.incarnation += u32::from(local.restarts);
+        node.incarnation += u128::from(local.restarts);
         node
     }
 

@@ -4,8 +4,9 @@
 //! So every `u64` and `i64` is written as text, even a small one: `"8816227382550578956"`.
 //! In a request, every integer can be text or a number.
 
+use chinwag::runtime::command::check_json_fields;
 use serde::{
-    Deserialize, Deserializer, Serialize,
+    Deserializer, Serialize,
     de::{
         DeserializeOwned, Error, IntoDeserializer, Unexpected, Visitor,
         value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer},
@@ -15,10 +16,14 @@ use serde::{
 use serde_json::{Value, ser::Formatter};
 use std::io::{self, Write};
 
-/// Reads a value. The error names the place in the JSON and the problem.
-pub fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
-    let value = Value::deserialize(&mut serde_json::Deserializer::from_slice(text));
-    let value = value.map_err(|error| error.to_string())?;
+/// Reads a value, and refuses unknown and repeated fields. The error names the place and the problem.
+pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result<T, String> {
+    let parsed = convert(serde_json::from_slice(text).map_err(|error| error.to_string())?)?;
+    check_json_fields(text, &parsed, |changed| convert(changed).ok())?;
+    Ok(parsed)
+}
+
+fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {
     serde_path_to_error::deserialize(Input(value)).map_err(|error| {
         match error.path().iter().len() {
             0 => error.inner().to_string(),
@@ -92,8 +97,9 @@ macro_rules! integers {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
             match &self.0 {
                 Value::String(text) => match text.parse::<$type>() {
-                    Ok(number) => visitor.$visit(number),
-                    Err(_) => Err(Error::invalid_value(Unexpected::Str(text), &visitor)),
+                    // Otherwise, the key "01" of a map would replace its key "1".
+                    Ok(number) if number.to_string() == *text => visitor.$visit(number),
+                    _ => Err(Error::invalid_value(Unexpected::Str(text), &visitor)),
                 },
                 _ => self.deserialize_any(visitor),
             }
@@ -163,15 +169,20 @@ impl<'de> Deserializer<'de> for Input {
         }
     }
 
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(Error::custom("unknown field"))
+    }
+
     forward_to_deserialize_any! {
         bool f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map struct
-        identifier ignored_any
+        identifier
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
     use std::{collections::BTreeMap, fmt::Debug};
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -210,6 +221,58 @@ mod tests {
     fn integers_in_requests_can_be_numbers() {
         let found: Everything = parse(br#"{"Tuple":[-1,2,"3"]}"#).unwrap();
         assert_eq!(found, Everything::Tuple(-1, Some(2), "3".into()));
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Note {
+        #[serde(alias = "body", skip_serializing_if = "Option::is_none")]
+        text: Option<String>,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Notes {
+            all: Vec<Note>,
+        },
+        Flat {
+            #[serde(flatten)]
+            note: Note,
+        },
+        Any {
+            json: Value,
+        },
+        #[serde(untagged)]
+        Bare {
+            size: u8,
+        },
+    }
+
+    #[test]
+    fn ignored_input_is_refused_at_any_depth() {
+        for (text, expected) in [
+            (r#"{"kind":"Notes","all":[{},{"txt":null}]}"#, "`/all/1/txt`: unknown field"),
+            (r#"{"kind":"Flat","txt":"a"}"#, "`/txt`: unknown field"),
+            (r#"{"size":1,"a/b":2}"#, "`/a~1b`: unknown field"),
+            (r#"{"kind":"Any","json":[{"a":1,"a":2}]}"#, "duplicate field `a`"),
+            (r#"{"size":1} {"size":2}"#, "trailing characters"),
+        ] {
+            let problem = parse::<Tagged>(text.as_bytes()).unwrap_err();
+            assert!(problem.starts_with(expected), "{text}: {problem}");
+        }
+        assert_eq!(parse::<Vec<Note>>(br#"[{"txt":1}]"#).unwrap_err(), "`[0].txt`: unknown field");
+        assert!(parse::<BTreeMap<u8, u8>>(br#"{"1":1,"01":2}"#).is_err());
+    }
+
+    #[test]
+    fn aliases_and_omitted_fields_are_known() {
+        for text in [
+            r#"{"kind":"Notes","all":[{"body":"a"},{"text":null}]}"#,
+            r#"{"kind":"Flat","text":null}"#,
+            r#"{"kind":"Any","json":{"txt":1}}"#,
+        ] {
+            parse::<Tagged>(text.as_bytes()).unwrap();
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod routes;
 mod seen;
 mod server;
 mod sessions;
+mod strict;
 mod watch;
 
 pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, Settings, serve};

@@ -2,11 +2,11 @@
 
 use crate::{
     access::Rights,
-    idempotency::{KEY, identifier},
-    json, page,
+    idempotency, json, page,
     problem::{Problem, no_store},
-    seen::Seen,
+    seen::{self, Seen},
     sessions::{Api, Sessions},
+    strict,
     watch::{Local, watch},
 };
 use axum::{
@@ -14,12 +14,13 @@ use axum::{
     body::{Body, to_bytes},
     extract::{FromRequestParts, Path, Query, Request, State},
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
+    middleware::{from_fn, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use chinwag::{
     Order, RequestId,
-    runtime::{Status, Subscriptions, command::Syntax},
+    runtime::{ClientError, Status, Subscriptions, command::Syntax},
     services::{Page, StoreOp, StoreQuery},
 };
 use serde::{Deserialize, Serialize};
@@ -36,9 +37,6 @@ pub const STATUS_WITHIN: Duration = Duration::from_millis(500);
 /// The header of queries that reflect every ordered update that was acknowledged before.
 const FRESH: &str = "Chinwag-Fresh";
 
-/// The description of the API, which a test compares with the paths.
-const DESCRIPTION: &str = include_str!("openapi.json");
-
 type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// Returns the router with all paths of the API.
@@ -50,6 +48,7 @@ pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscripti
         let why = "this path has no such method: see /v1/openapi.json";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
     };
+    let cluster = Arc::<str>::from(sessions.cluster());
     Router::new()
         .route("/v1/update", post(update::<S>))
         .route("/v1/query", post(query::<S>))
@@ -59,12 +58,14 @@ pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscripti
         .route("/v1/replicas", get(replicas::<S>))
         .route(
             "/v1/openapi.json",
-            get(|_: Rights| async { document("application/json", DESCRIPTION) }),
+            get(|_: Rights| async { document("application/json", strict::DESCRIPTION) }),
         )
         .fallback(unknown)
         .method_not_allowed_fallback(method)
         .with_state(Arc::new(sessions))
         .merge(page::files())
+        .route_layer(from_fn(strict::refuse_unknown_input))
+        .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
 }
 
 fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
@@ -73,8 +74,9 @@ fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
 
 async fn update<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
-    let op = json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
-    change(&api, &rights, &head.headers, op).await
+    let text = content(body, api.body_bytes_max()).await?;
+    let op = json::parse(&text).map_err(Problem::invalid)?;
+    change(&api, &rights, &head.headers, op, Some(&text)).await
 }
 
 async fn query<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
@@ -93,26 +95,37 @@ struct Recorded {
     position: Option<String>,
 }
 
-/// Sends an update to the cluster.
+/// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
 async fn change<S: Syntax>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
     headers: &HeaderMap,
     op: S::Op,
+    source: Option<&[u8]>,
 ) -> Result {
     rights.check_write(S::key_of_update(&op))?;
-    let id = if headers.contains_key(KEY) {
-        identifier(headers, rights.owner(), &written(&op)?)?
-    } else {
-        None
-    };
-    let mut session = api.begin(id).await?;
+    let key = idempotency::key(headers, rights.owner(), &op, source)?;
+    let mut session = api.begin().await?;
     let seen = Seen::of(headers, &mut session, api.cluster())?;
     let is_ordered = S::order(&op) != Order::Causal;
     if seen.is_nothing() {
         api.catch_up(&mut session, Some(S::order(&op))).await?;
     }
-    let done = session.update(op).await?;
+    let result = match key {
+        None => session.update(op).await,
+        Some(key) if seen.is_in_header() => session.update_with_key(&key, op).await,
+        Some(_) => {
+            let problem = idempotency::session_required(&session.token());
+            return Ok(seen.after(&session).mark(problem.into_response()));
+        }
+    };
+    let done = match result {
+        // The decision tells the client about the data, as an answer does.
+        Err(error @ ClientError::Declined(_)) => {
+            return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+        }
+        result => result?,
+    };
     let position = is_ordered.then(|| done.ts.ordered().to_string());
     Ok(seen.after(&session).respond(written(&Recorded { id: done.id, position })?))
 }
@@ -125,9 +138,9 @@ async fn ask<S: Syntax>(
     query: S::Query,
 ) -> Result<(S::Answer, Seen)> {
     rights.check_read(S::prefix_of_query(&query))?;
-    let mut session = api.begin(None).await?;
+    let mut session = api.begin().await?;
     let seen = Seen::of(headers, &mut session, api.cluster())?;
-    if headers.get(FRESH).is_some_and(|value| value == "true") {
+    if headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")) {
         session.synchronize().await?;
     } else if seen.is_nothing() {
         // Otherwise, a query directly after an update could miss it.
@@ -159,7 +172,7 @@ async fn write<S: Syntax>(
     let value = String::from_utf8(content(body, api.body_bytes_max()).await?.to_vec())
         .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
     let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
-    change(&api, &rights, &head.headers, op).await
+    change(&api, &rights, &head.headers, op, None).await
 }
 
 async fn delete<S: Syntax>(
@@ -169,7 +182,7 @@ async fn delete<S: Syntax>(
     headers: HeaderMap,
 ) -> Result {
     let op = S::store_update(StoreOp::Delete(key)).ok_or_else(no_store::<S>)?;
-    change(&api, &rights, &headers, op).await
+    change(&api, &rights, &headers, op, None).await
 }
 
 async fn read<S: Syntax>(
@@ -213,7 +226,7 @@ async fn entries<S: Syntax>(
 
 /// Tells which replicas have applied everything that the session has seen.
 async fn replicas<S: Syntax>(State(api): Api<S>, _: Rights, headers: HeaderMap) -> Result {
-    let mut session = api.begin(None).await?;
+    let mut session = api.begin().await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
     let statuses = session.statuses(STATUS_WITHIN).await;
     let state = |(replica, status): (usize, &Option<Status>)| match status {

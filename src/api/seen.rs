@@ -6,14 +6,19 @@
 use crate::{problem::Problem, sessions::Session};
 use axum::{
     body::Body,
+    extract::{Request, State},
     http::{
-        HeaderMap, HeaderName, HeaderValue,
+        HeaderMap, HeaderName, HeaderValue, StatusCode,
         header::{CONTENT_TYPE, COOKIE, SET_COOKIE},
     },
+    middleware::Next,
     response::{IntoResponse, Response},
 };
 use chinwag::{Service, runtime::SessionToken};
-use std::hash::{BuildHasher, RandomState};
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+};
 
 /// The header with the session tokens, separated by commas.
 pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -50,12 +55,9 @@ impl Seen {
                     .map_err(|error| Problem::invalid(format!("Chinwag-Session: {error}")))?;
             }
         } else {
-            // Browsers send cookies to all ports of a host, so the name must distinguish the clusters.
-            let prefix = format!("chinwag-{cluster}-");
-            let pairs = all(COOKIE).flat_map(|value| value.split(';')).map(str::trim);
-            let pairs = pairs.filter_map(|pair| pair.split_once('='));
+            let prefix = cookie_prefix(cluster);
             let mut names = Vec::new();
-            for (name, token) in pairs.filter(|(name, _)| name.starts_with(&prefix)) {
+            for (name, token) in session_cookies(headers.get_all(COOKIE), &prefix) {
                 // The cookie can be older than the cluster. The response deletes it.
                 let _ = join(token);
                 names.push(name.to_string());
@@ -69,6 +71,12 @@ impl Seen {
     /// Returns whether the request had no valid session token.
     pub fn is_nothing(&self) -> bool {
         self.token.is_none()
+    }
+
+    /// Returns whether the request has a token in its header. Unlike a cookie, the header is the same in
+    /// every repetition.
+    pub fn is_in_header(&self) -> bool {
+        self.token.is_some() && self.cookies.is_none()
     }
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
@@ -95,7 +103,7 @@ impl Seen {
         let (token, headers) = (token.to_string(), response.headers_mut());
         if let Some((prefix, old)) = self.cookies {
             let number = RandomState::new().hash_one(());
-            let old = old.iter().map(|name| format!("{name}=; Max-Age=0; {COOKIE_RULES}"));
+            let old = old.iter().map(|name| deletion(name));
             for cookie in old.chain([format!("{prefix}{number:016x}={token}; {COOKIE_RULES}")]) {
                 headers.append(SET_COOKIE, text(cookie));
             }
@@ -103,4 +111,42 @@ impl Seen {
         headers.insert(SESSION, text(token));
         response
     }
+}
+
+/// Deletes the session cookies of a request that gets status 410, because scripts cannot delete them.
+pub async fn delete_lost_cookies(
+    State(cluster): State<Arc<str>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let cookies: Vec<_> = request.headers().get_all(COOKIE).iter().cloned().collect();
+    let uses_cookies = !request.headers().contains_key(SESSION);
+    let mut response = next.run(request).await;
+    if uses_cookies && response.status() == StatusCode::GONE {
+        for (name, _) in session_cookies(&cookies, &cookie_prefix(&cluster)) {
+            let cookie = deletion(name).try_into().expect("the name was part of a header");
+            response.headers_mut().append(SET_COOKIE, cookie);
+        }
+    }
+    response
+}
+
+/// Browsers send cookies to all ports of a host, so their names must distinguish the clusters.
+fn cookie_prefix(cluster: &str) -> String {
+    format!("chinwag-{cluster}-")
+}
+
+/// Returns the names and tokens of the session cookies. Cookies of other programs can contain any bytes.
+fn session_cookies<'a>(
+    headers: impl IntoIterator<Item = &'a HeaderValue>,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let pairs = headers.into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    // The name of another cluster can begin with the name of this one.
+    pairs.filter(move |(name, _)| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('-')))
+}
+
+fn deletion(name: &str) -> String {
+    format!("{name}=; Max-Age=0; {COOKIE_RULES}")
 }

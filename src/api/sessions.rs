@@ -12,7 +12,7 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use chinwag::{
-    FrontEndId, Order, ReplicaId, RequestId, Serial, Service,
+    Order, ReplicaId, Service,
     runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
 };
 use std::{
@@ -49,11 +49,8 @@ struct Round {
     result: Result<Latest, ClientError>,
 }
 
-struct Own<S: Service> {
-    /// Boxed, because it has several kilobytes and moves with every request.
-    client: Box<AsyncClient<S>>,
-    next: RequestId,
-}
+/// Boxed, because a client has several kilobytes and moves with every request.
+type Own<S> = Box<AsyncClient<S>>;
 
 /// A session in use, which has seen nothing at first.
 pub struct Session<S: Service> {
@@ -83,8 +80,8 @@ impl<S: Service> Sessions<S> {
         2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
     }
 
-    /// Borrows a session. Its next request has the identifier `id`, or else a new one.
-    pub async fn begin(self: &Arc<Self>, id: Option<RequestId>) -> Result<Session<S>, Problem> {
+    /// Borrows a session.
+    pub async fn begin(self: &Arc<Self>) -> Result<Session<S>, Problem> {
         let turn = timeout(ANSWER_WITHIN, Arc::clone(&self.turns).acquire_owned()).await;
         let Ok(Ok(turn)) = turn else {
             let why = format!(
@@ -100,8 +97,7 @@ impl<S: Service> Sessions<S> {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?,
         };
-        own.client.restart(id.unwrap_or(own.next));
-        own.next.serial.number += 1;
+        own.restart();
         Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn })
     }
 
@@ -134,7 +130,7 @@ impl<S: Service> Sessions<S> {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
             client.prefer(ReplicaId(replica.id));
         }
-        Ok(Own { client: Box::new(client), next: first(front_end) })
+        Ok(Box::new(client))
     }
 }
 
@@ -149,21 +145,17 @@ where
     }
 }
 
-fn first(front_end: FrontEndId) -> RequestId {
-    RequestId { front_end, serial: Serial::default() }
-}
-
 impl<S: Service> Deref for Session<S> {
     type Target = AsyncClient<S>;
 
     fn deref(&self) -> &Self::Target {
-        &self.own.as_ref().expect("it is there until the session is dropped").client
+        self.own.as_ref().expect("it is there until the session is dropped")
     }
 }
 
 impl<S: Service> DerefMut for Session<S> {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.own.as_mut().expect("it is there until the session is dropped").client
+        self.own.as_mut().expect("it is there until the session is dropped")
     }
 }
 

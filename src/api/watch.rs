@@ -74,7 +74,7 @@ pub async fn watch<S: Syntax>(
             Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
         }
         None => {
-            let mut session = api.begin(None).await?;
+            let mut session = api.begin().await?;
             if Seen::of(&headers, &mut session, api.cluster())?.is_nothing() {
                 api.catch_up(&mut session, None).await?;
             }

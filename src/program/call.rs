@@ -2,7 +2,7 @@
 
 use crate::{Failure, config_with, output::program_name, stop_flag, with};
 use chinwag::{
-    FrontEndId, Order, Refusal, ReplicaId, Timestamp,
+    Order, Refusal, ReplicaId, Timestamp,
     runtime::{
         Acknowledged, ClientError, Config, MESSAGE_BYTES_MAX, NotificationKind, Route,
         SessionError, SessionFile, SessionToken, Since,
@@ -278,16 +278,16 @@ fn session<S: Syntax>(
     config: &Config,
 ) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
     let fresh = udp::random_front_end().map_err(|error| Failure::new(1, error))?;
-    let (name, seen, file) = match &args.session {
-        None => ((fresh, 0), config.group().zero(), None),
+    let (seen, file) = match &args.session {
+        None => (config.group().zero(), None),
         Some(path) => {
             let patience = Duration::from_millis(args.timeout_ms);
-            let (file, seen) = open_session(path, fresh, config, patience)?;
-            ((file.front_end(), file.incarnation()), seen, Some(file))
+            let (file, seen) = open_session(path, config, patience)?;
+            (seen, Some(file))
         }
     };
     let give_up = Duration::from_millis(args.timeout_ms);
-    let mut client = udp::connect(config, name, seen, give_up).map_err(Failure::operator)?;
+    let mut client = udp::connect(config, (fresh, 0), seen, give_up).map_err(Failure::operator)?;
     if let Some(token) = &args.token {
         let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
         joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
@@ -305,13 +305,12 @@ fn session<S: Syntax>(
 /// Opens a session file, and waits while other processes use it.
 fn open_session(
     path: &Path,
-    fresh: FrontEndId,
     config: &Config,
     patience: Duration,
 ) -> Result<(SessionFile, Timestamp), Failure> {
     let start = Instant::now();
     loop {
-        match SessionFile::open(path, fresh, config.codec(), &config.earlier_codecs()) {
+        match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {
             Err(SessionError::InUse) if start.elapsed() < patience => thread::sleep(SESSION_POLL),
             Err(error) => {
                 let code = if matches!(error, SessionError::InUse) { 1 } else { 2 };

@@ -35,7 +35,8 @@ fn sequenced(ts: &Timestamp, ordered: u64) -> Timestamp {
 }
 
 pub fn serial() -> impl Strategy<Value = Serial> {
-    (0..3u32, count()).prop_map(|(incarnation, number)| Serial { incarnation, number })
+    (prop_oneof![0..3u128, any::<u128>()], count())
+        .prop_map(|(incarnation, number)| Serial { incarnation, number })
 }
 
 pub fn request_id() -> impl Strategy<Value = RequestId> {
@@ -156,33 +157,36 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             discarded,
             [log, pending, waiting, dedup_entries, dropped, other_versions],
         )| {
-            Packet::Status(Status {
-                leads: dedup_entries % 2 == 1,
-                replica_ts,
-                value_ts,
-                discarded,
-                log,
-                pending,
-                waiting,
-                dedup_entries,
-                dropped,
-                other_versions,
-                durability: [Level::Fsync, Level::Interval, Level::Os][dropped as usize % 3],
-                ack_replicas: pending as u16,
-                full: waiting % 2 == 1,
-                log_full: true,
-                was_full: true,
-                recovering: dedup_entries % 2 == 1,
-                updates: dedup_entries,
-                queries: waiting,
-                lag: vec![log as u32; (pending % 64) as usize],
-                service_version: log as u32,
-                lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
-                conflicts: vec![
-                    (ReplicaId(log as u16), Conflict::OtherDirectory);
-                    (dropped % 64) as usize
-                ],
-            })
+            Packet::Status(
+                log as u32,
+                Status {
+                    leads: dedup_entries % 2 == 1,
+                    replica_ts,
+                    value_ts,
+                    discarded,
+                    log,
+                    pending,
+                    waiting,
+                    dedup_entries,
+                    dropped,
+                    other_versions,
+                    durability: [Level::Fsync, Level::Interval, Level::Os][dropped as usize % 3],
+                    ack_replicas: pending as u16,
+                    full: waiting % 2 == 1,
+                    log_full: true,
+                    was_full: true,
+                    recovering: dedup_entries % 2 == 1,
+                    updates: dedup_entries,
+                    queries: waiting,
+                    lag: vec![log as u32; (pending % 64) as usize],
+                    service_version: log as u32,
+                    lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
+                    conflicts: vec![
+                        (ReplicaId(log as u16), Conflict::OtherDirectory);
+                        (dropped % 64) as usize
+                    ],
+                },
+            )
         },
     );
     let start = prop_oneof![
@@ -244,7 +248,7 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
         }),
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
-        Just(Packet::StatusRequest),
+        any::<u32>().prop_map(|round| Packet::StatusRequest { round }),
         (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
             |(id, ts, (answer, query))| {
                 Packet::Poll(Poll { id, types: TYPES, ts, answer, query })

@@ -107,7 +107,7 @@ fn vector(g: &mut Gen, entries: usize) -> Timestamp {
 }
 
 fn id(g: &mut Gen) -> RequestId {
-    let serial = Serial { incarnation: below(g, 2) as u32, number: below(g, 4) };
+    let serial = Serial { incarnation: below(g, 2).into(), number: below(g, 4) };
     RequestId { front_end: FrontEndId(below(g, 3)), serial }
 }
 

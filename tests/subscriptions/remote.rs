@@ -162,8 +162,10 @@ fn named_key_carries_long_updates_and_notifications() {
             AsyncClient::<Store>::connect(&config, name, zero, PATIENCE).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
-        client.restart(chinwag::RequestId::of_key(1, 2, 3));
-        client.update(put.clone()).await.unwrap();
+        client.restart();
+        let key =
+            chinwag::runtime::IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32] };
+        client.update_with_key(&key, put.clone()).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
         client.next_notification().await.unwrap().unwrap()
     });

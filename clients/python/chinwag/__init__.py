@@ -13,9 +13,12 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
+import ssl
 import threading
 import time
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Iterator, Mapping, Sequence
 from urllib.parse import quote, urlencode, urlsplit
@@ -23,13 +26,22 @@ from urllib.parse import quote, urlencode, urlsplit
 __all__ = ["Client", "Error", "Replica"]
 
 #: Errors that another replica, or the same one later, may not have.
-_PASSING = {"no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
+_PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
 
 #: Seconds between two attempts.
 _PAUSE = 0.1
 
 #: Seconds without any sign of a server that follows changes. It gives one every 15 seconds.
 _SILENCE = 40.0
+
+#: Statuses that a server sends after it has read the whole request, so that the connection stays usable.
+_AFTER_WHOLE_REQUEST = {200, 404, 409, 428}
+
+#: The greatest number in an idempotency key.
+_KEY_NUMBER_MAX = 2**30 - 1
+
+#: The number of forks between the import of this module and this process.
+_forks = 0
 
 
 class Error(Exception):
@@ -55,10 +67,35 @@ class Replica:
     has_session: bool
 
 
+class _Local:
+    """The state of a client that belongs to one process. The child of a fork gets a new one."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        #: A connection on which no response is outstanding.
+        self.idle: http.client.HTTPConnection | None = None
+        #: The server of this connection.
+        self.url = ""
+        self._name = uuid.uuid4().hex
+        self._updates = 0
+
+    def next_key(self) -> str:
+        """Returns a new idempotency key. Its number lets the replicas forget the earlier ones."""
+        self._updates += 1
+        series, number = divmod(self._updates, _KEY_NUMBER_MAX)
+        return f"{self._name}-{series};n={number}"
+
+    def disconnect(self) -> None:
+        if self.idle:
+            self.idle.close()
+            self.idle = None
+
+
 class Client:
     """A session: at every replica, it reads its own writes and never goes back in time.
 
-    Threads can share a client. It then sends one request after the other.
+    Threads can share a client. It then sends one request after the other. After a fork, each process continues
+    the session on its own.
     """
 
     def __init__(
@@ -79,15 +116,12 @@ class Client:
         self._urls = [urls] if isinstance(urls, str) else list(urls)
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._timeout = timeout
-        self._lock = threading.Lock()
-        self._connection: http.client.HTTPConnection | None = None
-        # The updates of this client are numbered, so that a repeated one has no effect.
-        self._name, self._number = uuid.uuid4().hex, 0
+        self._locals = {_process(): _Local()}
 
     @property
     def session(self) -> str:
         """Stands for everything that this session has seen. Another client can continue with it."""
-        return ",".join(self._seen)
+        return ",".join(self._seen.copy())
 
     def update(self, operation: Any) -> str:
         """Sends an update, and returns its identifier when it is on disk."""
@@ -137,21 +171,27 @@ class Client:
             selection["query"] = json.dumps(query)
         token = ""
         while True:
-            connection = self._connect(_SILENCE)
+            url = self._urls[0]
+            process = _process()
+            connection = _connect(url, _SILENCE)
             try:
-                headers = {**self._headers, "Chinwag-Session": self.session}
-                connection.request("GET", f"/v1/watch?{urlencode(selection)}", headers=headers)
+                # A position takes the place of the session.
+                sent = set() if "since" in selection else self._seen.copy()
+                headers = {**self._headers, "Chinwag-Session": ",".join(sent)}
+                connection.request("GET", _below(url, f"/v1/watch?{urlencode(selection)}"), headers=headers)
                 response = connection.getresponse()
                 if response.status != 200:
-                    raise Error(**json.loads(response.read()))
+                    raise self._failed(_failure(url, response, response.read(), False), sent)
                 for line in response:
                     if line.startswith(b"data: "):
                         notification = json.loads(line[6:])
                         selection["since"] = notification["position"]
-                        self._seen.discard(token)
+                        earlier = token
                         token = notification["position"].partition("-")[0]
-                        self._seen.add(token)
+                        self._replace({earlier}, token)
                         yield notification
+                        if process != _process():
+                            break  # The parent process still reads from this connection.
             except (OSError, ValueError, http.client.HTTPException):
                 pass
             except Error as error:
@@ -160,7 +200,7 @@ class Client:
             finally:
                 connection.close()
             time.sleep(_PAUSE)
-            self._urls.append(self._urls.pop(0))
+            self._turn_from(url)
 
     def replicas(self) -> list[Replica]:
         """Tells which replicas have everything that this session has seen."""
@@ -168,8 +208,9 @@ class Client:
 
     def close(self) -> None:
         """Ends the connection. The client can still be used, and then connects again."""
-        with self._lock:
-            self._disconnect()
+        local = self._local()
+        with local.lock:
+            local.disconnect()
 
     def __enter__(self) -> Client:
         return self
@@ -181,67 +222,130 @@ class Client:
         identifier: str = self._send(method, path, body, is_update=True)["id"]
         return identifier
 
+    def _local(self) -> _Local:
+        process = _process()
+        if process not in self._locals:
+            # `setdefault` is atomic. A lock would not do, because a fork can copy it while it is held.
+            self._locals.setdefault(process, _Local())
+        return self._locals[process]
+
     def _send(self, method: str, path: str, body: str = "", is_update: bool = False) -> Any:
-        with self._lock:
+        local = self._local()
+        with local.lock:
             headers = dict(self._headers)
             if is_update:
-                self._number += 1
-                headers["Idempotency-Key"] = f"{self._name};n={self._number}"
-            return self._repeat(method, path, body, headers, is_update)
+                headers["Idempotency-Key"] = local.next_key()
+            return self._repeat(method, path, body.encode(), headers)
 
-    def _repeat(
-        self, method: str, path: str, body: str, headers: Mapping[str, str], is_update: bool
-    ) -> Any:
-        end, may_take_effect = time.monotonic() + self._timeout, False
+    def _repeat(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> Any:
+        end = time.monotonic() + self._timeout
+        may_take_effect = False
+        # With other tokens, a repetition would be a second update. A watcher can add tokens at any time.
+        sent = self._seen.copy()
         while True:
+            url = self._urls[0]
             try:
-                return self._exchange(method, path, body, headers, end)
-            except (OSError, ValueError, http.client.HTTPException) as problem:
-                may_take_effect |= is_update
-                url = self._urls[0]
-                error = Error(0, "no_answer", f"{url} does not answer: {problem}", may_take_effect)
-            except Error as refused:
-                may_take_effect |= refused.may_take_effect
-                refused.may_take_effect = may_take_effect
-                error = refused
+                return self._exchange(url, method, path, body, headers, sent, end)
+            except Error as error:
+                if error.code == "session_required" and not sent and (sent := self._seen.copy()):
+                    continue
+                may_take_effect |= error.may_take_effect
+                error.may_take_effect = may_take_effect
                 if error.code not in _PASSING:
                     raise
-            self._disconnect()
-            self._urls.append(self._urls.pop(0))
-            if time.monotonic() + _PAUSE >= end:
-                raise error
+                self._local().disconnect()
+                self._turn_from(url)
+                if time.monotonic() + _PAUSE >= end:
+                    raise
             time.sleep(_PAUSE)
 
     def _exchange(
-        self, method: str, path: str, body: str, headers: Mapping[str, str], end: float
+        self, url: str, method: str, path: str, body: bytes, headers: Mapping[str, str], sent: set[str], end: float
     ) -> Any:
         # A server that hangs must leave time for the others.
         wait = max(min(end - time.monotonic(), self._timeout / len(self._urls)), _PAUSE)
-        if self._connection is None:
-            self._connection = self._connect(wait)
-        elif self._connection.sock:
-            self._connection.sock.settimeout(wait)
-        sent = set(self._seen)
-        headers = {**headers, "Chinwag-Session": ",".join(sent)}
-        self._connection.request(method, path, body.encode(), headers)
-        response = self._connection.getresponse()
-        content = json.loads(response.read())
-        if token := response.headers.get("Chinwag-Session"):
-            self._seen -= sent
-            self._seen.add(token)
-        if response.status != 200:
-            raise Error(**content)
-        return content
+        local = self._local()
+        connection = local.idle if local.idle and local.url == url else _connect(url, wait)
+        # After any interruption, even by Ctrl-C, the next request must not read the response to this one.
+        local.idle = None
+        may_take_effect = False
+        try:
+            connection.timeout = wait
+            if not connection.sock:
+                connection.connect()
+            connection.sock.settimeout(wait)
+            may_take_effect = "Idempotency-Key" in headers and bool(sent)
+            # A server can refuse a long body and close the connection. Its response still says why.
+            with suppress(ConnectionError, ssl.SSLEOFError):
+                connection.request(method, _below(url, path), body, {**headers, "Chinwag-Session": ",".join(sent)})
+            response = connection.getresponse()
+            content = response.read()
+            if token := response.headers.get("Chinwag-Session"):
+                self._replace(sent, token)
+            if response.status in _AFTER_WHOLE_REQUEST:
+                local.url = url
+                local.idle = connection
+            if response.status != 200:
+                raise self._failed(_failure(url, response, content, may_take_effect), sent)
+            return json.loads(content)
+        except (OSError, ValueError, http.client.HTTPException) as problem:
+            raise Error(0, "no_answer", f"{url} does not answer: {problem}", may_take_effect) from problem
+        finally:
+            if not local.idle:
+                connection.close()
 
-    def _connect(self, wait: float) -> http.client.HTTPConnection:
-        url = urlsplit(self._urls[0])
-        kind = http.client.HTTPSConnection if url.scheme == "https" else http.client.HTTPConnection
-        return kind(url.netloc, timeout=wait)
+    def _failed(self, error: Error, sent: set[str]) -> Error:
+        """Returns the error. If it says that these tokens are lost, the next request begins a new session."""
+        if error.code == "session_lost":
+            self._seen.difference_update(sent)
+        return error
 
-    def _disconnect(self) -> None:
-        if self._connection:
-            self._connection.close()
-            self._connection = None
+    def _replace(self, earlier: set[str], token: str) -> None:
+        # In this order, no other thread finds the session empty.
+        self._seen.add(token)
+        self._seen.difference_update(earlier - {token})
+
+    def _turn_from(self, url: str) -> None:
+        urls = self._urls
+        if urls[0] == url:
+            self._urls = [*urls[1:], url]
+
+
+def _process() -> tuple[int, int]:
+    """Identifies this process. Process numbers are used again, and a fork in C can skip the hooks."""
+    return os.getpid(), _forks
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_count_fork)
+
+
+def _connect(url: str, wait: float) -> http.client.HTTPConnection:
+    parts = urlsplit(url)
+    kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+    return kind(parts.netloc, timeout=wait)
+
+
+def _below(url: str, path: str) -> str:
+    """Returns the path at a server, which a proxy can offer below a path of its own."""
+    return urlsplit(url).path.rstrip("/").removesuffix("/v1") + path
+
+
+def _failure(url: str, response: http.client.HTTPResponse, content: bytes, may_take_effect: bool) -> Error:
+    """Returns the error in a response of the API, or of a proxy before it."""
+    status = response.status
+    with suppress(ValueError, KeyError, TypeError):
+        problem = json.loads(content)
+        return Error(status, problem["code"], problem["message"], problem["may_take_effect"])
+    message = f"{url} answers with status {status}, which is not an error of chinwag"
+    if status >= 500 or status in (408, 429):
+        return Error(status, "no_answer", message, may_take_effect)
+    return Error(status, "request_too_large" if status == 413 else "unexpected_response", message, False)
 
 
 def _plain(values: list[dict[str, Any]]) -> list[Any]:

@@ -194,7 +194,7 @@ impl<S: Service> Transport for Socket<S> {
                 Some(0)
             }
             Packet::Message(Message::Query { .. }) => Some(1),
-            Packet::StatusRequest => Some(2),
+            Packet::StatusRequest { .. } => Some(2),
             Packet::Transfer(..) => None,
             other => panic!("a client sends {other:?}"),
         };

@@ -58,7 +58,9 @@ fn token_gives_rights_by_the_prefix_of_keys() {
     assert_eq!(shop("GET kv", ""), 403);
     assert_eq!(shop("GET kv/carts/%ff", ""), 400);
     for token in ["Bearer 0123456789abcdef", "bearer fedcba9876543210"] {
-        let headers = [("Authorization", token), ("Idempotency-Key", "same")];
+        let session = cluster.ask(0, "GET kv/carts/3", &[("Authorization", token)], "").session;
+        let headers =
+            [("Authorization", token), ("Idempotency-Key", "same"), ("Chinwag-Session", &session)];
         assert_eq!(cluster.ask(0, "PUT kv/carts/3", &headers, token).status, 200, "{token}");
     }
     let put = |key: &str| json!({ "put": { "key": key, "value": "" } }).to_string();

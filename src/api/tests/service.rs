@@ -86,8 +86,14 @@ fn browser_keeps_the_session_in_a_cookie() {
 #[test]
 fn update_with_the_same_key_is_applied_once() {
     let cluster = cluster(3);
+    let session = cluster.ask(0, "POST query", &[], ACCOUNT).session;
     let send = |at, key: &str, amount| {
-        cluster.ask(at, "POST update", &[("Idempotency-Key", key)], &enter(amount))
+        cluster.ask(
+            at,
+            "POST update",
+            &[("Idempotency-Key", key), ("Chinwag-Session", &session)],
+            &enter(amount),
+        )
     };
     let done = [0, 1, 2, 0].map(|at| send(at, "order 7", 5));
     assert!(done.iter().all(|again| again.body == done[0].body), "{done:?}");
@@ -107,6 +113,25 @@ fn update_with_the_same_key_is_applied_once() {
             "{refused:?}"
         );
     }
+}
+
+#[test]
+fn key_needs_the_same_token_in_a_header() {
+    let cluster = cluster(1);
+    let send =
+        |header| cluster.ask(0, "POST update", &[("Idempotency-Key", "k"), header], &enter(1));
+
+    let bare = send(("Accept", "*/*"));
+    let empty = send(("Chinwag-Session", ""));
+    let cookie = send(("Cookie", &bare.cookies[0]));
+    let done = send(("Chinwag-Session", &bare.session));
+    let changed = send(("Chinwag-Session", &done.session));
+
+    let statuses = [&bare, &empty, &cookie, &done, &changed].map(|reply| reply.status);
+    assert_eq!(statuses, [428, 428, 428, 200, 422]);
+    assert!(bare.body["message"].as_str().unwrap().contains(&bare.session));
+    let found = cluster.ask(0, "POST query", &[], ACCOUNT);
+    assert_eq!(found.body["answer"], json!({ done.body["id"].as_str().unwrap(): "1" }));
 }
 
 #[test]

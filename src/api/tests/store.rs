@@ -111,3 +111,48 @@ fn replica_records_the_updates_of_its_own_api() {
         assert!(next.ts.get(ReplicaId(at)) >= 3, "rm{at}: {:?}", next.ts);
     }
 }
+
+#[test]
+fn every_route_refuses_unknown_input() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let status =
+        |what: &str, headers: &[(&str, &str)], body| cluster.ask(0, what, headers, body).status;
+
+    for (what, body) in [
+        ("PUT kv/a?", "1"),
+        ("DELETE kv/a?", ""),
+        ("GET kv/a?", ""),
+        ("GET kv?", ""),
+        ("GET replicas?", ""),
+        ("GET openapi.json?", ""),
+        ("GET watch?key=a&", ""),
+        ("POST update?", r#"{"delete":"a"}"#),
+        ("POST query?", r#"{"get":"a"}"#),
+    ] {
+        assert_eq!(status(&format!("{what}ttl=1"), &[], body), 400, "{what}");
+        for name in ["If-Match", "Content-Range", "Chinwag-Fresh", "Chinwag-Sesion"] {
+            assert_eq!(status(what, &[(name, "1")], body), 400, "{what} {name}");
+        }
+    }
+    assert_eq!(status("DELETE kv/a", &[], "old"), 400);
+    assert_eq!(status("GET kv?prefix=%ff", &[], ""), 400);
+    assert_eq!(status("GET kv", &[("Chinwag-Fresh", "false"), ("Chinwag-Fresh", "true")], ""), 400);
+    assert_eq!(status("PUT kv/a", &[("Content-Encoding", "gzip")], "1"), 415);
+    assert_eq!(status("PUT kv/a", &[("Content-Type", "text/plain; charset=UTF-16")], "1"), 415);
+    assert_eq!(status("GET kv/a", &[("Chinwag-Fresh", "True")], ""), 404);
+}
+
+#[test]
+fn declined_update_advances_the_session() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "PUT kv/a", &[], "1").session;
+    let lock = r#"{"compare_and_set":{"key":"lock","value":"held"}}"#;
+    cluster.ask(0, "POST update", &[], lock);
+
+    let declined = cluster.ask(0, "POST update", &[("Chinwag-Session", &old)], lock);
+
+    assert_eq!(
+        (declined.status, declined.session),
+        (409, cluster.ask(0, "GET kv/lock", &[], "").session)
+    );
+}

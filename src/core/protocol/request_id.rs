@@ -1,6 +1,6 @@
 //! The identifiers of clients and of their requests.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::SerializeStruct};
 use std::{borrow::Cow, fmt, ops::RangeInclusive, str::FromStr};
 
 /// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
@@ -10,12 +10,68 @@ pub struct FrontEndId(pub u64);
 /// The number of a request among all requests of its client.
 ///
 /// A client that has lost its state returns with a higher incarnation, and never uses a number twice.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(from = "SerialParts")]
+// The alignment of `u128` would add 16 bytes of padding to each identifier.
+#[repr(Rust, packed(8))]
 pub struct Serial {
     /// Increased at least by one whenever the client starts without its old state.
-    pub incarnation: u32,
+    ///
+    /// Each update with an idempotency key is an incarnation of its own, which has room for a digest: see
+    /// [`RequestId::of_key`].
+    pub incarnation: u128,
     /// Increased by one with each request of an incarnation.
     pub number: u64,
+}
+
+/// The bit that marks the incarnations of updates with an idempotency key. Sessions count from 0.
+const KEYED: u128 = 1 << 127;
+
+/// The bits of such an incarnation that belong to the digest. The number of the key is above them.
+const DIGEST: u128 = (1 << 97) - 1;
+
+impl Serial {
+    /// Returns the lowest serial that the client can still send while this request is its oldest one.
+    ///
+    /// Updates with one key and different digests have no order, so none of them acknowledges another.
+    pub(super) fn first_unfinished(self) -> Self {
+        if self.incarnation < KEYED {
+            return self;
+        }
+        Self { incarnation: self.incarnation & !DIGEST, number: 0 }
+    }
+}
+
+/// The stored form of a [`Serial`], because many formats have no numbers of 128 bits.
+#[derive(Deserialize)]
+#[serde(rename = "Serial")]
+struct SerialParts {
+    incarnation: u64,
+    number: u64,
+    /// The upper half of the incarnation.
+    #[serde(default)]
+    high: u64,
+}
+
+impl From<SerialParts> for Serial {
+    fn from(parts: SerialParts) -> Self {
+        let incarnation = u128::from(parts.high) << 64 | u128::from(parts.incarnation);
+        Self { incarnation, number: parts.number }
+    }
+}
+
+impl Serialize for Serial {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let high = (self.incarnation >> 64) as u64;
+        let has_high = high > 0 || !serializer.is_human_readable();
+        let mut parts = serializer.serialize_struct("Serial", 2 + usize::from(has_high))?;
+        parts.serialize_field("incarnation", &(self.incarnation as u64))?;
+        parts.serialize_field("number", &self.number)?;
+        if has_high {
+            parts.serialize_field("high", &high)?;
+        }
+        parts.end()
+    }
 }
 
 /// `fe0`.
@@ -50,28 +106,26 @@ impl RequestId {
     /// The greatest `number` of [`RequestId::of_key`].
     pub const KEY_NUMBER_MAX: u64 = (1 << 30) - 1;
 
-    /// The incarnation of all identifiers that are computed from keys. Sessions count from 0.
-    const KEYED: u32 = u32::MAX;
-
     /// Returns the identifier of an update that its client can repeat through any server.
     ///
-    /// `client` and `content` are hashes. The content is a part, because an identifier must never stand for
-    /// two different operations. A client that sends one update after the other counts them in `number`, and
-    /// so lets replicas forget the ones before.
-    pub fn of_key(client: u64, number: u64, content: u64) -> Self {
-        let number = number.min(Self::KEY_NUMBER_MAX) << 32 | content >> 32;
-        let serial = Serial { incarnation: Self::KEYED, number };
-        Self { front_end: FrontEndId(client), serial }
+    /// An identifier must never stand for two different updates, so it keeps 158 bits of `digest`, which must
+    /// cover the operation and the dependencies. A client that sends one update after the other counts them
+    /// in `number`, and so lets replicas forget the ones before.
+    pub fn of_key(front_end: FrontEndId, number: u64, digest: [u8; 32]) -> Self {
+        let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
+        let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
+        let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST.count_ones();
+        // Datagrams carry only request numbers up to 2^62.
+        let serial = Serial { incarnation: KEYED | number | (head & DIGEST), number: tail >> 3 };
+        Self { front_end, serial }
     }
 
-    /// Returns the identifiers of all requests with the same key and any content, if this one comes from
+    /// Returns the identifiers of all requests with the same key and any digest, if this one comes from
     /// [`RequestId::of_key`].
     pub fn same_key(self) -> Option<RangeInclusive<Self>> {
-        let with = |content| {
-            let number = self.serial.number & !u64::from(u32::MAX) | content;
-            Self { serial: Serial { number, ..self.serial }, ..self }
-        };
-        (self.serial.incarnation == Self::KEYED).then(|| with(0)..=with(u32::MAX.into()))
+        let first = Self { serial: self.serial.first_unfinished(), ..self };
+        let serial = Serial { incarnation: self.serial.incarnation | DIGEST, number: u64::MAX };
+        (self.serial.incarnation >= KEYED).then_some(first..=Self { serial, ..self })
     }
 }
 
@@ -85,8 +139,8 @@ impl fmt::Debug for RequestId {
 /// The client in hexadecimal digits, its incarnation, and the number of the request.
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { front_end, serial } = self;
-        write!(f, "{:x}.{}.{}", front_end.0, serial.incarnation, serial.number)
+        let Serial { incarnation, number } = self.serial;
+        write!(f, "{:x}.{incarnation}.{number}", self.front_end.0)
     }
 }
 

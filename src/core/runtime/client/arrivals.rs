@@ -34,12 +34,12 @@ impl<S: Service> Session<S> {
                 }
                 Message::UpdateReply { id, ts, decided: None }
             }
-            Packet::Status(status) => return self.note_status(now, sender, status),
+            Packet::Status(round, status) => return self.note_status(now, sender, round, status),
             Packet::PollReply { id, result } => {
                 let Some(subscriber) = &mut self.subscriber else { return };
                 return subscriber.on_reply(sender, id, result);
             }
-            Packet::StatusRequest
+            Packet::StatusRequest { .. }
             | Packet::Poll(_)
             | Packet::OtherVersion { .. }
             | Packet::Joining { .. }
@@ -55,6 +55,8 @@ impl<S: Service> Session<S> {
         };
         self.note(now, sender, &message);
         match message {
+            // An earlier session of this client can have used the same number.
+            Message::Refused { id, .. } if id != self.id(id.serial.number) => {}
             // The client would try the next replica at once, which is a busy loop if all replicas have
             // refused. Its timer repeats the request instead.
             Message::Refused { id, .. } if self.everyone_refused(id) => {}
@@ -69,7 +71,7 @@ impl<S: Service> Session<S> {
         refused > u32::from(self.setup.codec.group.replicas) || self.route != Route::Fastest
     }
 
-    fn note_status(&mut self, now: Duration, sender: Sender, status: Status) {
+    fn note_status(&mut self, now: Duration, sender: Sender, round: u32, status: Status) {
         let Sender::Replica(replica) = sender else { return };
         let took = self.probes.answered(replica, now).filter(|_| !self.is_idle);
         // Avoid a replica that accepts no updates now, even if it responds quickly.
@@ -77,7 +79,10 @@ impl<S: Service> Session<S> {
             self.nearest.measured(replica, took);
         }
         self.offer(now, replica, &status);
-        self.statuses[replica.index()] = Some(status);
+        // A reply to an earlier request can lack updates that were acknowledged since.
+        if round == self.status_round {
+            self.statuses[replica.index()] = Some(status);
+        }
     }
 
     /// Learns the response time of the sender.

@@ -2,8 +2,9 @@
 //! blocking client.
 
 use crate::runtime::{
-    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, Notification, Party,
-    Route, SessionError, SessionToken, Since, Status, SubscribeError, Transport,
+    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, IdempotencyKey,
+    Notification, Party, Route, SessionError, SessionToken, Since, Status, SubscribeError,
+    Transport,
     client::{
         CatchUp, MAIL_MAX, POSTED_MAX, Session, after_fence, session_methods, waiting::Ticket,
     },
@@ -11,7 +12,7 @@ use crate::runtime::{
     net::socket::{as_seen_from, canonical, is_transient},
     net::udp::{self, Name, SystemClock},
 };
-use crate::{Event, Order, ReplicaId, Request, RequestId, Service, Timestamp};
+use crate::{Event, FrontEndId, Order, ReplicaId, Request, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -32,6 +33,8 @@ pub struct AsyncClient<S: Service> {
     transport: Channel<Socket>,
     clock: SystemClock,
     lookups: Lookups,
+    /// The client identifier as the transport knows it: see [`Channel::begin_session`].
+    seed: FrontEndId,
 }
 
 /// The updates that the reachable replicas held at one moment, and a replica that had applied them.
@@ -93,7 +96,7 @@ impl<S: Service> AsyncClient<S> {
         core.builds_on_latest = true;
         lookups.is_ipv6 = is_ipv6;
         found.into_iter().for_each(|found| core.found(clock.now(), found));
-        Ok(Self { core, transport, clock, lookups })
+        Ok(Self { core, transport, clock, lookups, seed: name.0 })
     }
 
     session_methods!();
@@ -101,14 +104,39 @@ impl<S: Service> AsyncClient<S> {
     /// Begins another session that has seen nothing, so that one client can serve many sessions one after the
     /// other.
     ///
-    /// `next` is the identifier of its first request, and the following ones count up from there. No other
-    /// request may have it, except the same update again: replicas apply that once. An update of the earlier
-    /// session that has no reply yet may or may not take effect.
+    /// The new session uses the next incarnation, so no reply to an earlier session reaches it. An update of
+    /// the earlier session that has no reply yet may or may not take effect.
+    pub fn restart(&mut self) {
+        self.core.restart();
+    }
+
+    /// Sends an update that any client can repeat: with the same key and after the same session token, it
+    /// takes effect once.
     ///
-    /// With a named key, the identifiers also depend on the name: see [`Channel::begin_session`].
-    pub fn restart(&mut self, next: RequestId) {
-        let next = RequestId { front_end: self.transport.begin_session(next.front_end), ..next };
-        self.core.restart(next, self.core.setup.codec.group.zero());
+    /// The update depends on exactly the updates that the session has seen. Unlike [`AsyncClient::update`],
+    /// the session does not repeat it after an error. Clients with different named keys share no updates.
+    pub async fn update_with_key(
+        &mut self,
+        key: &IdempotencyKey,
+        op: S::Op,
+    ) -> Result<Acknowledged, ClientError> {
+        self.take_mail();
+        if self.core.open() > 0 {
+            return Err(ClientError::EarlierUpdatePending);
+        }
+        // No datagram is handled until the update has begun, so it has the dependencies of its identifier.
+        let id = key.identifier::<S>(self.seen());
+        let renamed = Renamed::new(self, id);
+        let client = &mut *renamed.client;
+        let start = client.core.prepare(client.clock.now(), &op)?;
+        let ticket = client.core.begin_update(client.clock.now(), op, &start);
+        let end = Waiting::new(client, ticket).end().await?;
+        client.core.outcome(end)
+    }
+
+    fn rename(&mut self, next: RequestId) {
+        let front_end = self.transport.begin_session(next.front_end);
+        self.core.rename(RequestId { front_end, ..next });
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
@@ -298,6 +326,26 @@ impl<S: Service> AsyncClient<S> {
     /// Handles datagrams that arrived after the last request ended.
     fn take_mail(&mut self) {
         (0..MAIL_MAX).any(|_| !self.core.may_have_mail() || !self.take());
+    }
+}
+
+/// A client that uses the identifier of a key. Dropping this value restores the client's own identifiers.
+struct Renamed<'a, S: Service> {
+    client: &'a mut AsyncClient<S>,
+    own: RequestId,
+}
+
+impl<'a, S: Service> Renamed<'a, S> {
+    fn new(client: &'a mut AsyncClient<S>, id: RequestId) -> Self {
+        let own = RequestId { front_end: client.seed, ..client.core.id(client.core.state.next) };
+        client.rename(id);
+        Self { client, own }
+    }
+}
+
+impl<S: Service> Drop for Renamed<'_, S> {
+    fn drop(&mut self) {
+        self.client.rename(self.own);
     }
 }
 

@@ -78,6 +78,8 @@ pub struct Session<S: Service> {
     pub(super) declined: Option<(RequestId, String)>,
     /// The status of each replica since [`Session::forget_statuses`].
     pub(super) statuses: Vec<Option<Status>>,
+    /// The number in the status requests since [`Session::forget_statuses`].
+    pub(super) status_round: u32,
     /// Whether all replicas were asked for their status. A probe asks only some.
     pub(super) asks_all: bool,
     pub(super) outgoing: Vec<(SocketAddr, Vec<u8>)>,
@@ -95,7 +97,8 @@ impl<S: Service> Session<S> {
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
         setup.codec = setup.codec.of_service::<S>();
         let group = setup.codec.group;
-        let mut front_end = FrontEnd::new(setup.front_end, setup.incarnation, group, Routing::Any);
+        let mut front_end =
+            FrontEnd::new(setup.front_end, setup.incarnation.into(), group, Routing::Any);
         front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
         Self {
             state: front_end.start(seen),
@@ -114,6 +117,8 @@ impl<S: Service> Session<S> {
             too_large: None,
             declined: None,
             statuses: vec![None; setup.replicas.len()],
+            // An earlier client can have used the same port.
+            status_round: (setup.front_end.0 >> 32) as u32,
             asks_all: false,
             outgoing: Vec::new(),
             events: Vec::new(),

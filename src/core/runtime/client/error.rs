@@ -169,7 +169,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::KeyReused => {
             "another update has the same idempotency key. Use a new key for each update, and the same one \
-             only to repeat an update"
+             only to repeat an update with the same content and the same session token"
         }
         Refusal::ReadOnly => "a read-only replica takes no updates",
         Refusal::MissingDependency => {

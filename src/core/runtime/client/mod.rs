@@ -30,6 +30,8 @@ mod waiting;
 pub use self::core::{BACK_OFF_MAX, Session};
 use self::{latest::CatchUp, waiting::Ticket};
 pub use attempts::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
+#[cfg(feature = "tokio")]
+pub use restart::IdempotencyKey;
 pub use sending::{PROBE_EVERY, PROBES_AT_ONCE};
 
 use super::{

@@ -150,7 +150,8 @@ impl<S: Service> Session<S> {
     pub(super) fn ask_status(&mut self, of: ReplicaId) {
         // The next answer cannot be matched to one request.
         self.probes.asked[of.index()] = None;
-        let bytes = self.setup.codec.encode(self.me(), &Packet::<S>::StatusRequest);
+        let request = Packet::<S>::StatusRequest { round: self.status_round };
+        let bytes = self.setup.codec.encode(self.me(), &request);
         if let (Some(address), Ok(bytes)) = (self.setup.replicas[of.index()], bytes) {
             self.outgoing.push((address, bytes));
         }

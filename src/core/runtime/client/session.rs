@@ -1,9 +1,10 @@
 //! The state of a session outside a process.
 //!
 //! A [`SessionToken`] contains only the updates that a session has seen. It can be copied, and another
-//! session can continue after it. A [`SessionFile`] is one session that continues in one process at a time.
-//! Replicas store one entry for it, however often it continues.
+//! session can continue after it. A [`SessionFile`] keeps a token for one process at a time. It has no client
+//! identifier, because a copy of the file would then use the identifiers of requests again.
 
+use crate::Timestamp;
 use crate::runtime::storage::disk::Locked;
 use crate::runtime::{
     ClusterId, Codec,
@@ -11,7 +12,6 @@ use crate::runtime::{
     toml_writer::to_toml,
     wire::codec::Reader,
 };
-use crate::{FrontEndId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -143,7 +143,7 @@ impl fmt::Display for SessionError {
             ),
             Self::InUse => f.write_str("another process is using this session"),
             Self::Io(error) => error.fmt(f),
-            Self::NotASession(why) => write!(f, "not a session file: {why}"),
+            Self::NotASession(why) => write!(f, "not a session file: {why}. To start a new session, name another file"),
         }
     }
 }
@@ -154,8 +154,6 @@ impl std::error::Error for SessionError {}
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Content {
-    front_end: String,
-    incarnation: u32,
     token: String,
 }
 
@@ -163,68 +161,43 @@ struct Content {
 #[derive(Debug)]
 pub struct SessionFile {
     path: PathBuf,
-    front_end: FrontEndId,
-    incarnation: u32,
     _lock: Locked,
 }
 
 impl SessionFile {
-    /// Opens the session, or starts one under `fresh` if there is no such file.
+    /// Opens the session, or starts one if there is no such file.
     ///
-    /// Opens the file and increases the incarnation of the session durably, so that no request number of a
-    /// crashed process is used again. Returns the updates that the session has seen. `earlier` are the
-    /// encodings before each replacement, whose sessions stay valid.
+    /// Returns the updates that the session has seen. `earlier` are the encodings before each replacement,
+    /// whose sessions stay valid.
     pub fn open(
         path: &Path,
-        fresh: FrontEndId,
         codec: Codec,
         earlier: &[Codec],
     ) -> Result<(Self, Timestamp), SessionError> {
         let mut beside = path.as_os_str().to_os_string();
         beside.push(".lock");
         let lock = lock(Path::new(&beside))?;
-        let (front_end, incarnation, ts) = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (fresh, 0, codec.group.zero()),
+        let ts = match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => codec.group.zero(),
             Err(error) => return Err(SessionError::Io(error)),
             Ok(text) => read(&text, codec, earlier)?,
         };
-        let session = Self { path: path.into(), front_end, incarnation, _lock: lock };
+        let session = Self { path: path.into(), _lock: lock };
         session.save(&SessionToken::new(codec.cluster, &ts))?;
         Ok((session, ts))
     }
 
-    /// Returns the client identifier of the session.
-    pub fn front_end(&self) -> FrontEndId {
-        self.front_end
-    }
-
-    /// Returns the incarnation of the session.
-    pub fn incarnation(&self) -> u32 {
-        self.incarnation
-    }
-
     /// Saves the updates that the session has seen.
     pub fn save(&self, token: &SessionToken) -> Result<(), SessionError> {
-        let front_end = format!("{:016x}", self.front_end.0);
-        let content =
-            Content { front_end, incarnation: self.incarnation, token: token.to_string() };
-        let text = to_toml(&content);
+        let text = to_toml(&Content { token: token.to_string() });
         replace_file(&self.path, text.as_bytes()).map_err(SessionError::Io)
     }
 }
 
-fn read(
-    text: &str,
-    codec: Codec,
-    earlier: &[Codec],
-) -> Result<(FrontEndId, u32, Timestamp), SessionError> {
+fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<Timestamp, SessionError> {
     let bad = |why: String| SessionError::NotASession(why.trim().into());
     let content: Content = toml::from_str(text).map_err(|e| bad(e.to_string()))?;
-    let front_end = u64::from_str_radix(&content.front_end, 16).map_err(|e| bad(e.to_string()))?;
-    let incarnation = content.incarnation.checked_add(1);
-    let incarnation = incarnation.ok_or_else(|| bad("it was continued too often".into()))?;
-    let ts = content.token.parse::<SessionToken>()?.open(codec, earlier)?;
-    Ok((FrontEndId(front_end), incarnation, ts))
+    content.token.parse::<SessionToken>()?.open(codec, earlier)
 }
 
 fn lock(path: &Path) -> Result<Locked, SessionError> {

@@ -195,6 +195,7 @@ impl<S: Service> Session<S> {
 
     pub(super) fn forget_statuses(&mut self) {
         self.statuses.fill(None);
+        self.status_round = self.status_round.wrapping_add(1);
     }
 }
 

@@ -1,6 +1,9 @@
 //! Services by name, and their operations as words of a command line.
 
 mod store;
+mod strict_json;
+
+pub use strict_json::check_json_fields;
 
 use crate::{
     AppliedUpdate, Migrations, Model, Order, Service, Timestamp,
@@ -85,22 +88,26 @@ pub trait Syntax: Service {
 }
 
 /// Reads a value from words, as JSON. A single word may also be a text without quotes, and no word is `null`.
-fn parse_json<T: DeserializeOwned>(words: &[&str]) -> Result<T, String> {
+fn parse_json<T: DeserializeOwned + PartialEq + Serialize>(words: &[&str]) -> Result<T, String> {
     let text = words.join(" ");
     let text = text.trim();
     if let Some(nothing) = text.is_empty().then(|| serde_json::from_str("null").ok()).flatten() {
         return Ok(nothing);
     }
-    serde_json::from_str(text).or_else(|error| {
-        let as_text = serde_json::from_value(serde_json::Value::String(text.into()));
-        as_text.map_err(|other| {
-            // Text that is no JSON at all is most likely the name of a variant.
-            let error =
-                if error.is_data() || text.starts_with(['{', '[', '"']) { error } else { other };
-            let text =
-                if text.is_empty() { "nothing was given".into() } else { format!("`{text}`") };
-            format!("{text}: {error}. Write the Rust value as JSON, in single quotes")
-        })
+    let error = match serde_json::from_str(text) {
+        Ok(value) => {
+            let parse = |json: serde_json::Value| serde_json::from_str(&json.to_string()).ok();
+            return check_json_fields(text.as_bytes(), &value, parse).map(|()| value);
+        }
+        Err(error) => error,
+    };
+    let as_text = serde_json::from_value(serde_json::Value::String(text.into()));
+    as_text.map_err(|other| {
+        // Text that is no JSON at all is most likely the name of a variant.
+        let error =
+            if error.is_data() || text.starts_with(['{', '[', '"']) { error } else { other };
+        let text = if text.is_empty() { "nothing was given".into() } else { format!("`{text}`") };
+        format!("{text}: {error}. Write the Rust value as JSON, in single quotes")
     })
 }
 

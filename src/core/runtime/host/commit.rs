@@ -168,11 +168,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if packets.is_empty() && asked.is_empty() {
             return;
         }
-        let status = Packet::<S>::Status(self.status());
+        let status = self.status();
         let known = packets
             .into_iter()
             .map(|(peer, packet)| (Some(peer), self.peers[peer.index()], packet));
-        let asked = asked.into_iter().map(|to| (None, Some(to), status.clone()));
+        let asked = asked
+            .into_iter()
+            .map(|(to, round)| (None, Some(to), Packet::Status(round, status.clone())));
         let all: Vec<_> = known.chain(asked).collect();
         for (peer, to, packet) in all {
             let (Some(to), codec) = (to, self.config.codec) else { continue };

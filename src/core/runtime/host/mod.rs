@@ -104,7 +104,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
     spare: Effects<S>,
     /// The requests for a status since the last commit.
-    status_to: Vec<SocketAddr>,
+    status_to: Vec<(SocketAddr, u32)>,
     /// Runtime packets to send with the next commit.
     packets: Vec<(ReplicaId, Packet<S>)>,
     contacts: Contacts,
@@ -298,15 +298,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.drop(DropReason::Undecodable(DecodeError::ServiceVersion))
             }
             Packet::Poll(poll) => self.on_poll(now, from, &poll),
-            Packet::StatusRequest => {
-                self.status_to.push(from);
+            Packet::StatusRequest { round } => {
+                self.status_to.push((from, round));
                 Ok(())
             }
             Packet::Transfer(Direction::ToClient, _)
             | Packet::AnswerTooLarge { .. }
             | Packet::Declined { .. }
             | Packet::BackupPart(_)
-            | Packet::Status(_)
+            | Packet::Status(..)
             | Packet::PollReply { .. }
             | Packet::Rejected { .. } => self.drop(DropReason::Useless),
         }

@@ -55,7 +55,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(same) = update.id.same_key() {
             let executed = replica.executed().range(same.clone()).map(|(id, _)| *id);
             let waiting = replica.waiting_of(update.id.front_end).filter(|id| same.contains(id));
-            if executed.chain(waiting).any(|id| id != update.id) {
+            let mut known = executed.chain(waiting).peekable();
+            // After a partition, a key can have several updates. Each of them can still be repeated.
+            if known.peek().is_some() && known.all(|id| id != update.id) {
                 return Some(Refusal::KeyReused);
             }
         }

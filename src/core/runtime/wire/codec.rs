@@ -41,8 +41,8 @@ impl Default for Writer {
 
 /// Returns the size of an encoded number. Each byte holds seven bits.
 #[inline]
-fn number_bytes(number: u64) -> usize {
-    (number | 1).ilog2() as usize / 7 + 1
+fn number_bytes(number: impl Into<u128>) -> usize {
+    (number.into() | 1).ilog2() as usize / 7 + 1
 }
 
 /// Returns the size of an encoded update, in bytes.
@@ -50,7 +50,7 @@ pub(in crate::runtime) fn update_bytes<S: Service>(
     update: &Update<S>,
 ) -> Result<usize, EncodeError> {
     let Update { id, acknowledged, prev, op } = update;
-    let serial = |of: &Serial| number_bytes(of.incarnation.into()) + number_bytes(of.number);
+    let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let counts: usize = prev.entries().map(|(_, count)| number_bytes(count)).sum();
     let op = serialized_size(op).map_err(|_| EncodeError::Service)?;
     Ok(serial(&id.serial) + serial(acknowledged) + counts + op)
@@ -63,7 +63,7 @@ pub(in crate::runtime) fn record_bytes<S: Service>(
     has_order: bool,
 ) -> Result<usize, EncodeError> {
     let (RecordKey { origin, seq }, Update { id, prev, .. }) = (record.key(), &record.update);
-    let head = number_bytes(origin.0.into()) + number_bytes(seq) + number_bytes(id.front_end.0);
+    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.front_end.0);
     let order = match has_order {
         true => {
             usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
@@ -147,7 +147,8 @@ impl Writer {
     }
 
     pub fn serial(&mut self, serial: Serial) -> &mut Self {
-        self.put(&serial.incarnation).put(&serial.number)
+        let Serial { incarnation, number } = serial;
+        self.put(&incarnation).put(&number)
     }
 
     pub fn request_id(&mut self, id: RequestId) -> &mut Self {

@@ -78,9 +78,12 @@ pub enum Packet<S: Service> {
         reason: String,
     },
     /// A client asks for the status of a replica.
-    StatusRequest,
-    /// The status of a replica.
-    Status(Status),
+    StatusRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+    },
+    /// The status of a replica, after the `round` of its request.
+    Status(u32, Status),
     /// A replica has started, and asks which of its updates the peer knows.
     Joining {
         /// The updates that the sender has.

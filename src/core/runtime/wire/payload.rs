@@ -80,11 +80,11 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
         // This packet is never sent. It results from decoding a request of another version of the service.
         Packet::OtherVersion { .. } => KIND_QUERY,
-        Packet::StatusRequest => KIND_STATUS_REQUEST,
+        Packet::StatusRequest { .. } => KIND_STATUS_REQUEST,
         Packet::Declined { .. } => KIND_DECLINED,
         Packet::Poll(_) => KIND_POLL,
         Packet::PollReply { .. } => KIND_POLL_REPLY,
-        Packet::Status(_) => KIND_STATUS,
+        Packet::Status(..) => KIND_STATUS,
         Packet::Joining { .. } => KIND_JOINING,
         Packet::Known { .. } => KIND_KNOWN,
         Packet::CopyRequest(_) => KIND_COPY_REQUEST,
@@ -104,11 +104,11 @@ pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Transfer(..) => "transfer",
         Packet::AnswerTooLarge { .. } => "answer too large",
         Packet::OtherVersion { .. } => "request of another version",
-        Packet::StatusRequest => "status request",
+        Packet::StatusRequest { .. } => "status request",
         Packet::Declined { .. } => "declined",
         Packet::Poll(_) => "poll",
         Packet::PollReply { .. } => "poll reply",
-        Packet::Status(_) => "status",
+        Packet::Status(..) => "status",
         Packet::Joining { .. } => "recovering",
         Packet::Known { .. } => "known",
         Packet::CopyRequest(_) => "copy request",
@@ -154,7 +154,9 @@ pub(in crate::runtime) fn read<S: Service>(
         (KIND_TELL, Sender::FrontEnd(_)) => {
             Message::Tell { ts: reader.timestamp()?, body: reader.remainder().to_vec() }
         }
-        (KIND_STATUS_REQUEST, Sender::FrontEnd(_)) => return Ok(Packet::StatusRequest),
+        (KIND_STATUS_REQUEST, Sender::FrontEnd(_)) => {
+            return Ok(Packet::StatusRequest { round: reader.take()? });
+        }
         (KIND_UPDATE_REPLY, Sender::Replica(_)) => Message::UpdateReply {
             id: reader.request_id()?,
             ts: reader.timestamp()?,
@@ -187,7 +189,9 @@ pub(in crate::runtime) fn read<S: Service>(
             let (id, bytes) = (reader.request_id()?, reader.take()?);
             return Ok(Packet::AnswerTooLarge { id, bytes });
         }
-        (KIND_STATUS, Sender::Replica(_)) => return read_status(reader).map(Packet::Status),
+        (KIND_STATUS, Sender::Replica(_)) => {
+            return Ok(Packet::Status(reader.take()?, read_status(reader)?));
+        }
         (KIND_POLL, Sender::FrontEnd(client)) => {
             return Poll::read(reader, client).map(Packet::Poll);
         }
@@ -268,12 +272,12 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::Message(Message::Tell { ts, body }) => out.timestamp(ts).raw(body),
         Packet::Transfer(_, transfer) => write_transfer(out, transfer),
         Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
-        Packet::StatusRequest => out,
+        Packet::StatusRequest { round } => out.put(round),
         Packet::OtherVersion { .. } => out,
         Packet::Declined { id, ts, reason } => out.request_id(*id).timestamp(ts).put(reason),
         Packet::Poll(poll) => poll.write(out),
         Packet::PollReply { id, result } => out.request_id(*id).raw(result),
-        Packet::Status(status) => write_status(out, status),
+        Packet::Status(round, status) => write_status(out.put(round), status),
         Packet::Joining { replica_ts } => out.timestamp(replica_ts),
         Packet::Known { replica_ts, newest } => {
             out.timestamp(replica_ts).put(&newest.is_some());

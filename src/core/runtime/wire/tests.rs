@@ -115,7 +115,7 @@ fn computed_sizes_equal_the_encoded_sizes() {
     for (n, key) in
         [(0, ""), (127, "a"), (128, "b"), (1 << 20, "a longer one"), (COUNT_MAX, "last")]
     {
-        let serial = Serial { incarnation: n.try_into().unwrap(), number: n };
+        let serial = Serial { incarnation: u128::from(n).pow(2), number: n };
         let id = RequestId { front_end: FrontEndId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();

@@ -43,7 +43,7 @@ fn encode(sender: Sender, packet: &Packet<Counter>) -> Vec<u8> {
 }
 
 fn status_request() -> Vec<u8> {
-    encode(Sender::FrontEnd(FrontEndId(1)), &Packet::StatusRequest)
+    encode(Sender::FrontEnd(FrontEndId(1)), &Packet::StatusRequest { round: 0 })
 }
 
 fn query(number: u64) -> Vec<u8> {
@@ -254,7 +254,7 @@ fn datagrams_of_an_evicted_sender_cannot_be_replayed() {
 }
 
 fn request_of(session: FrontEndId) -> Vec<u8> {
-    encode(Sender::FrontEnd(session), &Packet::StatusRequest)
+    encode(Sender::FrontEnd(session), &Packet::StatusRequest { round: 0 })
 }
 
 #[test]

@@ -1,0 +1,132 @@
+//! Finds the input that serde drops silently: repeated and unknown fields of JSON objects.
+//!
+//! Types with `flatten`, `tag` or `untagged` copy their input first, so a deserializer cannot see which
+//! fields they ignore. This module finds out by experiment, which works for every type: a field is unknown if
+//! another value in its place gives the same result.
+
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{Error, MapAccess, SeqAccess, Visitor},
+};
+use serde_json::{Value, json};
+use std::{collections::BTreeSet, fmt};
+
+/// The bytes that the experiments on one request read in total. Each experiment reads the whole request.
+const EXPERIMENT_BYTES_MAX: usize = 1 << 20;
+
+/// The number of experiments that a request of any size gets.
+const EXPERIMENTS_MIN: usize = 4;
+
+/// Checks that `parsed`, which `parse` has made from `text`, reflects every field of this JSON.
+///
+/// Only fields that are missing when `parsed` is written again need an experiment, for example aliases. If a
+/// large request has too many of these, the first field of each name has priority, and the rest passes.
+/// The error names the field.
+pub fn check_json_fields<T: PartialEq + Serialize>(
+    text: &[u8],
+    parsed: &T,
+    parse: impl Fn(Value) -> Option<T>,
+) -> Result<(), String> {
+    serde_json::from_slice::<UniqueFields>(text).map_err(|error| error.to_string())?;
+    let read = || serde_json::from_slice::<Value>(text).map_err(|error| error.to_string());
+    let limit = (EXPERIMENT_BYTES_MAX / text.len()).max(EXPERIMENTS_MIN);
+    let mut suspects = Suspects { limit, ..Suspects::default() };
+    suspects.find(&read()?, &serde_json::to_value(parsed).unwrap_or_default(), &mut Vec::new());
+    for pointer in suspects.first.iter().chain(&suspects.further).take(limit) {
+        let mut changed = read()?;
+        *changed.pointer_mut(pointer).expect("the field was found there") = json!([[], "\0", {}]);
+        if parse(changed).as_ref() == Some(parsed) {
+            return Err(format!("`{pointer}`: unknown field"));
+        }
+    }
+    Ok(())
+}
+
+/// The JSON pointers of the fields that a request has, and that the parsed value does not write.
+#[derive(Default)]
+struct Suspects {
+    /// The first field with each name.
+    first: Vec<String>,
+    further: Vec<String>,
+    names: BTreeSet<String>,
+    /// Maximum length of each list.
+    limit: usize,
+}
+
+/// One step of a JSON pointer.
+enum Step<'a> {
+    Field(&'a str),
+    Index(usize),
+}
+
+impl Suspects {
+    fn find<'a>(&mut self, given: &'a Value, written: &Value, path: &mut Vec<Step<'a>>) {
+        for (index, item) in given.as_array().into_iter().flatten().enumerate() {
+            path.push(Step::Index(index));
+            self.find(item, &written[index], path);
+            path.pop();
+        }
+        for (name, value) in given.as_object().into_iter().flatten() {
+            path.push(Step::Field(name));
+            if written.get(name).is_none() {
+                self.add(name, path);
+            }
+            self.find(value, &written[name], path);
+            path.pop();
+        }
+    }
+
+    fn add(&mut self, name: &str, path: &[Step<'_>]) {
+        let step = |step: &Step<'_>| match step {
+            Step::Field(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
+            Step::Index(index) => format!("/{index}"),
+        };
+        if self.first.len() < self.limit && self.names.insert(name.into()) {
+            self.first.push(path.iter().map(step).collect());
+        } else if self.further.len() < self.limit {
+            self.further.push(path.iter().map(step).collect());
+        }
+    }
+}
+
+/// Any JSON in which no object has two fields with the same name.
+struct UniqueFields;
+
+impl<'de> Deserialize<'de> for UniqueFields {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self)
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($type:ty)?))*) => {
+        $(fn $method<E>(self $(, _: $type)?) -> Result<Self, E> {
+            Ok(self)
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for UniqueFields {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    accept! { visit_unit() visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_f64(f64) visit_str(&str) }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
+        let mut names = BTreeSet::new();
+        while let Some((name, Self)) = fields.next_entry::<String, Self>()? {
+            if let Some(name) = names.replace(name) {
+                return Err(Error::custom(format_args!("duplicate field `{name}`")));
+            }
+        }
+        Ok(self)
+    }
+}
