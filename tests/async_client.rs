@@ -6,7 +6,7 @@ use chinwag::{
     FrontEndId, ReplicaId, ReplicaManager,
     runtime::{
         AsyncClient, ClientConfig, ClientError, Config, Counters, Durability, Host, HostConfig,
-        Input, MemoryStorage, MissingUpdates, Route, SessionToken,
+        IdempotencyKey, Input, MemoryStorage, MissingUpdates, Route, SessionToken,
     },
     services::Counter,
 };
@@ -172,6 +172,108 @@ fn flush_waits_for_all_posted_updates() {
 
         let mut reader = site.client_of(0, 2).await;
         assert_eq!(reader.query(()).await.unwrap(), 100);
+    });
+}
+
+#[test]
+fn posted_updates_need_no_further_call() {
+    run(async |site| {
+        let mut kept = site.client_of(0, 1).await;
+        let mut dropped = site.client_of(0, 2).await;
+
+        for _ in 0..10 {
+            kept.post(1).await.unwrap();
+            dropped.post(100).await.unwrap();
+        }
+        drop(dropped);
+
+        let mut reader = site.client_of(0, 3).await;
+        let all_arrived = async { while reader.query(()).await.unwrap() != 1_010 {} };
+        tokio::time::timeout(PATIENCE, all_arrived).await.unwrap();
+        kept.flush().await.unwrap();
+        assert!(kept.seen().weight() >= 10);
+    });
+}
+
+#[test]
+fn refused_post_is_reported_once() {
+    run(async |site| {
+        let unknown = site.config.group().zero().with(ReplicaId(0), 9);
+        let connected =
+            AsyncClient::<Counter>::connect(&site.config, (FrontEndId(1), 0), unknown, PATIENCE);
+        let mut client = connected.await.unwrap();
+        client.set_route(Route::Only(ReplicaId(0)));
+
+        let posted = client.post(1).await.unwrap();
+
+        let error = client.flush().await.unwrap_err();
+        assert!(
+            matches!(error, ClientError::PostFailed { id, further: 0, .. } if id == posted),
+            "{error}"
+        );
+        client.flush().await.unwrap();
+    });
+}
+
+#[test]
+fn late_replies_never_reach_the_next_session() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false);
+        poll_once(client.query(()));
+        poll_once(client.update(1));
+        site.client_of(0, 2).await.query(()).await.unwrap(); // Both replies are in the socket now.
+
+        client.restart();
+        client.set_route(Route::Only(ReplicaId(1)));
+        client.query(()).await.unwrap();
+
+        assert_eq!(client.seen().weight(), 0);
+    });
+}
+
+#[test]
+fn late_status_does_not_end_a_later_round() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        poll_once(client.catch_up());
+        let done = site.client_of(0, 2).await.update(1).await.unwrap();
+
+        client.catch_up().await.unwrap();
+
+        assert_eq!(client.seen(), &done.ts);
+    });
+}
+
+#[test]
+fn identifier_of_a_key_covers_the_dependencies() {
+    run(async |site| {
+        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let mut first = site.client_of(0, 1).await;
+        let mut later = site.client_of(1, 2).await;
+        later.update(5).await.unwrap();
+
+        let original = first.update_with_key(&key, 1).await.unwrap();
+        first.restart();
+        let repeated = first.update_with_key(&key, 1).await.unwrap();
+        let changed = later.update_with_key(&key, 1).await.unwrap();
+
+        assert_eq!(repeated, original);
+        assert_ne!(changed.id, original.id);
+    });
+}
+
+#[test]
+fn dropped_update_with_key_leaves_no_identifier() {
+    run(async |site| {
+        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let mut client = site.client_of(0, 1).await;
+        let before = client.update(1).await.unwrap().id;
+
+        poll_once(client.update_with_key(&key, 1));
+
+        let after = client.update(1).await.unwrap().id;
+        assert!(after.front_end == before.front_end && after > before, "{after:?}");
     });
 }
 

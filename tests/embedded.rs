@@ -22,11 +22,16 @@ fn a_replica_and_a_client_take_one_call_each() {
     let serving = thread::spawn(|| server.run());
 
     let mut client = udp::session::<Counter>(&path).unwrap();
-    let first = client.update(1).unwrap();
+    client.update(1).unwrap();
     let posted: Vec<_> = (0..100).map(|_| client.post(1).unwrap()).collect();
-    assert!(posted.iter().all(|id| id.serial > first.id.serial));
+    assert!(posted.is_sorted_by(|a, b| a < b));
     client.flush().unwrap();
     assert_eq!(client.query(()).unwrap(), 101);
+    for _ in 0..100 {
+        client.post(1).unwrap();
+    }
+    drop(client);
+    assert_eq!(udp::session::<Counter>(&path).unwrap().query(()).unwrap(), 201);
 
     stop.store(true, Ordering::Relaxed);
     serving.join().unwrap().unwrap();

@@ -54,6 +54,8 @@ impl From<ClientError> for Problem {
                 Refusal::OtherVersion { .. } => (unavailable, "other_version"),
             },
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
+            // The server neither posts nor forks.
+            ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
             ClientError::NoAddress(_) => (unavailable, "no_address"),
             ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {

@@ -6,21 +6,25 @@ use crate::runtime::{
     Notification, Party, Route, SessionError, SessionToken, Since, Status, SubscribeError,
     Transport,
     client::{
-        CatchUp, MAIL_MAX, POSTED_MAX, Session, after_fence, session_methods, waiting::Ticket,
+        CatchUp, MAIL_MAX, POSTED_MAX, Poster, Session, after_fence, session_methods,
+        waiting::Ticket,
     },
+    net::process::Process,
     net::resolve::{LOOKUP_POLL, Lookups},
     net::socket::{as_seen_from, canonical, is_transient},
     net::udp::{self, Name, SystemClock},
 };
-use crate::{Event, FrontEndId, Order, ReplicaId, Request, RequestId, Service, Timestamp};
+use crate::{Event, FrontEndId, Order, ReplicaId, RequestId, Service, Timestamp};
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::ControlFlow,
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
     net::UdpSocket,
+    runtime::Handle,
     time::{sleep, timeout},
 };
 
@@ -33,6 +37,10 @@ pub struct AsyncClient<S: Service> {
     transport: Channel<Socket>,
     clock: SystemClock,
     lookups: Lookups,
+    process: Process,
+    /// The configuration from which the first `post` starts the poster.
+    config: Option<Box<Config>>,
+    poster: Option<Poster<S>>,
     /// The client identifier as the transport knows it: see [`Channel::begin_session`].
     seed: FrontEndId,
 }
@@ -46,7 +54,7 @@ pub struct Latest {
 
 /// A socket whose calls never block.
 struct Socket {
-    socket: UdpSocket,
+    socket: Arc<UdpSocket>,
     is_ipv6: bool,
 }
 
@@ -90,13 +98,23 @@ impl<S: Service> AsyncClient<S> {
         };
         // Until then, tokio would refuse to send, and the first request would be lost.
         socket.writable().await?;
-        let mut transport = udp::sealed(config, Party::Client, Socket { socket, is_ipv6 })?;
+        let mut transport =
+            udp::sealed(config, Party::Client, Socket { socket: Arc::new(socket), is_ipv6 })?;
         setup.front_end = transport.begin_session(setup.front_end);
         let mut core = Session::new(setup, seen);
         core.builds_on_latest = true;
         lookups.is_ipv6 = is_ipv6;
         found.into_iter().for_each(|found| core.found(clock.now(), found));
-        Ok(Self { core, transport, clock, lookups, seed: name.0 })
+        Ok(Self {
+            core,
+            transport,
+            clock,
+            lookups,
+            seed: name.0,
+            process: Process::current(),
+            config: Some(Box::new(config.clone())),
+            poster: None,
+        })
     }
 
     session_methods!();
@@ -120,6 +138,7 @@ impl<S: Service> AsyncClient<S> {
         key: &IdempotencyKey,
         op: S::Op,
     ) -> Result<Acknowledged, ClientError> {
+        self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.take_mail();
         if self.core.open() > 0 {
             return Err(ClientError::EarlierUpdatePending);
@@ -175,6 +194,7 @@ impl<S: Service> AsyncClient<S> {
     }
 
     async fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {
+        self.check_process()?;
         while !self.core.is_caught_up(self.clock.now(), &mut start)? {
             self.advance(start.wake_at()).await;
         }
@@ -183,6 +203,7 @@ impl<S: Service> AsyncClient<S> {
 
     /// Changes the value, and waits until a replica has stored the update.
     pub async fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+        self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
         let start = self.finish(start).await?;
@@ -193,31 +214,45 @@ impl<S: Service> AsyncClient<S> {
 
     /// Changes the value without waiting for the acknowledgement. [`AsyncClient::flush`] waits for all.
     ///
-    /// Later requests of this session depend on the update, so the session still reads its own writes. The
-    /// client sends and repeats requests only while one of its methods is awaited. If [`POSTED_MAX`] updates
-    /// have no acknowledgement yet, this method waits for one.
+    /// A thread of this client sends and repeats the updates in order. Later updates and queries wait for
+    /// them, so the session still reads its own writes. If [`POSTED_MAX`] updates have no acknowledgement
+    /// yet, this method waits for one. After an error, this update was not queued.
     ///
-    /// An ordered update waits for its reply, because the service can decline it.
+    /// After the client is dropped, the end of the runtime waits for the posted updates as `flush` does.
+    /// Failures are logged.
+    ///
+    /// An ordered update waits for its reply, because the service can decline it. So does every update of a
+    /// client without the resources for a thread.
     pub async fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
-        if S::order(&op) != Order::Causal {
-            return self.update(op).await.map(|done| done.id);
+        self.wait_for_posted(POSTED_MAX - 1).await.map_err(ClientError::for_later_request)?;
+        if self.core.open() > 0 {
+            self.wait_for_first().await.map_err(ClientError::for_later_request)?;
         }
-        self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
-        self.finish(start).await?;
-        while self.core.open() >= POSTED_MAX {
-            self.wait_for_first().await?;
+        if self.poster.as_ref().is_none_or(|poster| poster.open() == 0) {
+            self.finish(start).await?;
         }
-        let id = self.core.post(self.clock.now(), Request::Update(op));
-        self.advance(Duration::ZERO).await;
-        Ok(id)
+        match self.queue(op) {
+            Ok(id) => Ok(id),
+            Err(op) => self.update(op).await.map(|done| done.id),
+        }
+    }
+
+    /// Waits until at most `open_max` posted updates have no result. Every request begins with this.
+    async fn wait_for_posted(&mut self, open_max: usize) -> Result<(), ClientError> {
+        self.check_process()?;
+        let Some(poster) = &self.poster else { return Ok(()) };
+        poster.wait_async(open_max).await;
+        poster.collect(&mut self.core, open_max)
     }
 
     /// Waits until a replica has stored every update of [`AsyncClient::post`]. If the future is dropped, the
     /// updates stay in progress.
     ///
-    /// Errors: an update was not acknowledged in time, and later ones may not have been either.
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either. They
+    /// stay in progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
+        self.wait_for_posted(0).await?;
         while self.core.open() > 0 {
             self.wait_for_first().await?;
         }
@@ -236,6 +271,7 @@ impl<S: Service> AsyncClient<S> {
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.take_mail();
         let ticket = self.core.begin_query(self.clock.now(), query)?;
         match Waiting::new(self, ticket).end().await? {
@@ -250,6 +286,7 @@ impl<S: Service> AsyncClient<S> {
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
     /// large. The subscription keeps its position, so the next call continues without a loss.
     pub async fn next_notification(&mut self) -> Result<Option<Notification<S>>, ClientError> {
+        self.check_process()?;
         loop {
             match self.core.follow(self.clock.now(), Duration::MAX) {
                 ControlFlow::Break(next) => return next,
@@ -326,6 +363,18 @@ impl<S: Service> AsyncClient<S> {
     /// Handles datagrams that arrived after the last request ended.
     fn take_mail(&mut self) {
         (0..MAIL_MAX).any(|_| !self.core.may_have_mail() || !self.take());
+    }
+}
+
+impl<S: Service> Drop for AsyncClient<S> {
+    fn drop(&mut self) {
+        if !self.process.is_current() {
+            // Closing the socket would remove it from the event queue that the parent process shares.
+            std::mem::forget(Arc::clone(&self.transport.inner().socket));
+        } else if let (Some(poster), Ok(runtime)) = (self.poster.take(), Handle::try_current()) {
+            // Dropping the poster waits for its queue, which must not block other tasks.
+            runtime.spawn_blocking(|| drop(poster));
+        }
     }
 }
 

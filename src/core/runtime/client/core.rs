@@ -162,7 +162,9 @@ impl<S: Service> Session<S> {
 
     pub(super) fn request(&mut self, now: Duration, request: Request<S>) -> RequestId {
         self.probes.requests += 1;
-        self.post(now, request)
+        let id = self.id(self.state.next + self.state.outbox.len() as u64);
+        self.step(now, Input::Request(request));
+        id
     }
 
     /// Selects the replicas for all further requests, and for repetitions.
@@ -211,13 +213,6 @@ impl<S: Service> Session<S> {
         let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
         let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
         self.setup.codec.admit(&update).map_err(ClientError::TooLarge)
-    }
-
-    /// Begins a request without measuring response times.
-    pub(super) fn post(&mut self, now: Duration, request: Request<S>) -> RequestId {
-        let id = self.id(self.state.next + self.state.outbox.len() as u64);
-        self.step(now, Input::Request(request));
-        id
     }
 
     /// Repeats late requests, and measures response times when it is time for it.

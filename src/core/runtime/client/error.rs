@@ -61,6 +61,18 @@ pub enum ClientError {
     NoAddress(Vec<String>),
     /// Nothing was sent: an earlier update of this session, which must come first, is not answered yet.
     EarlierUpdatePending,
+    /// Nothing was sent: an earlier update of `post` has failed, and has no effect. A client reports each
+    /// failure once, and still sends the other posted updates.
+    PostFailed {
+        /// The first update that failed.
+        id: RequestId,
+        /// The error of this update.
+        cause: Box<ClientError>,
+        /// The number of later updates that failed as well.
+        further: usize,
+    },
+    /// Nothing was sent: the client was created before a `fork`, and belongs to the parent process.
+    Forked,
     /// A query was not answered in time. It has no effect, and may be asked again.
     TimedOut,
     /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
@@ -98,6 +110,14 @@ impl ClientError {
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown { .. })
     }
+
+    /// Turns the error of an earlier update into the error of a request that has waited for it.
+    pub(super) fn for_later_request(self) -> Self {
+        match self {
+            Self::PostFailed { .. } | Self::Forked => self,
+            _ => Self::EarlierUpdatePending,
+        }
+    }
 }
 
 impl fmt::Display for ClientError {
@@ -116,6 +136,13 @@ impl fmt::Display for ClientError {
                 )
             }
             Self::EarlierUpdatePending => f.write_str("not sent: an earlier update is not answered yet"),
+            Self::PostFailed { id, cause, further } => {
+                write!(f, "posted update {id} and {further} later ones failed: {cause}")
+            }
+            Self::Forked => f.write_str(
+                "not sent: this client belongs to the process before a fork. Connect again, and pass the \
+                 `token` of this client to `merge_token`",
+            ),
             Self::TimedOut => f.write_str(
                 "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
                  replicas answer. Replicas do not answer an unknown or revoked key",

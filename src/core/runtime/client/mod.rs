@@ -16,6 +16,7 @@ mod latest;
 mod lost_dependencies;
 mod nearest;
 mod polling;
+mod poster;
 mod probes;
 mod refusals;
 #[cfg(feature = "tokio")]
@@ -28,19 +29,18 @@ mod transfers;
 mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};
-use self::{latest::CatchUp, waiting::Ticket};
+use self::{latest::CatchUp, poster::Poster, waiting::Ticket};
 pub use attempts::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 #[cfg(feature = "tokio")]
 pub use restart::IdempotencyKey;
 pub use sending::{PROBE_EVERY, PROBES_AT_ONCE};
 
 use super::{
-    Clock, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
+    Clock, Config, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
+    net::process::Process,
     net::resolve::{Found, Lookups},
 };
-use crate::{
-    Event, Order, ReplicaId, Request, RequestId, Service, Timestamp, protocol::reason_to_decline,
-};
+use crate::{Event, Order, ReplicaId, RequestId, Service, Timestamp, protocol::reason_to_decline};
 use std::time::Duration;
 
 /// Maximum number of received datagrams to handle before a request begins.
@@ -52,6 +52,10 @@ pub struct Client<S: Service, T, C> {
     transport: T,
     clock: C,
     lookups: Lookups,
+    process: Process,
+    /// The configuration from which the first `post` starts the poster.
+    config: Option<Box<Config>>,
+    poster: Option<Poster<S>>,
 }
 
 /// The confirmation that a replica has stored an update.
@@ -99,6 +103,7 @@ macro_rules! session_methods {
         /// Selects the replicas for all further requests.
         pub fn set_route(&mut self, route: Route) {
             self.core.set_route(route);
+            self.poster.iter_mut().for_each(|poster| poster.configure(&self.core));
         }
 
         /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
@@ -119,6 +124,7 @@ macro_rules! session_methods {
         /// Sets the total time after which the client gives up a request.
         pub fn set_timeout(&mut self, give_up_after: Duration) {
             self.core.setup.give_up_after = give_up_after;
+            self.poster.iter_mut().for_each(|poster| poster.configure(&self.core));
         }
 
         /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
@@ -145,6 +151,22 @@ macro_rules! session_methods {
         pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
             self.core.merge_token(token)
         }
+
+        /// Queues an update for the poster. Returns the operation if its caller must wait for the reply.
+        fn queue(&mut self, op: S::Op) -> Result<RequestId, S::Op> {
+            if S::order(&op) != Order::Causal {
+                return Err(op);
+            }
+            if let (None, Some(config)) = (&self.poster, &self.config) {
+                self.poster = Poster::start(config, &self.core).ok();
+            }
+            let Some(poster) = &mut self.poster else { return Err(op) };
+            Ok(poster.post(&mut self.core, op))
+        }
+
+        fn check_process(&self) -> Result<(), ClientError> {
+            if self.process.is_current() { Ok(()) } else { Err(ClientError::Forked) }
+        }
     };
 }
 #[cfg(feature = "tokio")]
@@ -159,7 +181,15 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
 
     /// Creates a client whose session has seen `seen`.
     pub fn resume(setup: ClientSetup, seen: Timestamp, transport: T, clock: C) -> Self {
-        Self { core: Session::new(setup, seen), transport, clock, lookups: Lookups::none() }
+        Self {
+            core: Session::new(setup, seen),
+            transport,
+            clock,
+            lookups: Lookups::none(),
+            process: Process::current(),
+            config: None,
+            poster: None,
+        }
     }
 
     /// Looks names up again while a replica does not answer. `found` are the results so far.
@@ -168,10 +198,16 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         found.into_iter().for_each(|found| self.core.found(self.clock.now(), found));
     }
 
+    /// Lets [`Client::post`] open a further socket to the cluster with this configuration.
+    pub(super) fn post_in_background(&mut self, config: &Config) {
+        self.config = Some(Box::new(config.clone()));
+    }
+
     session_methods!();
 
     /// Changes the value, and waits until a replica has stored the update.
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
         let start = self.finish(start)?;
@@ -182,30 +218,43 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
     ///
-    /// Later requests of this session depend on the update, so the session still reads its own writes. The
-    /// client sends and repeats requests only while one of its methods runs. If [`POSTED_MAX`] updates have
-    /// no acknowledgement yet, this method waits for one.
+    /// A thread of this client sends and repeats the updates in order. Later updates and queries wait for
+    /// them, so the session still reads its own writes. If [`POSTED_MAX`] updates have no acknowledgement
+    /// yet, this method waits for one. After an error, this update was not queued.
     ///
-    /// An ordered update waits for its reply, because the service can decline it.
+    /// Dropping the client waits for the posted updates as `flush` does, and logs those that fail.
+    ///
+    /// An ordered update waits for its reply, because the service can decline it. So does every update of a
+    /// client with a transport of your own, or without the resources for a thread.
     pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
-        if S::order(&op) != Order::Causal {
-            return self.update(op).map(|done| done.id);
+        self.wait_for_posted(POSTED_MAX - 1).map_err(ClientError::for_later_request)?;
+        if self.core.open() > 0 {
+            self.wait_for_first().map_err(ClientError::for_later_request)?;
         }
-        self.take_mail();
         let start = self.core.prepare(self.clock.now(), &op)?;
-        self.finish(start)?;
-        while self.core.open() >= POSTED_MAX {
-            self.wait_for_first()?;
+        if self.poster.as_ref().is_none_or(|poster| poster.open() == 0) {
+            self.finish(start)?;
         }
-        let id = self.core.post(self.clock.now(), Request::Update(op));
-        self.advance(Duration::ZERO);
-        Ok(id)
+        match self.queue(op) {
+            Ok(id) => Ok(id),
+            Err(op) => self.update(op).map(|done| done.id),
+        }
+    }
+
+    /// Waits until at most `open_max` posted updates have no result. Every request begins with this.
+    fn wait_for_posted(&mut self, open_max: usize) -> Result<(), ClientError> {
+        self.check_process()?;
+        let Some(poster) = &self.poster else { return Ok(()) };
+        poster.wait(open_max);
+        poster.collect(&mut self.core, open_max)
     }
 
     /// Waits until a replica has stored every update of [`Client::post`].
     ///
-    /// Errors: an update was not acknowledged in time, and later ones may not have been either.
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either. They
+    /// stay in progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
     pub fn flush(&mut self) -> Result<(), ClientError> {
+        self.wait_for_posted(0)?;
         while self.core.open() > 0 {
             self.wait_for_first()?;
         }
@@ -239,6 +288,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     }
 
     fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {
+        self.check_process()?;
         while !self.core.is_caught_up(self.clock.now(), &mut start)? {
             self.advance(start.wake_at());
         }
@@ -247,6 +297,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.take_mail();
         let ticket = self.core.begin_query(self.clock.now(), query)?;
         match self.wait(ticket)? {

@@ -29,6 +29,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         &mut self,
         at_most: Duration,
     ) -> Result<Option<Notification<S>>, ClientError> {
+        self.check_process()?;
         let end = self.clock.now().saturating_add(at_most);
         // The first round always runs, so that a caller with a timeout of zero makes progress.
         let mut until = Duration::MAX;

@@ -96,3 +96,48 @@ fn token_contains_the_seen_ordered_updates() {
         assert_eq!(token.open(codec, &[]).unwrap(), ts);
     }
 }
+
+#[test]
+fn client_of_another_process_sends_nothing() {
+    use crate::runtime::{Channel, udp};
+    let address = ([127, 0, 0, 1], 9).into();
+    let mut channel = Channel::new(udp::client_transport([&address]).unwrap(), None);
+    channel.reserve_for(Process::OTHER);
+    let mut client = Client::<Counter, _, _>::new(
+        session(Some(address)).setup,
+        channel,
+        udp::SystemClock::default(),
+    );
+    client.process = Process::OTHER;
+
+    let errors = [
+        client.update(1).err(),
+        client.post(1).err(),
+        client.query(()).err(),
+        client.synchronize().err(),
+        client.next_notification(Duration::ZERO).err(),
+    ];
+
+    assert!(errors.iter().all(|error| matches!(error, Some(ClientError::Forked))), "{errors:?}");
+    assert!(client.transport.send(address, b"").is_err());
+    assert!(client.transport.receive(&mut [0], Duration::ZERO).is_err());
+}
+
+#[test]
+fn identifier_keeps_158_bits_of_a_digest() {
+    let id = |number, digest| RequestId::of_key(FrontEndId(1), number, digest);
+    let with_bit =
+        |bit: usize| id(5, std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8)));
+
+    let all: std::collections::BTreeSet<_> = (0..256).map(with_bit).collect();
+
+    assert_eq!(all.len(), 1 + 158);
+    let same_key = id(5, [255; 32]).same_key().unwrap();
+    assert!(id(4, [255; 32]) < *same_key.start() && *same_key.end() < id(6, [0; 32]));
+    for id in all {
+        assert!(same_key.contains(&id));
+        assert_eq!(id.to_string().parse(), Ok(id));
+        assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&id).unwrap()), Ok(id));
+    }
+    assert_eq!(size_of::<RequestId>(), 32);
+}

@@ -24,6 +24,13 @@ impl<S: Service> Session<S> {
         Ticket { number: id.serial.number, end: prepared.end }
     }
 
+    /// Begins an update that the client waits for until it is stored or finally refused.
+    pub(super) fn begin_without_timeout(&mut self, now: Duration, op: S::Op) -> Ticket {
+        self.begin();
+        let id = self.request(now, Request::Update(op));
+        Ticket { number: id.serial.number, end: Duration::MAX }
+    }
+
     /// Begins a query that the client waits for. Errors: nothing was sent.
     pub(super) fn begin_query(
         &mut self,

@@ -1,6 +1,7 @@
 //! Sockets, names, and encryption.
 
 mod obstacle;
+pub(super) mod process;
 pub(in crate::runtime) mod resolve;
 mod seal;
 pub(in crate::runtime) mod socket;

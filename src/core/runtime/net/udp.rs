@@ -1,5 +1,6 @@
 //! Runs replicas and clients with UDP sockets and the system clock.
 
+use crate::runtime::net::process::Process;
 use crate::runtime::net::resolve::{Found, LOOKUP_POLL, Lookups};
 pub use crate::runtime::net::resolve::{RESOLVE_EVERY, lookup, resolve};
 pub use crate::runtime::net::socket::{SEND_WAIT, SOCKET_BUFFER_BYTES, SocketWaker, UdpTransport};
@@ -261,7 +262,15 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
 ///
 /// Errors: the key ring cannot be read, or lacks a key that this party needs.
 pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Result<Channel<T>> {
-    let Some(path) = &config.key_file else { return Ok(Channel::new(inner, None)) };
+    let mut channel = Channel::new(inner, sealer(config, party)?);
+    if party == Party::Client {
+        channel.reserve_for(Process::current());
+    }
+    Ok(channel)
+}
+
+fn sealer(config: &Config, party: Party) -> io::Result<Option<Sealer>> {
+    let Some(path) = &config.key_file else { return Ok(None) };
     let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
     let needed: &[KeyUse] = match party {
         Party::Replica => &[KeyUse::Peer, KeyUse::Client],
@@ -275,7 +284,7 @@ pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Resu
     let mut random = [0; 40];
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     let sealer = Sealer::new(party, config.codec().cluster, ring, random);
-    Ok(Channel::new(inner, Some(sealer)))
+    Ok(Some(sealer))
 }
 
 /// A client over UDP.
@@ -312,6 +321,7 @@ pub fn connect<S: Service>(
     let mut client = Client::resume(setup, seen, transport, clock);
     client.build_on_latest(true);
     client.continue_lookups(lookups, found);
+    client.post_in_background(config);
     Ok(client)
 }
 

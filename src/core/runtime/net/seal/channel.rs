@@ -2,7 +2,7 @@
 
 use super::{KeyRing, Opened, SealError, Sealer};
 use crate::FrontEndId;
-use crate::runtime::{Metrics, Obstacle, SEALED_BYTES_MAX, Transport};
+use crate::runtime::{Metrics, Obstacle, SEALED_BYTES_MAX, Transport, net::process::Process};
 use std::{
     collections::BTreeMap,
     io,
@@ -30,6 +30,8 @@ pub struct Channel<T> {
     obstacles: BTreeMap<SocketAddr, Obstacle>,
     buffer: Vec<u8>,
     reload: Option<(PathBuf, Arc<AtomicBool>)>,
+    /// The only process that may use the channel of a client.
+    owner: Option<Process>,
 }
 
 impl<T: Transport> Channel<T> {
@@ -44,6 +46,7 @@ impl<T: Transport> Channel<T> {
             obstacles: BTreeMap::new(),
             buffer,
             reload: None,
+            owner: None,
         }
     }
 
@@ -56,6 +59,19 @@ impl<T: Transport> Channel<T> {
     /// Begins a session of a client, and returns its identifier: see [`Sealer::begin_session`].
     pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
         self.sealer.as_mut().map_or(seed, |sealer| sealer.begin_session(seed))
+    }
+
+    /// Makes the channel fail in other processes. The child of a `fork` would encrypt with the nonces of its
+    /// parent, and take its replies.
+    pub(in crate::runtime) fn reserve_for(&mut self, owner: Process) {
+        self.owner = Some(owner);
+    }
+
+    fn check_owner(&self) -> io::Result<()> {
+        if self.owner.is_none_or(Process::is_current) {
+            return Ok(());
+        }
+        Err(io::Error::other("the channel belongs to the process before a fork: open a new one"))
     }
 
     /// Also counts dropped datagrams in these metrics.
@@ -103,6 +119,7 @@ impl<T: Transport> Channel<T> {
 
 impl<T: Transport> Transport for Channel<T> {
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        self.check_owner()?;
         let Some(sealer) = &mut self.sealer else { return self.inner.send(to, bytes) };
         match sealer.seal(to, bytes) {
             Ok(sealed) => self.inner.send(to, &sealed),
@@ -119,6 +136,7 @@ impl<T: Transport> Transport for Channel<T> {
         buffer: &mut [u8],
         wait: Duration,
     ) -> io::Result<Option<(usize, SocketAddr)>> {
+        self.check_owner()?;
         self.change_keys_if_asked();
         let mut wait = wait;
         for _ in 0..DROPPED_AT_ONCE {
