@@ -19,6 +19,7 @@ mod maelstrom;
 mod observability;
 mod operating;
 mod ordered;
+mod reload;
 mod replace;
 mod secure;
 mod subscriptions;

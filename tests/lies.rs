@@ -107,3 +107,24 @@ fn refusal_for_a_missing_ordered_update_does_not_panic() {
 
     assert!(is_refused(&give(&mut host, sender, Message::Update(update))));
 }
+
+#[test]
+fn waiting_queries_fill_only_their_own_share() {
+    let mut host = host();
+    let mut waiting_after = |clients: std::ops::Range<u64>, port| {
+        for id in clients.map(hosts::request) {
+            let query =
+                Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
+            let bytes =
+                codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
+            host.take(
+                Duration::from_secs(1),
+                Input::Datagram { from: hosts::address(port), bytes: &bytes },
+            )
+            .unwrap();
+        }
+        host.state().waiting.len()
+    };
+
+    assert_eq!([waiting_after(0..10_000, 7), waiting_after(10_000..10_010, 8)], [5_000, 5_010]);
+}

@@ -50,14 +50,27 @@ fn replies(host: &mut MemoryHost, now: Duration) -> Vec<Result<NotificationKind,
 }
 
 #[test]
-fn all_subscribers_within_the_limit_are_notified() {
+fn each_address_gets_a_share_of_the_polls() {
     let mut host = host(Durability::Fsync);
-    (0..=POLLS_MAX).chain([0]).for_each(|client| give(&mut host, &poll(client, Counter::VERSION)));
-    assert_eq!(replies(&mut host, MS), [Err(Refusal::Overloaded)]);
+    let mut clients = 0..;
+    let mut held = |count: usize, ip: u8, ports: usize| {
+        for client in clients.by_ref().take(count) {
+            let from = ([10, 0, 0, ip], (client % ports) as u16).into();
+            host.take(MS, Input::Datagram { from, bytes: &poll(client, Counter::VERSION) })
+                .unwrap();
+        }
+        count
+            - replies(&mut host, MS)
+                .iter()
+                .filter(|reply| **reply == Err(Refusal::Overloaded))
+                .count()
+    };
 
+    let held = [held(POLLS_MAX, 1, 1), held(POLLS_MAX, 1, 60_000), held(10, 2, 1)];
     give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
 
-    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); POLLS_MAX]);
+    assert_eq!(held, [POLLS_MAX / 2, POLLS_MAX / 8 * 3, 10]);
+    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); held.iter().sum()]);
 }
 
 #[test]

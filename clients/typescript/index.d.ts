@@ -1,6 +1,6 @@
 /**
  * A value of the store. It has one property, which names its type.
- * @typedef {{ text?: string, counter?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
+ * @typedef {{ text?: string, counter?: string, too_large?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
  */
 /**
  * A replica. `has_session` tells whether it has everything that the session has seen.
@@ -106,6 +106,7 @@ export class Client {
 export type Value = {
     text?: string;
     counter?: string;
+    too_large?: string;
     set?: string[];
     map?: Record<string, string>;
     list?: [string, string][];

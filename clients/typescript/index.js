@@ -15,7 +15,7 @@ const KEY_NUMBER_MAX = 2 ** 30 - 1;
 
 /**
  * A value of the store. It has one property, which names its type.
- * @typedef {{ text?: string, counter?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
+ * @typedef {{ text?: string, counter?: string, too_large?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
  */
 
 /**

@@ -4,6 +4,10 @@
 //! answer it. So the API of a replica and that of a gateway are the same program.
 
 mod access;
+mod admission;
+mod budget;
+mod connections;
+mod credentials;
 mod idempotency;
 mod json;
 mod page;
@@ -12,10 +16,12 @@ mod routes;
 mod seen;
 mod server;
 mod sessions;
+mod socket;
 mod strict;
 mod watch;
 
-pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, Settings, serve};
+pub use credentials::Settings;
+pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, serve};
 pub use sessions::{ANSWER_WITHIN, SESSIONS_MAX};
 
 // All tests of this package are one program, because each program compiles the generic code again.

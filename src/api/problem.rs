@@ -11,7 +11,7 @@ use chinwag::{
 use serde::Serialize;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Problem {
     /// The status code of the response.
     status: u16,

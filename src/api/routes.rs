@@ -5,13 +5,13 @@ use crate::{
     idempotency, json, page,
     problem::{Problem, no_store},
     seen::{self, Seen},
-    sessions::{Api, Sessions},
+    sessions::{Api, Session, Sessions},
     strict,
     watch::{Local, watch},
 };
 use axum::{
     Extension, Router,
-    body::{Body, to_bytes},
+    body::{Body, HttpBody},
     extract::{FromRequestParts, Path, Query, Request, State},
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
     middleware::{from_fn, from_fn_with_state},
@@ -23,6 +23,7 @@ use chinwag::{
     runtime::{ClientError, Status, Subscriptions, command::Syntax},
     services::{Page, StoreOp, StoreQuery},
 };
+use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
@@ -103,11 +104,10 @@ async fn change<S: Syntax>(
     op: S::Op,
     source: Option<&[u8]>,
 ) -> Result {
-    rights.check_write(S::key_of_update(&op))?;
+    rights.check_update::<S>(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
-    let mut session = api.begin().await?;
-    let seen = Seen::of(headers, &mut session, api.cluster())?;
     let is_ordered = S::order(&op) != Order::Causal;
+    let (mut session, seen) = begin(api, rights, headers, is_ordered).await?;
     if seen.is_nothing() {
         api.catch_up(&mut session, Some(S::order(&op))).await?;
     }
@@ -126,6 +126,7 @@ async fn change<S: Syntax>(
         }
         result => result?,
     };
+    api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
     Ok(seen.after(&session).respond(written(&Recorded { id: done.id, position })?))
 }
@@ -138,16 +139,37 @@ async fn ask<S: Syntax>(
     query: S::Query,
 ) -> Result<(S::Answer, Seen)> {
     rights.check_read(S::prefix_of_query(&query))?;
-    let mut session = api.begin().await?;
-    let seen = Seen::of(headers, &mut session, api.cluster())?;
-    if headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")) {
+    let is_fresh =
+        headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
+    let (mut session, seen) = begin(api, rights, headers, is_fresh).await?;
+    if is_fresh {
         session.synchronize().await?;
     } else if seen.is_nothing() {
         // Otherwise, a query directly after an update could miss it.
         api.catch_up(&mut session, None).await?;
     }
     let answer = session.query(query).await?;
+    api.note_served(&session);
     Ok((answer, seen.after(&session)))
+}
+
+/// Borrows a session that has seen the same updates as the client.
+async fn begin<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    needs_majority: bool,
+) -> Result<(Session<S>, Seen)> {
+    if !needs_majority {
+        let mut session = api.begin(rights).await?;
+        let seen = Seen::of(headers, &mut session, api.cluster())?;
+        if api.has_served(&session) {
+            return Ok((session, seen));
+        }
+    }
+    let mut session = api.begin_slow(rights).await?;
+    let seen = Seen::of(headers, &mut session, api.cluster())?;
+    Ok((session, seen))
 }
 
 /// The key in a path. Unlike [`Path`], it reports errors as JSON.
@@ -169,7 +191,7 @@ async fn write<S: Syntax>(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let value = String::from_utf8(content(body, api.body_bytes_max()).await?.to_vec())
+    let value = String::from_utf8(content(body, api.body_bytes_max()).await?)
         .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
     let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
     change(&api, &rights, &head.headers, op, None).await
@@ -225,8 +247,8 @@ async fn entries<S: Syntax>(
 }
 
 /// Tells which replicas have applied everything that the session has seen.
-async fn replicas<S: Syntax>(State(api): Api<S>, _: Rights, headers: HeaderMap) -> Result {
-    let mut session = api.begin().await?;
+async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+    let mut session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
     let statuses = session.statuses(STATUS_WITHIN).await;
     let state = |(replica, status): (usize, &Option<Status>)| match status {
@@ -247,10 +269,10 @@ fn written(value: &impl Serialize) -> Result<Vec<u8>> {
     })
 }
 
-async fn content(body: Body, bytes_max: usize) -> Result<axum::body::Bytes> {
-    match timeout(BODY_WITHIN, to_bytes(body, bytes_max)).await {
-        Ok(Ok(bytes)) => Ok(bytes),
-        Ok(Err(_)) => {
+async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+    match timeout(BODY_WITHIN, collect(body, bytes_max)).await {
+        Ok(Some(bytes)) => Ok(bytes),
+        Ok(None) => {
             let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
         }
@@ -259,4 +281,16 @@ async fn content(body: Body, bytes_max: usize) -> Result<axum::body::Bytes> {
             Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
         }
     }
+}
+
+/// Copies each part of a body at once, because a part of one byte can keep a whole buffer in memory.
+async fn collect(body: Body, bytes_max: usize) -> Option<Vec<u8>> {
+    let declared = usize::try_from(body.size_hint().lower()).ok()?;
+    let mut bytes = Vec::with_capacity(declared.min(bytes_max));
+    let mut parts = body.into_data_stream();
+    while let Some(part) = parts.next().await {
+        let part = part.ok().filter(|part| bytes.len() + part.len() <= bytes_max)?;
+        bytes.extend_from_slice(&part);
+    }
+    Some(bytes)
 }

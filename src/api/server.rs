@@ -1,26 +1,20 @@
 //! Accepts connections, with limits.
 
 use crate::{
-    access::Tokens,
+    admission::Admission,
+    budget::{Budget, stranger},
+    connections::{Connection, Connections},
+    credentials::{Credentials, Settings},
     routes::routes,
     sessions::{SESSIONS_MAX, Sessions},
+    socket::Socket,
 };
-use axum::Router;
-use chinwag::runtime::{Config, Subscriptions, command::Syntax};
-use hyper::server::conn::http1;
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use chinwag::runtime::{Config, Party, Subscriptions, command::Syntax, udp};
+use futures_util::future::select;
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::{
-    io,
-    net::{SocketAddr, TcpListener},
-    path::{Path, PathBuf},
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{convert::Infallible, io, net::TcpListener, pin::pin, sync::Arc, thread, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -28,17 +22,9 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
-use tokio_rustls::{
-    TlsAcceptor,
-    rustls::{
-        ServerConfig,
-        crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject},
-    },
-};
 use tracing::{info, warn};
 
-/// Maximum number of open connections. Further ones wait until one of them ends.
+/// Maximum number of open connections. A further one closes a connection of the client with the most.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
 /// File descriptors that connections leave for sessions, health pages and the journal.
@@ -50,21 +36,17 @@ pub const HEAD_WITHIN: Duration = Duration::from_secs(30);
 /// How long a client can take for the TLS handshake.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
+/// How long a client can accept no bytes of a response. Then the connection ends.
+const SEND_WITHIN: Duration = Duration::from_secs(30);
+
+/// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
+const HEAD_BYTES_MAX: usize = 256 << 10;
+
+/// The encrypted bytes that a connection buffers for sending: one TLS record.
+const TLS_BUFFER_BYTES: usize = 16 << 10;
+
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
-
-/// The address, tokens and certificate of the API.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The address to listen at.
-    pub address: SocketAddr,
-    /// The file with the tokens of clients. Without it, only this machine can use the API.
-    pub tokens: Option<PathBuf>,
-    /// The file with the certificate for TLS, and those of its issuers, as PEM.
-    pub certificate: Option<PathBuf>,
-    /// The file with the private key of the certificate, as PEM.
-    pub private_key: Option<PathBuf>,
-}
 
 /// Serves the API of a cluster, on threads that end with the process. Returns its URL.
 ///
@@ -78,18 +60,19 @@ pub fn serve<S: Syntax>(
     subscriptions: Option<Subscriptions<S>>,
 ) -> io::Result<String> {
     let at = settings.address;
-    let tokens = settings.tokens.as_deref().map(Tokens::read).transpose()?;
-    if !at.ip().is_loopback() && tokens.is_none() {
-        return Err(invalid(format!(
-            "{at}: without tokens, anyone who reaches this address could change the data. Name a \
+    // Beside a replica, the API must refuse the same key rings as the replica does.
+    let party = if subscriptions.is_some() { Party::Replica } else { Party::Client };
+    let credentials = Arc::new(Credentials::read(settings, udp::key_file(&config, party)?)?);
+    if !at.ip().is_loopback() && credentials.tokens().is_none() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!(
+                "{at}: without tokens, anyone who reaches this address could change the data. Name a \
              file with tokens by `api_tokens`, or use a loopback address"
-        )));
+            ),
+        ));
     }
-    let tls = match (&settings.certificate, &settings.private_key) {
-        (Some(certificate), Some(key)) => Some(tls(certificate, key)?),
-        (None, None) => None,
-        _ => return Err(invalid("api_certificate and api_private_key: set both, or neither")),
-    };
+    let tls = credentials.tls();
     if !at.ip().is_loopback() && tls.is_none() {
         warn!(
             "the HTTP API at {at} is not encrypted: set `api_certificate`, or use a proxy that encrypts"
@@ -103,11 +86,24 @@ pub fn serve<S: Syntax>(
     let runtime = runtime::Builder::new_multi_thread().thread_name("api").enable_all().build()?;
     // A gateway also opens a socket to the cluster for each subscriber.
     let connections = connections_max(if subscriptions.is_some() { 1 } else { 2 });
-    let routes = routes(Sessions::new(config, tokens), subscriptions);
+    let sessions = Sessions::new(config, Arc::clone(&credentials));
+    let memory = Arc::clone(sessions.memory());
+    let body_bytes_max = sessions.body_bytes_max();
+    let routes = routes(sessions, subscriptions);
+    let admission =
+        Admission::new(routes, Arc::clone(&credentials), Arc::clone(&memory), body_bytes_max);
+    let server = Arc::new(Server { admission, credentials: Arc::clone(&credentials), memory });
+    // On its own thread, because reading a file can block.
+    thread::Builder::new().name("credentials".into()).spawn::<_, ()>(move || {
+        loop {
+            thread::sleep(udp::STOP_POLL);
+            credentials.reload_if_asked();
+        }
+    })?;
     thread::Builder::new().name("api".into()).spawn(move || {
         runtime.block_on(async {
             match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => accept(listener, tls, routes, connections).await,
+                Ok(listener) => server.accept(listener, connections).await,
                 Err(error) => warn!("the HTTP API at {at} has ended: {error}"),
             }
         });
@@ -138,62 +134,58 @@ fn connections_max(descriptors_each: usize) -> usize {
     connections
 }
 
-fn invalid(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, why.into())
+/// The state that all connections share.
+struct Server {
+    admission: Admission,
+    credentials: Arc<Credentials>,
+    memory: Arc<Budget>,
 }
 
-#[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
-fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
-    let unreadable =
-        |path: &Path, error: pem::Error| invalid(format!("{}: {error}", path.display()));
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-    let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private));
-    let config = config.map_err(|error| {
-        invalid(format!("{} and {}: {error}", certificate.display(), key.display()))
-    })?;
-    Ok(Arc::new(config).into())
-}
-
-async fn accept(
-    listener: tokio::net::TcpListener,
-    tls: Option<TlsAcceptor>,
-    routes: Router,
-    connections: usize,
-) {
-    let open = Arc::new(Semaphore::new(connections));
-    loop {
-        let place = Arc::clone(&open).acquire_owned().await.expect("it is never closed");
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        let (tls, routes) = (tls.clone(), routes.clone());
-        tokio::spawn(async move {
-            converse(stream, tls, routes).await;
-            drop(place);
-        });
+impl Server {
+    async fn accept(self: Arc<Self>, listener: tokio::net::TcpListener, count_max: usize) {
+        let connections = Connections::new(count_max);
+        // One more, for the connection that displaces another one.
+        let descriptors = Arc::new(Semaphore::new(count_max + 1));
+        loop {
+            let descriptor =
+                Arc::clone(&descriptors).acquire_owned().await.expect("it is never closed");
+            let Ok((stream, from)) = listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let (connection, closed) = connections.open(stranger(from.ip()));
+            let server = Arc::clone(&self);
+            tokio::spawn(async move {
+                select(closed, pin!(server.converse(stream, Arc::new(connection)))).await;
+                drop(descriptor);
+            });
+        }
     }
-}
 
-async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, routes: Router) {
-    let _ = stream.set_nodelay(true);
-    match tls {
-        None => answer(stream, routes).await,
-        Some(tls) => {
-            if let Ok(Ok(stream)) = timeout(HANDSHAKE_WITHIN, tls.accept(stream)).await {
-                answer(stream, routes).await;
+    async fn converse(&self, stream: TcpStream, connection: Arc<Connection>) {
+        let socket =
+            Socket::new(stream, Arc::clone(&connection), Arc::clone(&self.memory), SEND_WITHIN);
+        match self.credentials.tls() {
+            None => self.answer(socket, &connection).await,
+            Some(tls) => {
+                if let Ok(Ok(mut stream)) = timeout(HANDSHAKE_WITHIN, tls.accept(socket)).await {
+                    stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
+                    self.answer(stream, &connection).await;
+                }
             }
         }
     }
-}
 
-async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, routes: Router) {
-    let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).writev(false);
-    // Ignore errors, because they affect only this connection, and its client can retry.
-    let _ = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes)).await;
+    async fn answer(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
+        // Without `writev`, hyper would copy each response into a buffer that has no lease.
+        server.max_buf_size(HEAD_BYTES_MAX).writev(true);
+        let service = service_fn(|request| async {
+            let response = self.admission.respond(connection, request);
+            Ok::<_, Infallible>(connection.during_request(response).await)
+        });
+        // Ignore errors, because they affect only this connection, and its client can retry.
+        let _ = server.serve_connection(TokioIo::new(stream), service).await;
+    }
 }

@@ -4,15 +4,14 @@
 //! [`AsyncClient::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
 
 use crate::{
-    access::{Rights, Tokens},
+    access::Rights,
+    budget::{Budget, Lease},
+    credentials::Credentials,
     problem::Problem,
 };
-use axum::{
-    extract::{FromRequestParts, State},
-    http::{StatusCode, request::Parts},
-};
+use axum::{extract::State, http::StatusCode};
 use chinwag::{
-    Order, ReplicaId, Service,
+    Order, ReplicaId, Service, Timestamp,
     runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
 };
 use std::{
@@ -20,15 +19,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 pub type Api<S> = State<Arc<Sessions<S>>>;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
-pub const SESSIONS_MAX: usize = 256;
+pub const SESSIONS_MAX: usize = 512;
+
+/// The memory for long heads, bodies, responses and events, as a multiple of the largest value.
+const MEMORY_VALUES: usize = 128;
 
 /// How long a request waits for the cluster, and before that for its turn.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -36,9 +35,13 @@ pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The sessions of one server.
 pub struct Sessions<S: Service> {
     config: Config,
-    tokens: Option<Tokens>,
+    credentials: Arc<Credentials>,
+    memory: Arc<Budget>,
     idle: Mutex<Vec<Own<S>>>,
-    turns: Arc<Semaphore>,
+    turns: Arc<Budget>,
+    slow_turns: Arc<Budget>,
+    /// The merged timestamps of all successful requests.
+    served: Mutex<Timestamp>,
     /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
     rounds: [tokio::sync::Mutex<Option<Round>>; 4],
 }
@@ -56,13 +59,36 @@ type Own<S> = Box<AsyncClient<S>>;
 pub struct Session<S: Service> {
     own: Option<Own<S>>,
     home: Arc<Sessions<S>>,
-    _turn: OwnedSemaphorePermit,
+    _turn: Lease,
+    _slow_turn: Option<Lease>,
 }
 
 impl<S: Service> Sessions<S> {
-    pub fn new(config: Config, tokens: Option<Tokens>) -> Self {
-        let turns = Arc::new(Semaphore::new(SESSIONS_MAX));
-        Self { config, tokens, idle: Mutex::default(), turns, rounds: Default::default() }
+    pub fn new(config: Config, credentials: Arc<Credentials>) -> Self {
+        let turns = Budget::new(SESSIONS_MAX);
+        let memory = Budget::new(
+            MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
+        );
+        Self {
+            served: Mutex::new(config.group().zero()),
+            slow_turns: Budget::new(SESSIONS_MAX / 2),
+            config,
+            credentials,
+            memory,
+            idle: Mutex::default(),
+            turns,
+            rounds: Default::default(),
+        }
+    }
+
+    /// The current tokens and keys.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The budget for the buffers of all connections, in bytes.
+    pub fn memory(&self) -> &Arc<Budget> {
+        &self.memory
     }
 
     /// The configuration of the cluster.
@@ -80,15 +106,28 @@ impl<S: Service> Sessions<S> {
         2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
     }
 
+    /// Notes that the cluster has answered a request of this session.
+    pub fn note_served(&self, session: &Session<S>) {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(session.seen());
+    }
+
+    /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
+    pub fn has_served(&self, session: &Session<S>) -> bool {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).covers(session.seen())
+    }
+
+    /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
+    /// sessions, so that the same client's other requests continue during a partition.
+    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let slow_turn = take_turn(&self.slow_turns, rights).await?;
+        let mut session = self.begin(rights).await?;
+        session._slow_turn = Some(slow_turn);
+        Ok(session)
+    }
+
     /// Borrows a session.
-    pub async fn begin(self: &Arc<Self>) -> Result<Session<S>, Problem> {
-        let turn = timeout(ANSWER_WITHIN, Arc::clone(&self.turns).acquire_owned()).await;
-        let Ok(Ok(turn)) = turn else {
-            let why = format!(
-                "{SESSIONS_MAX} requests are in progress here, which is the limit. Try again later"
-            );
-            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why));
-        };
+    pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let turn = take_turn(&self.turns, rights).await?;
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut own = match idle {
             Some(own) => own,
@@ -98,7 +137,7 @@ impl<S: Service> Sessions<S> {
             })?,
         };
         own.restart();
-        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn })
+        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn, _slow_turn: None })
     }
 
     /// Makes a new session depend on the updates that the reachable replicas hold now.
@@ -125,7 +164,14 @@ impl<S: Service> Sessions<S> {
     async fn connect(&self) -> std::io::Result<Own<S>> {
         let front_end = udp::random_front_end()?;
         let (zero, config) = (self.config.group().zero(), &self.config);
-        let mut client = AsyncClient::connect(config, (front_end, 0), zero, ANSWER_WITHIN).await?;
+        let mut client = AsyncClient::connect_with_keys(
+            config,
+            self.credentials.keys(),
+            (front_end, 0),
+            zero,
+            ANSWER_WITHIN,
+        )
+        .await?;
         if let Some(replica) = &config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
             client.prefer(ReplicaId(replica.id));
@@ -134,15 +180,11 @@ impl<S: Service> Sessions<S> {
     }
 }
 
-impl<S: Service> FromRequestParts<Arc<Sessions<S>>> for Rights
-where
-    Sessions<S>: Send + Sync,
-{
-    type Rejection = Problem;
-
-    async fn from_request_parts(head: &mut Parts, api: &Arc<Sessions<S>>) -> Result<Self, Problem> {
-        Self::of(&head.headers, api.tokens.as_ref())
-    }
+async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
+    timeout(ANSWER_WITHIN, turns.take(rights.client(), 1)).await.map_err(|_| {
+        let why = "this client has too many requests in progress here. Try again later";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+    })
 }
 
 impl<S: Service> Deref for Session<S> {

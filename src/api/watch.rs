@@ -2,34 +2,49 @@
 
 use crate::{
     access::Rights,
+    admission::BODY_BYTES_FREE,
+    budget::Lease,
     json,
     problem::{Problem, no_store},
     seen::Seen,
-    sessions::Api,
+    sessions::{Api, Sessions},
 };
 use axum::{
     Extension,
+    body::{Body, Bytes},
     extract::{Query, State, rejection::QueryRejection},
     http::{HeaderMap, StatusCode},
-    response::{
-        IntoResponse, Response, Sse,
-        sse::{Event, KeepAlive},
-    },
+    response::{IntoResponse, Response},
 };
 use chinwag::{
     runtime::{
-        AsyncClient, Config, Notification, Since, SubscribeError, Subscription, Subscriptions,
+        AsyncClient, Notification, SeenUpdate, Since, SubscribeError, Subscription, Subscriptions,
         command::Syntax, udp,
     },
     services::{Page, StoreQuery},
 };
-use futures_util::{Stream, stream::unfold};
+use futures_util::{StreamExt, stream::unfold};
 use serde::Deserialize;
 use std::{
     convert::Infallible,
     io,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
+use tokio::time::timeout;
+
+/// A response without events gets a comment at this interval, so that proxies keep it open.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+
+/// How long an event waits for memory. Then the response ends.
+const MEMORY_WITHIN: Duration = Duration::from_secs(40);
+
+/// The headers of the response. Without the last one, nginx holds the events back.
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-cache"),
+    ("x-accel-buffering", "no"),
+];
 
 /// The header in which a browser repeats the position of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -74,7 +89,7 @@ pub async fn watch<S: Syntax>(
             Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
         }
         None => {
-            let mut session = api.begin().await?;
+            let mut session = api.begin(&rights).await?;
             if Seen::of(&headers, &mut session, api.cluster())?.is_nothing() {
                 api.catch_up(&mut session, None).await?;
             }
@@ -84,26 +99,37 @@ pub async fn watch<S: Syntax>(
     let query = watched.query::<S>()?;
     rights.check_read(S::prefix_of_query(&query))?;
     let source = match local {
-        Some(local) => {
-            Source::Replica(local.subscriptions.subscribe(query, since).map_err(refused)?, local)
-        }
+        Some(local) => Source::Replica(
+            local.subscriptions.subscribe(query.clone(), since.clone()).map_err(refused)?,
+            local,
+        ),
         None => {
-            let mut client = connect(api.config()).await.map_err(|error| {
+            let mut client = connect(&api).await.map_err(|error| {
                 let why = format!("the gateway has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?;
-            client.subscribe(&query, since).map_err(refused)?;
+            client.subscribe(&query, since.clone()).map_err(refused)?;
             Source::Cluster(Box::new(client))
         }
     };
-    Ok(Sse::new(events(source)).keep_alive(KeepAlive::default()).into_response())
+    let revoked = api.credentials().revoked(rights.clone(), S::prefix_of_query(&query).into());
+    let watcher = Watcher { source, query, since, rights, api };
+    let events = unfold(Some(Box::new(watcher)), |watcher| async {
+        let mut watcher = watcher?;
+        Some(match watcher.next().await {
+            Ok(event) => (event, Some(watcher)),
+            Err(why) => (format!(": {}\n\n", why.replace(['\r', '\n'], " ")).into(), None),
+        })
+    });
+    Ok((HEADERS, Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>)))
+        .into_response())
 }
 
 /// The subscriptions of the replica in this process.
 pub struct Local<S: Syntax> {
     subscriptions: Subscriptions<S>,
     /// The last notification with its event. Subscribers of the same query get it one after the other.
-    last: Mutex<Option<(Arc<Notification<S>>, Event)>>,
+    last: Mutex<Option<(Arc<Notification<S>>, Bytes)>>,
 }
 
 impl<S: Syntax> Local<S> {
@@ -111,7 +137,7 @@ impl<S: Syntax> Local<S> {
         Arc::new(Self { subscriptions, last: Mutex::default() })
     }
 
-    fn event(&self, notification: Arc<Notification<S>>) -> Option<Event> {
+    fn event(&self, notification: Arc<Notification<S>>) -> Option<Bytes> {
         let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, event)) = &*last()
             && Arc::ptr_eq(known, &notification)
@@ -124,9 +150,9 @@ impl<S: Syntax> Local<S> {
     }
 }
 
-fn event<S: Syntax>(notification: &Notification<S>) -> Option<Event> {
-    let data = String::from_utf8(json::write(notification).ok()?).ok()?;
-    Some(Event::default().id(notification.position.to_string()).data(data))
+fn event<S: Syntax>(notification: &Notification<S>) -> Option<Bytes> {
+    let head = format!("id: {}\ndata: ", notification.position);
+    Some([head.as_bytes(), &json::write(notification).ok()?, b"\n\n"].concat().into())
 }
 
 /// The origin of the notifications for one connection.
@@ -137,9 +163,12 @@ enum Source<S: Syntax> {
     Cluster(Box<AsyncClient<S>>),
 }
 
-async fn connect<S: Syntax>(config: &Config) -> io::Result<AsyncClient<S>> {
+async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
+    let config = api.config();
+    let keys = api.credentials().keys();
     let name = (udp::random_front_end()?, 0);
-    AsyncClient::connect(config, name, config.group().zero(), udp::GIVE_UP_AFTER).await
+    AsyncClient::connect_with_keys(config, keys, name, config.group().zero(), udp::GIVE_UP_AFTER)
+        .await
 }
 
 fn refused(error: SubscribeError) -> Problem {
@@ -152,16 +181,92 @@ fn refused(error: SubscribeError) -> Problem {
     }
 }
 
-/// Ends when the replica stops, when an answer has no form in JSON, or after a comment with an error.
-fn events<S: Syntax>(source: Source<S>) -> impl Stream<Item = Result<Event, Infallible>> {
-    unfold(Some(source), |mut source| async {
-        let event = match source.as_mut()? {
-            Source::Replica(subscription, local) => local.event(subscription.next().await?)?,
-            Source::Cluster(client) => match client.next_notification().await {
-                Ok(next) => event(&next?)?,
-                Err(error) => return Some((Ok(Event::default().comment(error.to_string())), None)),
-            },
+/// The subscription of one connection.
+struct Watcher<S: Syntax> {
+    source: Source<S>,
+    query: S::Query,
+    /// The position of the last event that was sent.
+    since: Since,
+    rights: Rights,
+    api: Arc<Sessions<S>>,
+}
+
+impl<S: Syntax> Watcher<S> {
+    /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
+    async fn next(&mut self) -> Result<Bytes, String> {
+        let mut reserved: Option<Lease> = None;
+        loop {
+            let Ok(next) = timeout(KEEP_ALIVE_EVERY, self.receive()).await else {
+                return Ok(Bytes::from_static(b":\n\n"));
+            };
+            let (mut event, after) = next?;
+            let bytes = event.len();
+            if bytes > BODY_BYTES_FREE {
+                let lease = reserved.take().filter(|lease| lease.amount() >= bytes);
+                let Some(lease) =
+                    lease.or_else(|| self.api.memory().try_take(self.rights.client(), bytes))
+                else {
+                    // Wait without the event, and get its updates again afterwards.
+                    drop(event);
+                    reserved = Some(self.wait_for_memory(bytes).await?);
+                    self.resume().map_err(|error| error.to_string())?;
+                    continue;
+                };
+                event = lease.attach(event);
+            }
+            self.since = after;
+            return Ok(event);
+        }
+    }
+
+    /// Returns the next event with its position. Dropping the future loses no event.
+    async fn receive(&mut self) -> Result<(Bytes, Since), String> {
+        let next = match &mut self.source {
+            Source::Replica(subscription, _) => subscription.next().await,
+            Source::Cluster(client) => {
+                client.next_notification().await.map_err(|error| error.to_string())?.map(Arc::new)
+            }
         };
-        Some((Ok(event), source))
-    })
+        let next = self.readable(next.ok_or("the replica has stopped")?);
+        let after = Since::Position(next.position.clone());
+        let event = match &self.source {
+            Source::Replica(_, local) => local.event(next),
+            Source::Cluster(_) => event(&next),
+        };
+        Ok((event.ok_or("the notification cannot be written as JSON")?, after))
+    }
+
+    /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
+    /// updates of a step.
+    fn readable(&self, notification: Arc<Notification<S>>) -> Arc<Notification<S>> {
+        let Some(tokens) = self.api.credentials().tokens() else { return notification };
+        let may_read = |update: &SeenUpdate<S>| {
+            tokens.may_still_read(&self.rights, S::key_of_update(&update.op))
+        };
+        if notification.updates.iter().all(may_read) {
+            return notification;
+        }
+        let mut copy = Notification::clone(&notification);
+        copy.updates.retain(may_read);
+        Arc::new(copy)
+    }
+
+    async fn wait_for_memory(&mut self, bytes: usize) -> Result<Lease, String> {
+        let lease =
+            timeout(MEMORY_WITHIN, self.api.memory().take(self.rights.client(), bytes)).await;
+        lease.map_err(|_| {
+            format!("an event of {bytes} bytes exceeds this client's share of the memory")
+        })
+    }
+
+    fn resume(&mut self) -> Result<(), SubscribeError> {
+        match &mut self.source {
+            Source::Replica(subscription, local) => {
+                *subscription =
+                    local.subscriptions.subscribe(self.query.clone(), self.since.clone())?;
+                Ok(())
+            }
+            Source::Cluster(client) => client.subscribe(&self.query, self.since.clone()),
+        }
+    }
 }

@@ -1,7 +1,8 @@
 //! A cluster on this machine, each replica a process.
 
 use crate::{
-    Failure, keys, live, output::program_name, paths::replica_config, read_config, stop_flag,
+    Failure, keys, live, output::program_name, paths::replica_config, read_config, reload_flag,
+    stop_flag,
 };
 use chinwag::{
     Group, ReplicaId,
@@ -13,9 +14,10 @@ use chinwag::{
     },
 };
 use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
-    io,
+    io::{self, IsTerminal},
     net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -70,6 +72,7 @@ pub struct ClusterArgs {
 /// Runs the cluster until the process is asked to stop.
 pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
     let stop = stop_flag()?;
+    let reload = reload_flag()?;
     let configs = cluster_configs::<P>(args)?;
     let io = |error: io::Error| Failure::new(1, error);
     let program = std::env::current_exe().map_err(io)?;
@@ -126,7 +129,7 @@ pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
             }
         }
     }
-    supervise(&mut children, &args.dir, &stop)?;
+    supervise(&mut children, &args.dir, &stop, &reload)?;
     match stop.load(Ordering::Relaxed) {
         true => Ok(()),
         false => Err(Failure::new(1, nobody_left(args, children.len()))),
@@ -210,18 +213,30 @@ fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
     format!("{replica:?}: ended ({status}): {why}. {again}")
 }
 
-/// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop.
+/// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop. Until then,
+/// passes SIGHUP on to the replicas.
 fn supervise(
     children: &mut [(ReplicaId, Child)],
     dir: &Path,
     stop: &AtomicBool,
+    reload: &AtomicBool,
 ) -> Result<(), Failure> {
+    let had_terminal = io::stderr().is_terminal();
     let mut gone = vec![false; children.len()];
     while !stop.load(Ordering::Relaxed) && gone.contains(&false) {
+        let must_reload = reload.swap(false, Ordering::Relaxed);
+        // A terminal that closes also sends SIGHUP, and its cluster must not stay behind.
+        if must_reload && had_terminal && !io::stderr().is_terminal() {
+            stop.store(true, Ordering::Relaxed);
+        }
         for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
             if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
                 eprintln!("{}", epitaph(*replica, dir, status));
                 *gone = true;
+            }
+            // A child keeps its process ID until `try_wait` has reported its end.
+            if must_reload && !*gone {
+                let _ = kill_process(Pid::from_child(child), Signal::HUP);
             }
         }
         std::thread::sleep(udp::STOP_POLL);

@@ -1,6 +1,6 @@
 //! `chinwag gateway`: the HTTP API without a replica.
 
-use crate::{Failure, config_with, stop_flag, with};
+use crate::{Failure, config_with, reload_flag, stop_flag, with};
 use chinwag::runtime::{
     Config, Subscriptions,
     command::{Services, Syntax, WithService},
@@ -58,6 +58,7 @@ impl WithService for Gateway<'_> {
             tokens: self.args.api_tokens.clone(),
             certificate: self.args.api_certificate.clone(),
             private_key: self.args.api_private_key.clone(),
+            reload: reload_flag()?,
         };
         start::<S>(self.config, &settings, None, "--listen")
     }
@@ -71,7 +72,11 @@ pub fn start<S: Syntax>(
     setting: &str,
 ) -> Result<(), Failure> {
     let url = chinwag_api::serve(config, api, subscriptions).map_err(|error| {
-        let code = if error.kind() == ErrorKind::InvalidInput { 2 } else { 1 };
+        let code = if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData) {
+            2
+        } else {
+            1
+        };
         Failure::new(code, format!("{setting}: {error}"))
     })?;
     tracing::info!("the HTTP API is at {url}");

@@ -333,3 +333,11 @@ fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
     }
     Ok(stop)
 }
+
+/// Returns a new flag that SIGHUP sets, to read credentials again. Without one, SIGHUP would end the process.
+fn reload_flag() -> Result<Arc<AtomicBool>, Failure> {
+    let asked = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))
+        .map_err(|error| Failure::new(1, error))?;
+    Ok(asked)
+}

@@ -1,6 +1,6 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
-use crate::{Failure, gateway, logs, read_config, stop_flag, with};
+use crate::{Failure, gateway, logs, read_config, reload_flag, stop_flag, with};
 use chinwag::runtime::{
     Config, HostError, ReplicaConfig, Server, Start, StorageError,
     command::{Services, Syntax, WithService},
@@ -108,7 +108,12 @@ impl WithService for Serve<'_> {
 
     fn run<S: Syntax>(self) -> Result<(), Failure> {
         let Self { path, config, start } = self;
-        let api = config.replica.as_ref().and_then(api).map(|api| (config.clone(), api));
+        let reload = reload_flag()?;
+        let api = config
+            .replica
+            .as_ref()
+            .and_then(|replica| api(replica, reload))
+            .map(|api| (config.clone(), api));
         let server = Server::<S>::start(config, start).map_err(|error| failed(path, error))?;
         if let Some((config, api)) = api {
             let setting = format!("{}: replica.api", path.display());
@@ -122,12 +127,13 @@ impl WithService for Serve<'_> {
     }
 }
 
-fn api(replica: &ReplicaConfig) -> Option<Settings> {
+fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
     Some(Settings {
         address: replica.api_address()?,
         tokens: replica.api_tokens.clone(),
         certificate: replica.api_certificate.clone(),
         private_key: replica.api_private_key.clone(),
+        reload,
     })
 }
 
@@ -173,12 +179,4 @@ fn exit_code(error: &HostError) -> u8 {
         | HostError::Replaced
         | HostError::StateLost { .. } => 5,
     }
-}
-
-/// Set when the process is asked to read its keys again, by SIGHUP. Without it, SIGHUP would end the process.
-fn reload_flag() -> Result<Arc<AtomicBool>, Failure> {
-    let asked = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))
-        .map_err(|error| Failure::new(1, error))?;
-    Ok(asked)
 }

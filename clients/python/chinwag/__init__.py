@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Iterator, Mapping, Sequence
 from urllib.parse import quote, urlencode, urlsplit
 
-__all__ = ["Client", "Error", "Replica"]
+__all__ = ["Client", "Error", "Replica", "TooLarge"]
 
 #: Errors that another replica, or the same one later, may not have.
 _PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
@@ -89,6 +89,16 @@ class _Local:
         if self.idle:
             self.idle.close()
             self.idle = None
+
+
+class TooLarge:
+    """In a listing, stands for values that do not fit into an answer. `size` is their size in bytes."""
+
+    def __init__(self, size: int):
+        self.size = size
+
+    def __repr__(self) -> str:
+        return f"TooLarge({self.size})"
 
 
 class Client:
@@ -350,5 +360,5 @@ def _failure(url: str, response: http.client.HTTPResponse, content: bytes, may_t
 
 def _plain(values: list[dict[str, Any]]) -> list[Any]:
     """Text as `str`, counters as `int`, sets as `set`, maps as `dict`, and lists as pairs of place and text."""
-    convert = {"counter": int, "set": set}
+    convert = {"counter": int, "set": set, "too_large": lambda size: TooLarge(int(size))}
     return [convert.get(kind, lambda same: same)(value) for one in values for kind, value in one.items()]

@@ -17,7 +17,7 @@ const marked = new Map(); // when a key has changed
 async function ask(path, options = {}) {
   const token = sessionStorage.getItem('token');
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
-  const answer = await fetch(`/v1/${path}`, { ...options, headers });
+  const answer = await fetch(`v1/${path}`, { ...options, headers });
   const content = await answer.json();
   $('access').hidden = answer.status !== 401;
   if (!answer.ok) throw new Error(content.message);
@@ -28,6 +28,7 @@ async function ask(path, options = {}) {
 function shown(value) {
   const [[kind, content]] = Object.entries(value);
   if (kind === 'text' || kind === 'counter') return content;
+  if (kind === 'too_large') return `(too large to show: about ${content} bytes)`;
   if (kind === 'set') return content.join('\n');
   if (kind === 'map') return Object.entries(content).map(([field, text]) => `${field} = ${text}`).join('\n');
   return content.map(([, text]) => text).join('\n');

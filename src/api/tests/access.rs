@@ -81,7 +81,9 @@ fn other_machines_need_tokens() {
     let tokens = directory.path().join("tokens.toml");
     fs::write(&tokens, "tokens = [{ name = 'short', token = '1' }]").unwrap();
     let refused = serve(Settings { tokens: Some(tokens.clone()), ..everywhere.clone() });
-    assert!(refused.unwrap_err().to_string().contains("\"short\" has fewer than 16 characters"));
+    assert!(
+        refused.unwrap_err().to_string().contains("line 1: the token has fewer than 16 characters")
+    );
     fs::write(&tokens, TOKENS).unwrap();
     assert!(serve(Settings { tokens: Some(tokens), ..everywhere }).is_ok());
 }

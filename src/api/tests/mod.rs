@@ -2,6 +2,8 @@
 
 mod access;
 mod common;
+mod credentials;
+mod limits;
 mod service;
 mod store;
 mod watch;

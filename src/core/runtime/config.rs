@@ -172,8 +172,7 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let error =
             |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
-        let config: Self =
-            toml::from_str(text).map_err(|e| error("", e.to_string().trim().to_string()))?;
+        let config: Self = super::toml_reader::from_toml(text).map_err(|why| error("", why))?;
         config.check(path)?;
         Ok(config)
     }

@@ -39,8 +39,10 @@ mod net;
 mod replaced;
 pub mod replacement;
 mod server;
+mod shares;
 mod storage;
 mod subscription;
+mod toml_reader;
 mod toml_writer;
 mod watch;
 mod wire;
@@ -53,7 +55,11 @@ pub use host::*;
 pub use interval::*;
 pub use net::*;
 pub use server::*;
+#[doc(hidden)]
+pub use shares::Shares;
 pub use storage::{Disk, *};
 pub use subscription::*;
+#[doc(hidden)]
+pub use toml_reader::{from_secret_toml, secret_file_name};
 pub use watch::*;
 pub use wire::*;

@@ -95,9 +95,7 @@ impl<S: Service> Server<S> {
         }
         let (id, clock) = (ReplicaId(replica.id), SystemClock::default());
         let mut transport = udp::listen(&config, replica)?;
-        if let Some(keys) = &config.key_file {
-            transport.reload_from(keys.clone(), start.reload);
-        }
+        transport.reload_when(start.reload);
         let recorded = replacement::record::<S>(&config)?;
         if recorded.replaced > 0 {
             info!("{id:?}: recorded the replacement permanently");

@@ -5,7 +5,8 @@ use chinwag_api::Settings;
 use serde_json::Value;
 use std::{
     fs,
-    net::{Ipv4Addr, SocketAddr},
+    io::{BufRead, BufReader, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,7 +18,7 @@ use std::{
 /// The API on a free loopback port, without tokens.
 pub fn open_to_all() -> Settings {
     let address = (Ipv4Addr::LOCALHOST, 0).into();
-    Settings { address, tokens: None, certificate: None, private_key: None }
+    Settings { address, tokens: None, certificate: None, private_key: None, reload: Arc::default() }
 }
 
 /// Replicas, each with its API. The replicas stop when this value is dropped.
@@ -63,6 +64,11 @@ impl Cluster {
         Self { urls, configs, stop, _directory: directory }
     }
 
+    /// Asks a replica to stop.
+    pub fn stop(&self, at: usize) {
+        self.stop[at].store(true, Ordering::Relaxed);
+    }
+
     /// Sends a request such as `POST update` to the API of a replica, with these headers.
     pub fn ask(&self, at: usize, what: &str, headers: &[(&str, &str)], body: &str) -> Reply {
         let (method, path) = what.split_once(' ').unwrap();
@@ -93,4 +99,24 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
     }
+}
+
+/// Sends a request such as `POST update`, and returns the connection without reading from it.
+pub fn begin(url: &str, what: &str, authorization: &str, body: &str) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect(url.split('/').nth(2).unwrap()).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let request = format!(
+        "{} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: {authorization}\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        what.replace(' ', " /v1/"),
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    BufReader::new(stream)
+}
+
+/// Returns the next line with this text, or an empty text if none comes among the next lines.
+pub fn read_until(response: &mut BufReader<TcpStream>, text: &str) -> String {
+    let mut lines = response.lines().take(30).map(Result::unwrap);
+    lines.find(|line| line.contains(text)).unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 //! blocking client.
 
 use crate::runtime::{
-    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, IdempotencyKey,
+    Acknowledged, Channel, ClientError, Clock, Config, DATAGRAM_BYTES_MAX, IdempotencyKey, KeyFile,
     Notification, Party, Route, SessionError, SessionToken, Since, Status, SubscribeError,
     Transport,
     client::{
@@ -84,6 +84,21 @@ impl<S: Service> AsyncClient<S> {
         seen: Timestamp,
         give_up_after: Duration,
     ) -> io::Result<Self> {
+        Self::connect_with_keys(config, None, name, seen, give_up_after).await
+    }
+
+    /// Connects with keys that [`KeyFile::reload`] can change while the client runs. With `None`, the client
+    /// reads the key ring of the configuration once.
+    pub async fn connect_with_keys(
+        config: &Config,
+        mut keys: Option<KeyFile>,
+        name: Name,
+        seen: Timestamp,
+        give_up_after: Duration,
+    ) -> io::Result<Self> {
+        if keys.is_none() {
+            keys = udp::key_file(config, Party::Client)?;
+        }
         let clock = SystemClock::default();
         let (mut lookups, mut found) = Lookups::of(config);
         while lookups.must_wait(&found, clock.now()) {
@@ -98,8 +113,12 @@ impl<S: Service> AsyncClient<S> {
         };
         // Until then, tokio would refuse to send, and the first request would be lost.
         socket.writable().await?;
-        let mut transport =
-            udp::sealed(config, Party::Client, Socket { socket: Arc::new(socket), is_ipv6 })?;
+        let mut transport = udp::sealed_with(
+            config,
+            keys,
+            Party::Client,
+            Socket { socket: Arc::new(socket), is_ipv6 },
+        )?;
         setup.front_end = transport.begin_session(setup.front_end);
         let mut core = Session::new(setup, seen);
         core.builds_on_latest = true;
@@ -125,6 +144,8 @@ impl<S: Service> AsyncClient<S> {
     /// The new session uses the next incarnation, so no reply to an earlier session reaches it. An update of
     /// the earlier session that has no reply yet may or may not take effect.
     pub fn restart(&mut self) {
+        // The identifier depends on the name of the key, which a reload can change.
+        self.core.front_end.id = self.transport.begin_session(self.seed);
         self.core.restart();
     }
 

@@ -196,7 +196,7 @@ impl SessionFile {
 
 fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<Timestamp, SessionError> {
     let bad = |why: String| SessionError::NotASession(why.trim().into());
-    let content: Content = toml::from_str(text).map_err(|e| bad(e.to_string()))?;
+    let content: Content = crate::runtime::toml_reader::from_toml(text).map_err(bad)?;
     content.token.parse::<SessionToken>()?.open(codec, earlier)
 }
 

@@ -56,6 +56,15 @@ pub trait Syntax: Service {
         ""
     }
 
+    /// Returns the prefix of all keys on whose values the outcome of an update depends, or `None` for an update
+    /// without a condition. A client of the HTTP API needs the right to read these keys.
+    ///
+    /// By default, every ordered update has a condition on its own key. Implement this method if
+    /// [`Service::decide`] also reads other keys.
+    fn prefix_of_condition(op: &Self::Op) -> Option<&str> {
+        (Self::order(op) != Order::Causal).then(|| Self::key_of_update(op))
+    }
+
     /// Returns the prefix of all keys whose values can be in the answer.
     fn prefix_of_query(query: &Self::Query) -> &str {
         let _ = query;
@@ -171,6 +180,10 @@ impl<S: Service> Service for AsJson<S> {
 
     fn settled(&mut self, everywhere: &Timestamp) {
         self.0.settled(everywhere);
+    }
+
+    fn shortened(answer: &S::Answer) -> Option<S::Answer> {
+        S::shortened(answer)
     }
 
     fn concerns(op: &S::Op, query: &S::Query) -> Option<bool> {

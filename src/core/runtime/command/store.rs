@@ -137,6 +137,7 @@ fn lines(value: &StoreValue) -> Vec<String> {
     match value {
         StoreValue::Text(text) => vec![text.clone()],
         StoreValue::Counter(sum) => vec![sum.to_string()],
+        StoreValue::TooLarge(bytes) => vec![format!("(too large to show: about {bytes} bytes)")],
         StoreValue::Set(elements) => elements.clone(),
         StoreValue::Map(fields) => {
             fields.iter().map(|(field, text)| format!("{field}={text}")).collect()

@@ -8,7 +8,16 @@ use crate::{Feed, Rules, Service, Timestamp, Unseen};
 use std::{rc::Rc, sync::Arc};
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
-pub(super) const ANSWERS_AT_ONCE: usize = 1_000;
+const ANSWERS_AT_ONCE: usize = 1_000;
+
+/// The replica also handles further requests after it has processed this number of bytes for subscribers.
+const BYTES_AT_ONCE: usize = 1 << 20;
+
+/// The size of a notification without its updates and its answer, at most, in bytes.
+const NOTIFICATION_BYTES: usize = 512;
+
+/// The size of an update in a notification without its operation, in bytes.
+const UPDATE_BYTES: usize = 24;
 
 /// Writes notifications in one state of the replica.
 pub(super) struct Clerk<'a, S: Service> {
@@ -17,7 +26,9 @@ pub(super) struct Clerk<'a, S: Service> {
     pub codec: Codec,
     value: &'a S,
     /// The number of queries that it has answered.
-    pub answers: usize,
+    answers: usize,
+    /// The number of bytes that it has processed.
+    work: usize,
     /// The updates after the last position that was asked for, because most subscribers have the same one.
     after: Option<(Timestamp, Rc<After<S>>)>,
 }
@@ -26,7 +37,14 @@ pub(super) struct Clerk<'a, S: Service> {
 enum After<S: Service> {
     NotYet,
     TooOld,
-    Updates(Vec<SeenUpdate<S>>),
+    /// The updates, each with its size in bytes.
+    Updates(Vec<(SeenUpdate<S>, usize)>),
+}
+
+/// A notification with its approximate encoded size.
+pub(super) struct News<S: Service> {
+    pub notification: Arc<Notification<S>>,
+    pub bytes: usize,
 }
 
 /// The notification for a subscriber, and its position afterwards.
@@ -36,12 +54,17 @@ pub(super) enum Due<S: Service> {
     /// Nothing, because no later update concerns the query.
     Nothing(Place),
     /// This notification.
-    News(Arc<Notification<S>>, Place),
+    News(News<S>, Place),
 }
 
 impl<'a, S: Service> Clerk<'a, S> {
     pub fn new(feed: &'a Feed<S>, rules: &'a Rules, codec: Codec, value: &'a S) -> Self {
-        Self { feed, rules, codec, value, answers: 0, after: None }
+        Self { feed, rules, codec, value, answers: 0, work: 0, after: None }
+    }
+
+    /// Returns whether the replica must handle requests before it writes further notifications.
+    pub fn must_pause(&self) -> bool {
+        self.answers >= ANSWERS_AT_ONCE || self.work >= BYTES_AT_ONCE
     }
 
     /// Returns the notification for a subscriber.
@@ -60,33 +83,45 @@ impl<'a, S: Service> Clerk<'a, S> {
             After::Updates(all) => all,
         };
         let (mut updates, mut is_certain) = (Vec::new(), false);
-        for update in all {
+        let mut bytes = 0;
+        self.work += all.len();
+        for (update, size) in all {
             let concerns = S::concerns(&update.op, query);
             is_certain |= concerns == Some(true);
-            updates.extend((concerns != Some(false)).then(|| update.clone()));
+            if concerns != Some(false) {
+                updates.push(update.clone());
+                bytes += size;
+            }
+            if bytes > self.codec.answer_bytes_max() {
+                self.work += bytes;
+                return self.state(NotificationKind::TooOld, query);
+            }
         }
         let reached = || self.feed.reached().clone();
         if updates.is_empty() {
             return Due::Nothing(Place { ts: reached(), answer: place.answer });
         }
-        let answer = self.answer(query);
+        let (answer, answer_bytes) = self.answer(query);
+        self.work += bytes;
         let now = Place { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
-        match is_certain || now.answer != place.answer {
-            true => self.news(NotificationKind::Changed, updates, Some(answer), now),
-            false => Due::Nothing(now),
+        if !is_certain && now.answer == place.answer {
+            return Due::Nothing(now);
         }
+        self.news(NotificationKind::Changed, updates, Some(answer), now, bytes + answer_bytes)
     }
 
     /// Returns the notification of a new position.
-    pub fn progress(&self, place: &Place) -> Arc<Notification<S>> {
+    pub fn progress(&self, place: &Place) -> News<S> {
         let (kind, position) = (NotificationKind::Progress, Position::new(self.codec, place));
-        Arc::new(Notification { kind, updates: Vec::new(), answer: None, position })
+        let notification =
+            Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
+        News { notification, bytes: NOTIFICATION_BYTES }
     }
 
     fn state(&mut self, kind: NotificationKind, query: &S::Query) -> Due<S> {
-        let answer = self.answer(query);
+        let (answer, bytes) = self.answer(query);
         let place = Place { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
-        self.news(kind, Vec::new(), Some(answer), place)
+        self.news(kind, Vec::new(), Some(answer), place, bytes)
     }
 
     fn news(
@@ -95,14 +130,26 @@ impl<'a, S: Service> Clerk<'a, S> {
         updates: Vec<SeenUpdate<S>>,
         answer: Option<S::Answer>,
         place: Place,
+        bytes: usize,
     ) -> Due<S> {
         let position = Position::new(self.codec, &place);
-        Due::News(Arc::new(Notification { kind, updates, answer, position }), place)
+        let notification = Arc::new(Notification { kind, updates, answer, position });
+        Due::News(News { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
     }
 
-    fn answer(&mut self, query: &S::Query) -> S::Answer {
+    /// Returns the answer with its size in bytes.
+    fn answer(&mut self, query: &S::Query) -> (S::Answer, usize) {
         self.answers += 1;
-        self.value.answer(query)
+        let answer = self.value.answer(query);
+        let bytes = encoded_bytes(&answer);
+        self.work += bytes;
+        if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
+            && let Some(short) = S::shortened(&answer)
+        {
+            let bytes = encoded_bytes(&short);
+            return (short, bytes);
+        }
+        (answer, bytes)
     }
 
     fn after(&mut self, position: &Timestamp) -> Rc<After<S>> {
@@ -111,7 +158,16 @@ impl<'a, S: Service> Clerk<'a, S> {
         {
             return Rc::clone(after);
         }
-        let seen = |(id, op)| SeenUpdate { id, op: Arc::new(op) };
+        // Only a change of the position counts as work, so that subscribers at one position share the cost.
+        if let Some((_, last)) = self.after.take()
+            && let After::Updates(all) = &*last
+        {
+            self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        }
+        let seen = |(id, op)| {
+            let bytes = UPDATE_BYTES + encoded_bytes(&op);
+            (SeenUpdate { id, op: Arc::new(op) }, bytes)
+        };
         let after = Rc::new(match self.feed.unseen(self.rules, position) {
             Unseen::NotYet => After::NotYet,
             Unseen::TooOld => After::TooOld,
@@ -120,4 +176,8 @@ impl<'a, S: Service> Clerk<'a, S> {
         self.after = Some((position.clone(), Rc::clone(&after)));
         after
     }
+}
+
+fn encoded_bytes(value: &impl serde::Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
 }

@@ -53,6 +53,7 @@ mod status;
 mod subscribers;
 mod timers;
 mod transfers;
+mod waiting_requests;
 pub use admission::SPACE_RETRY_EVERY;
 pub(super) use commit::{recorded_by, recover};
 pub use condition::*;
@@ -127,6 +128,7 @@ pub struct Host<S: Service, D, O = ()> {
     peer_transfers: Transfers,
     client_transfers: Transfers,
     held_replies: HeldReplies,
+    waiting_requests: waiting_requests::WaitingRequests,
     subscribers: subscribers::Subscribers<S>,
     missing_dependencies: MissingDependencies,
     /// When unsynced data must be synced. `None` if everything is synced.
@@ -237,6 +239,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 }
                 if let Some(reason) = self.refusal(&message) {
                     return self.refuse(&message, reason);
+                }
+                if let Err(id) =
+                    self.waiting_requests.admit(now, &self.state, from, &message, bytes.len())
+                {
+                    let refused = Message::Refused { id, reason: Refusal::Overloaded };
+                    self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
+                    return self.drop(DropReason::Busy);
                 }
                 if !self.has_room(now, &message, bytes.len())? {
                     return self.turn_away(sender, &message);

@@ -3,18 +3,18 @@
 
 use super::{
     Host, HostError,
-    clerk::{ANSWERS_AT_ONCE, Clerk, Due},
+    clerk::{Clerk, Due},
 };
 use crate::runtime::{
     DATAGRAM_BYTES_MAX, DecodeError, DropReason, Notification, NotificationKind, Observer,
-    POLL_HELD_FOR, Packet, Poll, Storage, Topic,
+    POLL_HELD_FOR, Packet, Poll, Shares, Storage, Topic,
     subscription::{From, PollError},
     wire::{codec::Reader, payload},
 };
 use crate::{FrontEndId, Refusal, RequestId, Sender, Service, ServiceTypes, Timestamp};
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -25,8 +25,9 @@ pub const POLLS_MAX: usize = 12_000;
 /// Room for the header of a reply and the identifier of its poll, in bytes.
 const REPLY_OVERHEAD: usize = 64;
 
-/// The replica handles further requests after it has encoded this number of bytes for subscribers.
-const BYTES_AT_ONCE: usize = 1 << 20;
+/// An IP address can hold this multiple of the free places, which is seven eighths of all. A gateway has many
+/// subscribers at one address.
+const ADDRESS_FACTOR: usize = 7;
 
 /// How often the replica looks for polls that it has held long enough.
 const EXPIRE_EVERY: Duration = Duration::from_millis(20);
@@ -34,6 +35,8 @@ const EXPIRE_EVERY: Duration = Duration::from_millis(20);
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls<S: Service> {
     held: BTreeMap<FrontEndId, Held<S>>,
+    /// The number of held polls, by IP address and port.
+    shares: Shares<IpAddr, u16>,
     /// The polls that may be due, in the order in which they are checked. Exactly these have `is_queued`.
     queue: VecDeque<FrontEndId>,
     /// Every poll that is not queued was checked at this value timestamp.
@@ -55,7 +58,8 @@ struct Held<S: Service> {
 impl<S: Service> Polls<S> {
     pub fn new() -> Self {
         let (held, queue, replies) = Default::default();
-        Self { held, queue, checked: None, expire_at: Duration::ZERO, replies }
+        let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
+        Self { held, shares, queue, checked: None, expire_at: Duration::ZERO, replies }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
@@ -73,9 +77,8 @@ impl<S: Service> Polls<S> {
             return;
         }
         self.enqueue(now, clerk.feed.reached());
-        let (limit, mut bytes) = (clerk.codec.answer_bytes_max() - REPLY_OVERHEAD, 0);
-        while clerk.answers < ANSWERS_AT_ONCE
-            && bytes < BYTES_AT_ONCE
+        let limit = clerk.codec.answer_bytes_max() - REPLY_OVERHEAD;
+        while !clerk.must_pause()
             && let Some(client) = self.queue.pop_front()
         {
             let held = self.held.get_mut(&client).expect("a queued poll is held");
@@ -91,8 +94,10 @@ impl<S: Service> Polls<S> {
                 Due::Nothing(place) => Some(clerk.progress(&place)),
                 Due::News(news, _) => Some(news),
             };
-            self.replies
-                .extend(news.map(|news| (held.address, held.id, encode(&news, limit, &mut bytes))));
+            self.replies.extend(
+                news.map(|news| (held.address, held.id, encode(&news.notification, limit))),
+            );
+            self.shares.release(&(held.address.ip(), held.address.port()), 1);
             self.held.remove(&client);
         }
     }
@@ -133,15 +138,21 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             refuse(Refusal::OtherVersion { client: poll.types, replica });
             return self.drop(DropReason::Undecodable(DecodeError::ServiceVersion));
         }
-        if polls.held.len() >= POLLS_MAX && !polls.held.contains_key(&client) {
-            refuse(Refusal::Overloaded);
-            return self.drop(DropReason::Busy);
-        }
         let mut reader = Reader::new(&poll.query, self.config.codec.group);
         reader.limit_nesting();
         let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
             return self.drop(DropReason::Undecodable(DecodeError::Malformed));
         };
+        let earlier = polls.held.get(&client).map(|held| held.address);
+        if earlier != Some(address) {
+            if !polls.shares.take(&(address.ip(), address.port()), 1) {
+                refuse(Refusal::Overloaded);
+                return self.drop(DropReason::Busy);
+            }
+            if let Some(earlier) = earlier {
+                polls.shares.release(&(earlier.ip(), earlier.port()), 1);
+            }
+        }
         let (from, until) = (poll.start(), now + POLL_HELD_FOR);
         let held = Held { id, address, query, from, until, is_queued: true };
         if !polls.held.insert(client, held).is_some_and(|earlier| earlier.is_queued) {
@@ -165,18 +176,17 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             self.front_ends.heard(id.front_end, (to, S::VERSION));
             let (client, topic) = (Sender::FrontEnd(id.front_end), Topic::Poll(id.serial.number));
-            if !self.client_transfers.send(now, client, topic, bytes) {
+            if !self.client_transfers.send(now, (client, to), topic, bytes) {
                 self.note(DropReason::TransfersFull);
             }
         }
     }
 }
 
-/// Encodes a notification, without its updates if it would be too long. Adds the encoded bytes to `work`.
-fn encode<S: Service>(news: &Notification<S>, limit: usize, work: &mut usize) -> Vec<u8> {
+/// Encodes a notification, without its updates if it would be too long.
+fn encode<S: Service>(news: &Notification<S>, limit: usize) -> Vec<u8> {
     // The subscriber drops an empty result, as if it was lost.
     let bytes = postcard::to_allocvec(&Ok::<_, PollError>(news)).unwrap_or_default();
-    *work += bytes.len();
     if bytes.len() <= limit {
         return bytes;
     }
@@ -186,7 +196,6 @@ fn encode<S: Service>(news: &Notification<S>, limit: usize, work: &mut usize) ->
     encode(
         &Notification { kind: NotificationKind::TooOld, updates: Vec::new(), ..news.clone() },
         limit,
-        work,
     )
 }
 

@@ -64,6 +64,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             peer_transfers: Default::default(),
             client_transfers: Default::default(),
             held_replies: HeldReplies::default(),
+            waiting_requests: Default::default(),
             subscribers: super::subscribers::Subscribers::new(feed),
             missing_dependencies: MissingDependencies::default(),
             sync_at: None,

@@ -1,20 +1,24 @@
 //! Decides which subscribers get a notification, and when.
 //!
-//! A subscriber is a query, a position and a mailbox. Nothing is queued for a subscriber that is slow: it
-//! keeps its position in the common feed, and gets all later updates in one notification when it has room
-//! again. If the feed has forgotten some of them by then, it gets the current state. `clerk.rs` makes the
-//! notifications.
+//! A subscriber is a query, a position and a mailbox. The replica forgets a subscriber whose mailbox is
+//! full. That subscriber resumes from its position when it has room, and gets all later updates in one
+//! notification. If the feed has forgotten some of them by then, it gets the current state. `clerk.rs` makes
+//! the notifications.
 
 use super::{
-    clerk::{ANSWERS_AT_ONCE, Clerk, Due},
+    clerk::{Clerk, Due},
     polls::Polls,
 };
 use crate::runtime::{
     Codec,
-    subscription::{Desk, From, Mailbox, Newcomer, Offer, PROGRESS_EVERY_MIN, Place},
+    subscription::{Desk, From, Mailbox, Newcomer, PROGRESS_EVERY_MIN, Place},
 };
 use crate::{Feed, ProcessedRecord, Rules, Service, Timestamp};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 /// The memory for applied updates after which subscribers can resume, in bytes.
 pub const FEED_BYTES_MAX: usize = 32 << 20;
@@ -33,8 +37,8 @@ pub(super) struct Subscribers<S: Service> {
     groups: BTreeMap<Vec<u8>, Group<S>>,
     /// Every group gets all news up to here before any group gets later ones.
     round: Timestamp,
-    /// New subscribers, and those without room for a notification.
-    others: Vec<Newcomer<S>>,
+    /// Subscribers that wait for their first notification, in the order in which they are served.
+    others: VecDeque<Newcomer<S>>,
     /// The subscribers in other processes.
     pub polls: Polls<S>,
 }
@@ -56,7 +60,7 @@ impl<S: Service> std::fmt::Debug for Subscribers<S> {
 impl<S: Service> Subscribers<S> {
     /// No subscribers yet, at a replica with these recent updates.
     pub fn new(feed: Feed<S>) -> Self {
-        let (round, unsynced, others) = (feed.reached().clone(), Vec::new(), Vec::new());
+        let (round, unsynced, others) = (feed.reached().clone(), Vec::new(), VecDeque::new());
         let (groups, polls) = (BTreeMap::new(), Polls::new());
         Self { feed, unsynced, applied: 0, desk: None, groups, round, others, polls }
     }
@@ -88,50 +92,58 @@ impl<S: Service> Subscribers<S> {
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
         add(&mut self.feed, rules, &processed);
         self.polls.reply(now, &mut Clerk::new(&self.feed, rules, codec, value));
-        if let Some(desk) = &self.desk {
-            self.others.append(&mut desk.take());
-            if desk.must_sweep() {
-                self.sweep();
-            }
+        let Some(desk) = self.desk.clone() else { return false };
+        self.others.extend(desk.take());
+        if desk.must_sweep() {
+            self.sweep();
         }
         let Self { feed, groups, round, others, applied, .. } = self;
         let mut clerk = Clerk::new(feed, rules, codec, value);
-        let is_behind = |group: &Group<S>, round: &Timestamp| !group.place.ts.covers(round);
         for _ in 0..2 {
-            for group in groups.values_mut().filter(|group| is_behind(group, round)) {
-                if clerk.answers >= ANSWERS_AT_ONCE {
-                    return true;
+            groups.retain(|_, group| {
+                if !clerk.must_pause() && !group.place.ts.covers(round) {
+                    group.tell(&mut clerk, &desk, *applied);
                 }
-                group.tell(&mut clerk, others, *applied);
+                !group.mailboxes.is_empty()
+            });
+            if clerk.must_pause() {
+                break;
             }
             round.clone_from(feed.reached());
         }
-        let mut left = std::mem::take(others).into_iter();
-        while clerk.answers < ANSWERS_AT_ONCE
-            && let Some(other) = left.next()
-        {
-            let (news, place) = match clerk.due(&other.query, &other.from) {
+        let is_unfinished = clerk.must_pause();
+        // New subscribers have their own allowance of work, because busy groups would starve them.
+        let mut clerk = Clerk::new(feed, rules, codec, value);
+        for _ in 0..others.len() {
+            if clerk.must_pause() {
+                return true;
+            }
+            let Some(other) = others.pop_front().filter(|other| !other.mailbox.is_closed()) else {
+                continue;
+            };
+            let place = match clerk.due(&other.query, &other.from) {
                 Due::Wait => {
-                    others.push(other);
+                    others.push_back(other);
                     continue;
                 }
-                Due::Nothing(place) => (None, place),
-                Due::News(news, place) => (Some(news), place),
-            };
-            match news.map_or(Offer::Taken, |news| other.mailbox.offer(&news)) {
-                Offer::Taken => {
-                    // A query that cannot be encoded cannot have arrived either.
-                    let key = postcard::to_allocvec(&other.query).unwrap_or_default();
-                    let (query, told_at) = (other.query, *applied);
-                    let new = || Group { query, place, told_at, mailboxes: Vec::new() };
-                    groups.entry(key).or_insert_with(new).mailboxes.push(other.mailbox);
+                Due::Nothing(place) => place,
+                Due::News(news, place) => {
+                    other.mailbox.offer(&news.notification, &Arc::new(other.from));
+                    desk.keep(news.notification, news.bytes);
+                    place
                 }
-                Offer::Full => others.push(other),
-                Offer::Closed => {}
+            };
+            // A query that cannot be encoded cannot have arrived either.
+            let key = postcard::to_allocvec(&other.query).unwrap_or_default();
+            let new =
+                || Group { query: other.query, place, told_at: *applied, mailboxes: Vec::new() };
+            let group = groups.entry(key).or_insert_with(new);
+            // Otherwise, the new member would get updates that it has already.
+            if !group.place.ts.covers(feed.reached()) {
+                group.tell(&mut clerk, &desk, *applied);
             }
+            group.mailboxes.push(other.mailbox);
         }
-        let is_unfinished = left.len() > 0;
-        others.extend(left);
         is_unfinished
     }
 
@@ -146,8 +158,8 @@ impl<S: Service> Subscribers<S> {
 }
 
 impl<S: Service> Group<S> {
-    /// Sends all due notifications. Subscribers without room for them move to `others`.
-    fn tell(&mut self, clerk: &mut Clerk<'_, S>, others: &mut Vec<Newcomer<S>>, applied: u64) {
+    /// Sends all due notifications, and forgets the subscribers without room for them.
+    fn tell(&mut self, clerk: &mut Clerk<'_, S>, desk: &Desk<S>, applied: u64) {
         let from = From::Place(self.place.clone());
         let news = match clerk.due(&self.query, &from) {
             Due::Wait => return,
@@ -165,16 +177,9 @@ impl<S: Service> Group<S> {
             }
         };
         self.told_at = applied;
-        self.mailboxes.retain(|mailbox| match mailbox.offer(&news) {
-            Offer::Taken => true,
-            Offer::Closed => false,
-            Offer::Full => {
-                let (query, from) = (self.query.clone(), from.clone());
-                let mailbox = Arc::clone(mailbox);
-                others.push(Newcomer { query, from, mailbox });
-                false
-            }
-        });
+        let from = Arc::new(from);
+        self.mailboxes.retain(|mailbox| mailbox.offer(&news.notification, &from));
+        desk.keep(news.notification, news.bytes);
     }
 }
 
@@ -191,4 +196,98 @@ impl<S: Service> Drop for Subscribers<S> {
 pub(super) fn add<S: Service>(feed: &mut Feed<S>, rules: &Rules, processed: &[ProcessedRecord<S>]) {
     feed.note(processed);
     feed.forget_while(rules, |feed| feed.bytes() > FEED_BYTES_MAX);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        FrontEndId, LogRecord, ReplicaId, RequestId, Serial, Update,
+        protocol::rules::STANDARD,
+        runtime::{ClusterId, MAILBOX_MAX, Since, Subscription, Subscriptions, udp::UdpTransport},
+        services::{Store, StoreOp, StoreQuery},
+    };
+
+    /// The subscribers of a replica whose steps the test makes.
+    struct Replica {
+        subscribers: Subscribers<Store>,
+        desk: Subscriptions<Store>,
+        codec: Codec,
+    }
+
+    impl Replica {
+        fn new() -> Self {
+            let codec = Codec::new(ClusterId(7), crate::Group::of(1));
+            let waker = UdpTransport::bind("127.0.0.1:0").unwrap().waker().unwrap();
+            let desk = Arc::new(Desk::new(codec, Vec::new(), waker));
+            let mut subscribers =
+                Subscribers::new(Feed::starting_at(&STANDARD, &codec.group.zero()));
+            subscribers.serve(Arc::clone(&desk));
+            Self { subscribers, desk: Subscriptions(desk), codec }
+        }
+
+        fn publish(&mut self) {
+            while self.subscribers.publish(Duration::ZERO, &STANDARD, self.codec, &Store::default())
+            {
+            }
+        }
+
+        fn subscribe(&mut self, key: usize) -> Subscription<Store> {
+            let mut subscription =
+                self.desk.subscribe(StoreQuery::Get(key.to_string()), Since::Now).unwrap();
+            self.publish();
+            subscription.wait(Duration::ZERO).unwrap();
+            subscription
+        }
+
+        fn put(&mut self, key: usize, bytes: usize) {
+            let number = self.subscribers.applied + 1;
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { front_end: FrontEndId(0), serial };
+            let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
+            let update = Update { id, acknowledged: serial, prev: self.codec.group.zero(), op };
+            let record = Arc::new(LogRecord {
+                origin: ReplicaId(0),
+                ts: Timestamp::from_iter([number]),
+                update,
+            });
+            self.subscribers.note(vec![ProcessedRecord { record, is_first: true }]);
+            self.publish();
+        }
+    }
+
+    /// Returns the numbers of the updates that a subscriber gets without a further step of the replica.
+    fn read(subscription: &mut Subscription<Store>) -> Vec<u64> {
+        let all = std::iter::from_fn(|| subscription.wait(Duration::ZERO));
+        all.flat_map(|news| news.updates.clone()).map(|update| update.id.serial.number).collect()
+    }
+
+    #[test]
+    fn replica_forgets_a_subscriber_until_it_reads() {
+        let mut replica = Replica::new();
+        let mut slow = replica.subscribe(0);
+
+        for _ in 0..MAILBOX_MAX + 2 {
+            replica.put(0, 1);
+        }
+
+        assert!(replica.subscribers.groups.is_empty() && replica.subscribers.others.is_empty());
+        assert_eq!(read(&mut slow), [1, 2, 3, 4, 5, 6, 7, 8]);
+        replica.publish();
+        assert_eq!(read(&mut slow), [9, 10]);
+    }
+
+    #[test]
+    fn unread_notifications_are_dropped_without_a_loss() {
+        let mut replica = Replica::new();
+        let mut slow: Vec<_> = (0..10).map(|key| replica.subscribe(key)).collect();
+
+        for key in (0..10).chain([0]) {
+            replica.put(key, 1_900_000);
+        }
+
+        assert!(read(&mut slow[0]).is_empty());
+        replica.publish();
+        assert_eq!(read(&mut slow[0]), [1, 11]);
+    }
 }

@@ -12,10 +12,6 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-/// A long request is dropped if its size times the number of waiting requests exceeds this number of bytes.
-/// The protocol limits only the number of waiting queries and ordered updates.
-const WAITING_BYTES_MAX: usize = 256 << 20;
-
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn on_transfer(
         &mut self,
@@ -23,16 +19,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         (sender, from): (Sender, SocketAddr),
         transfer: Transfer,
     ) -> Result<(), HostError> {
-        if let (Sender::FrontEnd(_), Transfer::Offer(offer)) = (sender, &transfer) {
-            let waiting = self.state.waiting.len() + self.state.sequencer.requests.len();
-            if offer.total > self.config.codec.request_bytes_max() as u64 {
-                return self.drop(DropReason::TooLarge);
-            }
-            if waiting.saturating_mul(offer.total as usize) > WAITING_BYTES_MAX {
-                return self.drop(DropReason::TransfersFull);
-            }
+        if let (Sender::FrontEnd(_), Transfer::Offer(offer)) = (sender, &transfer)
+            && offer.total > self.config.codec.request_bytes_max() as u64
+        {
+            return self.drop(DropReason::TooLarge);
         }
-        match self.transfers_with(sender).take(now, sender, transfer) {
+        match self.transfers_with(sender).take(now, (sender, from), transfer) {
             Progress::Complete(bytes) => return self.on_long_message(now, (sender, from), &bytes),
             Progress::NoRoom => return self.drop(DropReason::TransfersFull),
             Progress::Advanced(Topic::Vote) if matches!(sender, Sender::Replica(_)) => {
@@ -55,7 +47,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if bytes.len() <= DATAGRAM_BYTES_MAX {
             self.observer.left(message.kind(), bytes.len());
             datagrams.push((address, bytes));
-        } else if !self.transfers_with(to).send(now, to, topic(message), bytes) {
+        } else if !self.transfers_with(to).send(now, (to, address), topic(message), bytes) {
             self.note(DropReason::TransfersFull);
         }
     }

@@ -6,8 +6,8 @@ pub use crate::runtime::net::resolve::{RESOLVE_EVERY, lookup, resolve};
 pub use crate::runtime::net::socket::{SEND_WAIT, SOCKET_BUFFER_BYTES, SocketWaker, UdpTransport};
 use crate::runtime::{
     BATCH_INPUTS_MAX, Channel, Client, ClientSetup, Clock, Config, DATAGRAM_BYTES_MAX, DropReason,
-    Host, HostConfig, HostError, Input, KeyRing, KeyUse, MEMORY_LOOK_EVERY, Observer, Obstacle,
-    Party, ReplicaConfig, Sealer, Storage, StorageError, Transport, Warnings, host::memory::Memory,
+    Host, HostConfig, HostError, Input, KeyFile, MEMORY_LOOK_EVERY, Observer, Obstacle, Party,
+    ReplicaConfig, Sealer, Storage, StorageError, Transport, Warnings, host::memory::Memory,
 };
 use crate::{FrontEndId, ReplicaId, ReplicaManager, Service, Timestamp};
 use std::{
@@ -262,29 +262,33 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
 ///
 /// Errors: the key ring cannot be read, or lacks a key that this party needs.
 pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Result<Channel<T>> {
-    let mut channel = Channel::new(inner, sealer(config, party)?);
+    sealed_with(config, key_file(config, party)?, party, inner)
+}
+
+/// Reads the key ring of a configuration, if it has one.
+pub fn key_file(config: &Config, party: Party) -> io::Result<Option<KeyFile>> {
+    config.key_file.as_deref().map(|path| KeyFile::open(path, party)).transpose()
+}
+
+pub(in crate::runtime) fn sealed_with<T: Transport>(
+    config: &Config,
+    keys: Option<KeyFile>,
+    party: Party,
+    inner: T,
+) -> io::Result<Channel<T>> {
+    let mut channel = match keys {
+        None => Channel::new(inner, None),
+        Some(keys) => {
+            let mut random = [0; 40];
+            getrandom::fill(&mut random).map_err(io::Error::other)?;
+            let sealer = Sealer::new(party, config.codec().cluster, keys.ring(), random);
+            Channel::new(inner, Some(sealer)).following(keys)
+        }
+    };
     if party == Party::Client {
         channel.reserve_for(Process::current());
     }
     Ok(channel)
-}
-
-fn sealer(config: &Config, party: Party) -> io::Result<Option<Sealer>> {
-    let Some(path) = &config.key_file else { return Ok(None) };
-    let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
-    let needed: &[KeyUse] = match party {
-        Party::Replica => &[KeyUse::Peer, KeyUse::Client],
-        Party::Client => &[KeyUse::Client],
-    };
-    if let Some(used_by) = needed.iter().find(|used_by| ring.primary(**used_by).is_none()) {
-        let path = path.display();
-        let why = format!("{path}: no {used_by} key; `chinwag keys add` makes one");
-        return Err(io::Error::new(ErrorKind::InvalidData, why));
-    }
-    let mut random = [0; 40];
-    getrandom::fill(&mut random).map_err(io::Error::other)?;
-    let sealer = Sealer::new(party, config.codec().cluster, ring, random);
-    Ok(Some(sealer))
 }
 
 /// A client over UDP.

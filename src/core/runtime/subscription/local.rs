@@ -10,7 +10,7 @@ use std::{
     fmt,
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
@@ -24,6 +24,10 @@ pub const SUBSCRIBERS_MAX: usize = 20_000;
 /// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
 /// again.
 pub const MAILBOX_MAX: usize = 8;
+
+/// The size of all notifications that wait for subscribers, in encoded bytes. Beyond it, the oldest are
+/// dropped, and their subscribers get the updates from the feed when they continue.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
 
 /// The number of departed subscribers that may always remain before a clean-up.
 const LEFT_MAX: usize = 256;
@@ -57,6 +61,7 @@ impl<S: Service> Clone for Subscriptions<S> {
 
 /// A subscriber's end of a subscription. Dropping it ends the subscription.
 pub struct Subscription<S: Service> {
+    query: S::Query,
     mailbox: Arc<Mailbox<S>>,
     desk: Arc<Desk<S>>,
 }
@@ -97,12 +102,20 @@ pub(in crate::runtime) struct Desk<S: Service> {
     waker: SocketWaker,
     /// `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<Newcomer<S>>>>,
+    unread: Mutex<Unread<S>>,
     count: AtomicUsize,
     /// The number of departed subscribers that the replica has not removed yet.
     left: AtomicUsize,
 }
 
-/// A new subscriber.
+/// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
+struct Unread<S: Service> {
+    /// The notifications with their sizes, oldest first.
+    queue: VecDeque<(Arc<Notification<S>>, usize)>,
+    bytes: usize,
+}
+
+/// A subscriber that is new, or that continues after it fell behind.
 pub(in crate::runtime) struct Newcomer<S: Service> {
     pub query: S::Query,
     pub from: From,
@@ -117,6 +130,7 @@ impl<S: Service> Desk<S> {
             earlier,
             waker,
             arrived,
+            unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
             count: AtomicUsize::new(0),
             left: AtomicUsize::new(0),
         }
@@ -152,8 +166,38 @@ impl<S: Service> Desk<S> {
         is_due
     }
 
-    fn wake(&self) {
+    /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
+    pub fn keep(&self, notification: Arc<Notification<S>>, bytes: usize) {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        unread.queue.push_back((notification, bytes));
+        unread.bytes += bytes;
+        // The oldest one does not count, so that a notification of any size can be delivered.
+        while let Some(&(ref oldest, bytes)) = unread.queue.front()
+            && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
+        {
+            unread.queue.pop_front();
+            unread.bytes -= bytes;
+        }
+    }
+
+    /// Asks the replica for the notifications after `from`, and returns their mailbox.
+    fn register(&self, query: S::Query, from: From) -> Arc<Mailbox<S>> {
+        let mailbox = Arc::new(Mailbox::default());
+        let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
+        match self.arrived().as_mut() {
+            Some(arrived) => arrived.push(newcomer),
+            None => mailbox.close(),
+        }
         self.waker.wake();
+        mailbox
+    }
+
+    fn deregister(&self, mailbox: &Mailbox<S>) {
+        let mut inner = mailbox.lock();
+        inner.is_closed = true;
+        inner.entries.clear();
+        inner.waker = None;
+        self.left.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -177,14 +221,8 @@ impl<S: Service> Subscriptions<S> {
             self.0.count.fetch_sub(1, Ordering::Relaxed);
             return Err(SubscribeError::TooMany);
         }
-        let mailbox = Arc::new(Mailbox::default());
-        let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
-        match self.0.arrived().as_mut() {
-            Some(arrived) => arrived.push(newcomer),
-            None => mailbox.close(),
-        }
-        self.0.wake();
-        Ok(Subscription { mailbox, desk: Arc::clone(&self.0) })
+        let mailbox = self.0.register(query.clone(), from);
+        Ok(Subscription { query, mailbox, desk: Arc::clone(&self.0) })
     }
 }
 
@@ -197,13 +235,22 @@ impl<S: Service> Subscription<S> {
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
-        let mut inner = self.mailbox.lock();
-        match self.take(&mut inner) {
-            None if !inner.is_closed => {
+        loop {
+            let mut inner = self.mailbox.lock();
+            let Some(Entry { notification, from }) = inner.entries.pop_front() else {
+                if inner.is_closed {
+                    return Poll::Ready(None);
+                }
                 inner.waker = Some(context.waker().clone());
-                Poll::Pending
+                return Poll::Pending;
+            };
+            drop(inner);
+            if let Some(notification) = notification.upgrade() {
+                return Poll::Ready(Some(notification));
             }
-            next => Poll::Ready(next),
+            // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
+            self.desk.deregister(&self.mailbox);
+            self.mailbox = self.desk.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
 
@@ -222,14 +269,6 @@ impl<S: Service> Subscription<S> {
             }
         }
     }
-
-    fn take(&self, inner: &mut Inner<S>) -> Option<Arc<Notification<S>>> {
-        let next = inner.notifications.pop_front();
-        if next.is_some() && std::mem::take(&mut inner.is_behind) {
-            self.desk.wake();
-        }
-        next
-    }
 }
 
 /// A thread that waits for a notification.
@@ -243,39 +282,31 @@ impl Wake for Parked {
 
 impl<S: Service> Drop for Subscription<S> {
     fn drop(&mut self) {
-        self.mailbox.lock().is_closed = true;
+        self.desk.deregister(&self.mailbox);
         self.desk.count.fetch_sub(1, Ordering::Relaxed);
-        self.desk.left.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// The notifications that a subscriber has not taken yet.
 pub(in crate::runtime) struct Mailbox<S: Service>(Mutex<Inner<S>>);
 
-/// The result of offering a notification to a subscriber.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Offer {
-    /// The subscriber gets the notification.
-    Taken,
-    /// The subscriber is too slow.
-    Full,
-    /// The subscriber is gone.
-    Closed,
+struct Entry<S: Service> {
+    /// Gone if the mailbox was full, or if [`Desk::keep`] needed the memory.
+    notification: Weak<Notification<S>>,
+    /// The place of the subscriber before this notification.
+    from: Arc<From>,
 }
 
 struct Inner<S: Service> {
-    notifications: VecDeque<Arc<Notification<S>>>,
+    entries: VecDeque<Entry<S>>,
     waker: Option<Waker>,
     /// The subscriber or the replica is gone.
     is_closed: bool,
-    /// There are further updates, and no room for a notification.
-    is_behind: bool,
 }
 
 impl<S: Service> Default for Mailbox<S> {
     fn default() -> Self {
-        let (notifications, waker) = (VecDeque::new(), None);
-        Self(Mutex::new(Inner { notifications, waker, is_closed: false, is_behind: false }))
+        Self(Mutex::new(Inner { entries: VecDeque::new(), waker: None, is_closed: false }))
     }
 }
 
@@ -289,23 +320,21 @@ impl<S: Service> Mailbox<S> {
         self.lock().is_closed
     }
 
-    /// Delivers a notification. If there is no room, the subscriber wakes the replica when it takes the
-    /// next one.
-    pub fn offer(&self, notification: &Arc<Notification<S>>) -> Offer {
+    /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
+    /// its subscriber has left, or is too slow and registers again when it has read the rest.
+    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<From>) -> bool {
         let mut inner = self.lock();
         if inner.is_closed {
-            return Offer::Closed;
+            return false;
         }
-        inner.is_behind = inner.notifications.len() >= MAILBOX_MAX;
-        if inner.is_behind {
-            return Offer::Full;
-        }
-        inner.notifications.push_back(Arc::clone(notification));
+        let has_room = inner.entries.len() < MAILBOX_MAX;
+        let notification = if has_room { Arc::downgrade(notification) } else { Weak::new() };
+        inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
         let waker = inner.waker.take();
         // Outside the lock, because the woken thread needs it at once.
         drop(inner);
         waker.into_iter().for_each(Waker::wake);
-        Offer::Taken
+        has_room
     }
 
     /// Tells the subscriber that the replica has stopped.

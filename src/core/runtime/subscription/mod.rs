@@ -5,7 +5,7 @@ mod local;
 mod poll;
 mod position;
 
-pub(in crate::runtime) use local::{Desk, Mailbox, Newcomer, Offer};
+pub(in crate::runtime) use local::{Desk, Mailbox, Newcomer};
 pub use local::{MAILBOX_MAX, SUBSCRIBERS_MAX, SubscribeError, Subscription, Subscriptions};
 pub(in crate::runtime) use poll::From;
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
@@ -60,7 +60,7 @@ pub enum NotificationKind {
     /// Updates were applied.
     Changed,
     /// The replica does not have all updates since the given position any more. This is the current
-    /// answer. Later changes follow. Over the network, also if the updates are too long for one message.
+    /// answer. Later changes follow. Also if the updates are too long for one message.
     TooOld,
     /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
     /// too old.

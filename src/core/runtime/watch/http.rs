@@ -1,8 +1,8 @@
 //! Serves pages with hyper: those of a replica, of `chinwag cluster --watch`, and of the explorer.
 //!
 //! Each server has its own thread, and each connection carries one request. When [`CONNECTIONS_MAX`]
-//! connections are open, the next one closes the oldest. So a probe never waits for the HTTP API, or for idle
-//! or slow clients.
+//! connections are open, the next one closes the oldest of the address that has the most. So a probe never
+//! waits for the HTTP API, or for idle or slow clients.
 
 pub use super::pages::{JSON, Pages, Response};
 use crate::runtime::net::socket::{self, canonical};
@@ -18,7 +18,7 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     future, io,
-    net::{SocketAddr, TcpListener},
+    net::{IpAddr, SocketAddr, TcpListener},
     pin::pin,
     sync::Arc,
     thread,
@@ -143,19 +143,18 @@ fn start<F: Future<Output = Response> + 'static>(
         tokio::net::TcpListener::from_std(listener)?
     };
     let accept = async move {
-        let mut open = VecDeque::<JoinHandle<_>>::new();
+        let mut open = VecDeque::<(IpAddr, JoinHandle<_>)>::new();
         loop {
             let accepted = listener.accept().await;
-            open.retain(|connection| !connection.is_finished());
+            open.retain(|(_, connection)| !connection.is_finished());
             if (accepted.is_err() || open.len() >= CONNECTIONS_MAX)
-                && let Some(oldest) = open.pop_front()
+                && let Some((_, oldest)) = first_to_close(&open).and_then(|at| open.remove(at))
             {
                 oldest.abort();
             }
             match accepted {
-                Ok((stream, _)) => {
-                    open.push_back(task::spawn_local(converse(stream, respond.clone())))
-                }
+                Ok((stream, from)) => open
+                    .push_back((from.ip(), task::spawn_local(converse(stream, respond.clone())))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             }
             // Otherwise a burst of connections could close one whose request has arrived but was not read.
@@ -164,6 +163,12 @@ fn start<F: Future<Output = Response> + 'static>(
     };
     let run = move || LocalSet::new().block_on(&runtime, accept);
     thread::Builder::new().name("http".into()).spawn::<_, ()>(run).map(drop)
+}
+
+/// Returns the index of the oldest connection of the address that has the most.
+fn first_to_close<T>(open: &VecDeque<(IpAddr, T)>) -> Option<usize> {
+    let count = |at: &usize| open.iter().filter(|(address, _)| *address == open[*at].0).count();
+    (0..open.len()).rev().max_by_key(count)
 }
 
 async fn converse<F: Future<Output = Response>>(

@@ -113,6 +113,26 @@ impl Codec {
         ts: &Timestamp,
         answer: &S::Answer,
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
+        let mut whole = self.encode_answer::<S>(sender, id, ts, answer)?;
+        if whole.len() > self.answer_bytes_max()
+            && let Some(short) = S::shortened(answer)
+        {
+            whole = self.encode_answer::<S>(sender, id, ts, &short)?;
+        }
+        if whole.len() <= self.answer_bytes_max() {
+            return Ok(vec![whole]);
+        }
+        let bytes = whole.len() as u64;
+        Ok(vec![self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })?])
+    }
+
+    fn encode_answer<S: Service>(
+        &self,
+        sender: Sender,
+        id: RequestId,
+        ts: &Timestamp,
+        answer: &S::Answer,
+    ) -> Result<Vec<u8>, EncodeError> {
         let version = self.written::<S>();
         let mut out = Writer::default();
         out.with_order(|out, ordered| {
@@ -125,12 +145,7 @@ impl Codec {
             let written = earlier::<S>(version).and_then(|earlier| (earlier.answer)(answer));
             out.raw(&written.ok_or(EncodeError::Service)?);
         }
-        let whole = out.finish()?;
-        if whole.len() <= self.answer_bytes_max() {
-            return Ok(vec![whole]);
-        }
-        let bytes = whole.len() as u64;
-        Ok(vec![self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })?])
+        out.finish()
     }
 
     /// Encodes gossip. A long message omits the records in `held`, which the receiver has reported.

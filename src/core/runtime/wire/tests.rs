@@ -95,6 +95,26 @@ fn repeated_message_continues_its_transfer() {
 }
 
 #[test]
+fn greedy_client_leaves_room_for_other_transfers() {
+    // The greedy client has many ports on another machine, or one port on the same machine.
+    for (ip, ports) in [(2, 200), (1, 1)] {
+        let mut transfers = Transfers::default();
+        let mut is_taken = |number: u8, ip, port: u8| {
+            let address = std::net::SocketAddr::from(([10, 0, 0, ip], port.into()));
+            let digest = [number; COPY_DIGEST_BYTES];
+            let offer =
+                TransferOffer { digest, total: 1 << 20, topic: Topic::Other, is_eager: false };
+            let from = (Sender::FrontEnd(FrontEndId(number.into())), address);
+            transfers.take(START, from, Transfer::Offer(offer)) != Progress::NoRoom
+        };
+
+        let greedy = (0..100).filter(|number| is_taken(*number, ip, number % ports)).count();
+
+        assert_eq!((greedy, is_taken(200, 1, 255)), (64, true));
+    }
+}
+
+#[test]
 fn abandoned_offers_hold_limited_room_for_limited_time() {
     let mut transfers = Transfers::default();
     let mut is_taken = |(n, now)| {

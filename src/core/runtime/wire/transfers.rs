@@ -13,7 +13,7 @@ use crate::runtime::{
     wire::pieces::{Given, Name, Pieces},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 /// Maximum number of long messages that a process sends at once, and that it receives at once. A replica
 /// counts peers and clients separately, so that clients cannot stop gossip.
@@ -90,6 +90,23 @@ pub(in crate::runtime) struct Transfers {
     outbox: Vec<(Sender, Transfer)>,
 }
 
+/// The other side of a transfer. Its address, if any, decides about its share of the room.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::runtime) struct Remote(Sender, Option<SocketAddr>);
+
+impl From<Sender> for Remote {
+    fn from(sender: Sender) -> Self {
+        Self(sender, None)
+    }
+}
+
+/// Only clients have shares, because replicas trust each other.
+impl From<(Sender, SocketAddr)> for Remote {
+    fn from((sender, address): (Sender, SocketAddr)) -> Self {
+        Self(sender, matches!(sender, Sender::FrontEnd(_)).then_some(address))
+    }
+}
+
 /// Transfers by the other side and the digest of the message.
 type Table<T> = BTreeMap<(Sender, Name), Entry<T>>;
 
@@ -97,6 +114,7 @@ type Table<T> = BTreeMap<(Sender, Name), Entry<T>>;
 struct Entry<T> {
     offer: TransferOffer,
     content: T,
+    address: Option<SocketAddr>,
     active_at: Duration,
     /// Whether the receiver has accepted the offer.
     is_accepted: bool,
@@ -104,7 +122,14 @@ struct Entry<T> {
 
 impl Transfers {
     /// Offers a message. A repeated message continues its transfer. Returns false if there is no room.
-    pub fn send(&mut self, now: Duration, to: Sender, topic: Topic, message: Vec<u8>) -> bool {
+    pub fn send(
+        &mut self,
+        now: Duration,
+        to: impl Into<Remote>,
+        topic: Topic,
+        message: Vec<u8>,
+    ) -> bool {
+        let Remote(to, address) = to.into();
         let total = message.len() as u64;
         let same = self.outgoing.values().find(|entry| entry.content.holds(&message));
         let mut content = same.map_or_else(|| Given::new(message, now), |e| e.content.clone());
@@ -114,7 +139,7 @@ impl Transfers {
             self.outbox.push((to, Transfer::Offer(entry.offer)));
             return true;
         }
-        if !make_room(&mut self.outgoing, now, total) {
+        if !make_room(&mut self.outgoing, now, address, total) {
             return false;
         }
         let offer = TransferOffer { digest, total, topic, is_eager: false };
@@ -125,7 +150,7 @@ impl Transfers {
             let pieces = content.answer(now, first).into_iter();
             self.outbox.extend(pieces.map(|piece| (to, Transfer::Piece(piece))));
         }
-        let entry = Entry { offer, content, active_at: now, is_accepted: false };
+        let entry = Entry { offer, content, address, active_at: now, is_accepted: false };
         self.outgoing.insert((to, digest), entry);
         true
     }
@@ -139,9 +164,10 @@ impl Transfers {
     }
 
     /// Handles a datagram of a transfer.
-    pub fn take(&mut self, now: Duration, from: Sender, transfer: Transfer) -> Progress {
+    pub fn take(&mut self, now: Duration, from: impl Into<Remote>, transfer: Transfer) -> Progress {
+        let remote @ Remote(from, _) = from.into();
         match transfer {
-            Transfer::Offer(offer) => self.on_offer(now, from, offer),
+            Transfer::Offer(offer) => self.on_offer(now, remote, offer),
             Transfer::Request(wanted) => self.on_request(now, from, wanted),
             Transfer::Piece(piece) => self.on_piece(now, from, &piece),
             Transfer::End(digest) => {
@@ -183,18 +209,23 @@ impl Transfers {
         self.incoming.values().map(|entry| entry.content.ask_at()).min()
     }
 
-    fn on_offer(&mut self, now: Duration, from: Sender, offer: TransferOffer) -> Progress {
+    fn on_offer(
+        &mut self,
+        now: Duration,
+        Remote(from, address): Remote,
+        offer: TransferOffer,
+    ) -> Progress {
         if self.incoming.contains_key(&(from, offer.digest)) {
             return Progress::None;
         }
-        if !make_room(&mut self.incoming, now, offer.total) {
+        if !make_room(&mut self.incoming, now, address, offer.total) {
             return Progress::NoRoom;
         }
         let mut content = Pieces::of(offer.digest, offer.total);
         if offer.is_eager {
             content.expect_first(now);
         }
-        let entry = Entry { offer, content, active_at: now, is_accepted: true };
+        let entry = Entry { offer, content, address, active_at: now, is_accepted: true };
         self.incoming.insert((from, offer.digest), entry);
         Progress::Advanced(offer.topic)
     }
@@ -232,17 +263,47 @@ impl<T> Entry<T> {
     }
 }
 
-/// Drops the oldest transfers until a message of this length fits. Transfers that make progress stay, because
-/// otherwise none would finish under overload.
-fn make_room<T>(table: &mut Table<T>, now: Duration, total: u64) -> bool {
+/// Drops transfers until a message of this length fits: stalled ones, those of a client with a much larger
+/// share, or the client's own offers without a response. Other transfers stay, because otherwise none would
+/// finish under overload.
+fn make_room<T>(
+    table: &mut Table<T>,
+    now: Duration,
+    address: Option<SocketAddr>,
+    total: u64,
+) -> bool {
+    let ip = |address: Option<SocketAddr>| address.map(|address| address.ip());
     let mut bytes = total + table.values().map(|entry| entry.offer.total).sum::<u64>();
     while table.len() >= TRANSFERS_MAX || bytes > TRANSFERS_BYTES_MAX {
-        let idle = table.iter().filter(|(_, entry)| !entry.is_accepted || entry.is_stalled(now));
-        let Some((&key, oldest)) = idle.min_by_key(|(_, entry)| entry.active_at) else {
+        let all = || table.values().map(|entry| (entry.address, entry.offer.total));
+        let machine = greediest(all().map(|(at, total)| (ip(at), total)), ip(address), total);
+        let socket = greediest(all().filter(|(at, _)| ip(*at) == ip(address)), address, total);
+        let dispensable = table.iter().filter(|(_, entry)| {
+            entry.is_stalled(now)
+                || machine == Some(ip(entry.address))
+                || socket == Some(entry.address)
+                || !entry.is_accepted && entry.address == address
+        });
+        let Some((&key, oldest)) = dispensable.min_by_key(|(_, entry)| entry.active_at) else {
             return false;
         };
         bytes -= oldest.offer.total;
         table.remove(&key);
     }
     true
+}
+
+/// Returns the client with the most room, if it has several transfers and more than twice the room that
+/// `own` would have with a message of `total` bytes.
+fn greediest<K: Ord>(transfers: impl Iterator<Item = (K, u64)>, own: K, total: u64) -> Option<K> {
+    let room = |total: u64| total.max(TRANSFERS_BYTES_MAX / TRANSFERS_MAX as u64);
+    let mut held = BTreeMap::<K, (u64, usize)>::new();
+    for (client, total) in transfers {
+        let (bytes, count) = held.entry(client).or_default();
+        *bytes += room(total);
+        *count += 1;
+    }
+    let wanted = held.get(&own).map_or(0, |(bytes, _)| *bytes) + room(total);
+    let greedy = held.into_iter().filter(|(_, (bytes, count))| *count > 1 && *bytes > 2 * wanted);
+    greedy.max_by_key(|(_, held)| *held).map(|(client, _)| client)
 }

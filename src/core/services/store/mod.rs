@@ -107,6 +107,15 @@ impl Service for Store {
         }
     }
 
+    fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
+        let StoreAnswer::Entries(entries) = answer else { return None };
+        // A large entry always ends its page.
+        let (last, others) = entries.split_last()?;
+        let bytes = entry_bytes(last) - last.0.len();
+        let mark = (last.0.clone(), vec![StoreValue::TooLarge(bytes as u64)]);
+        Some(StoreAnswer::Entries([others, &[mark]].concat()))
+    }
+
     fn order(op: &StoreOp) -> Order {
         match op {
             StoreOp::CompareAndSet { .. } | StoreOp::Unexpected(_) => Order::Forced,

@@ -212,6 +212,8 @@ pub enum StoreValue {
     Map(BTreeMap<String, String>),
     /// The elements in their order, each with its place.
     List(Vec<(Place, String)>),
+    /// In a page of entries, stands for values that do not fit into an answer: their size in bytes.
+    TooLarge(u64),
 }
 
 impl<T: Into<String>> From<T> for StoreValue {
@@ -221,11 +223,12 @@ impl<T: Into<String>> From<T> for StoreValue {
 }
 
 impl StoreValue {
-    /// About how many bytes the value takes in an answer.
+    /// About how many bytes the complete value takes in an answer.
     fn bytes(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
             Self::Counter(_) => 8,
+            Self::TooLarge(bytes) => usize::try_from(*bytes).unwrap_or(PAGE_BYTES),
             Self::Set(elements) => elements.iter().map(String::len).sum(),
             Self::Map(fields) => {
                 fields.iter().map(|(field, value)| field.len() + value.len()).sum()

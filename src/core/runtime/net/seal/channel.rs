@@ -1,13 +1,12 @@
 //! A transport whose datagrams are encrypted, if there are keys.
 
-use super::{KeyRing, Opened, SealError, Sealer};
+use super::{KeyFile, Opened, SealError, Sealer};
 use crate::FrontEndId;
 use crate::runtime::{Metrics, Obstacle, SEALED_BYTES_MAX, Transport, net::process::Process};
 use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -29,9 +28,11 @@ pub struct Channel<T> {
     /// The reason for dropped datagrams, for each address to which this channel sends.
     obstacles: BTreeMap<SocketAddr, Obstacle>,
     buffer: Vec<u8>,
-    reload: Option<(PathBuf, Arc<AtomicBool>)>,
     /// The only process that may use the channel of a client.
     owner: Option<Process>,
+    /// The source of the keys, and the version of it that the sealer has at least.
+    keys: Option<(KeyFile, u64)>,
+    reload: Option<Arc<AtomicBool>>,
 }
 
 impl<T: Transport> Channel<T> {
@@ -45,19 +46,26 @@ impl<T: Transport> Channel<T> {
             metrics: None,
             obstacles: BTreeMap::new(),
             buffer,
+            keys: None,
             reload: None,
             owner: None,
         }
     }
 
-    /// Reads its keys again from this file whenever `asked` is set. If that fails, it logs the reason and
-    /// keeps the present keys.
-    pub fn reload_from(&mut self, path: PathBuf, asked: Arc<AtomicBool>) {
-        self.reload = Some((path, asked));
+    /// Changes the keys whenever this file was read again.
+    pub(in crate::runtime) fn following(self, keys: KeyFile) -> Self {
+        Self { keys: Some((keys, 0)), ..self }
+    }
+
+    /// Reads the file of the keys again whenever `asked` is set. If that fails, logs the reason and keeps the
+    /// present keys.
+    pub fn reload_when(&mut self, asked: Arc<AtomicBool>) {
+        self.reload = Some(asked);
     }
 
     /// Begins a session of a client, and returns its identifier: see [`Sealer::begin_session`].
     pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
+        self.update_keys();
         self.sealer.as_mut().map_or(seed, |sealer| sealer.begin_session(seed))
     }
 
@@ -101,18 +109,17 @@ impl<T: Transport> Channel<T> {
         }
     }
 
-    fn change_keys_if_asked(&mut self) {
-        let Some((path, asked)) = &self.reload else { return };
-        let Some(sealer) = self.sealer.as_mut().filter(|_| asked.swap(false, Ordering::Relaxed))
-        else {
-            return;
-        };
-        match KeyRing::read(path) {
-            Ok(ring) => {
-                info!("read the key ring again: {:?}", ring.keys());
-                sealer.change_keys(ring);
+    fn update_keys(&mut self) {
+        let (Some((keys, used)), Some(sealer)) = (&mut self.keys, &mut self.sealer) else { return };
+        if self.reload.as_ref().is_some_and(|asked| asked.swap(false, Ordering::Relaxed)) {
+            match keys.reload() {
+                Ok(()) => info!("read the key ring again: {:?}", keys.ring().keys()),
+                Err(error) => warn!("the keys stay as they were: {error}"),
             }
-            Err(error) => warn!("the keys stay as they were: {error}"),
+        }
+        if *used != keys.version() {
+            *used = keys.version();
+            sealer.change_keys(keys.ring());
         }
     }
 }
@@ -137,7 +144,7 @@ impl<T: Transport> Transport for Channel<T> {
         wait: Duration,
     ) -> io::Result<Option<(usize, SocketAddr)>> {
         self.check_owner()?;
-        self.change_keys_if_asked();
+        self.update_keys();
         let mut wait = wait;
         for _ in 0..DROPPED_AT_ONCE {
             let Some(sealer) = &mut self.sealer else { return self.inner.receive(buffer, wait) };

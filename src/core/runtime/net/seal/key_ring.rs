@@ -11,7 +11,9 @@
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every process can then decrypt the datagrams of all others.
 
-use crate::runtime::{storage::disk::replace_within, toml_writer::to_toml};
+use crate::runtime::{
+    from_secret_toml, secret_file_name, storage::disk::replace_within, toml_writer::to_toml,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -115,7 +117,7 @@ pub struct KeyRingError {
 
 impl fmt::Display for KeyRingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.problem)
+        write!(f, "{}: {}", secret_file_name(&self.path), self.problem)
     }
 }
 
@@ -225,11 +227,8 @@ impl KeyRing {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        // The parser's own message would show the line, and with it perhaps a secret.
-        let written: Written = toml::from_str(text).map_err(|e| {
-            let at = e.span().map_or(1, |span| text[..span.start].lines().count().max(1));
-            format!("line {at} is not valid in a key ring: {}", e.message())
-        })?;
+        let written: Written =
+            from_secret_toml(text).map_err(|why| format!("not valid in a key ring: {why}"))?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);
         let ring = Self { keys, named: written.named };

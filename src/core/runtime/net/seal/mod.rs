@@ -12,6 +12,7 @@
 mod channel;
 mod cipher;
 mod error;
+mod key_file;
 mod key_ring;
 mod named;
 mod senders;
@@ -21,6 +22,7 @@ mod window;
 
 pub use channel::Channel;
 pub use error::SealError;
+pub use key_file::KeyFile;
 pub use key_ring::NAMED_KEYS_MAX;
 pub use key_ring::NamedKey;
 pub use key_ring::{KEYS_MAX, Key, KeyRing, KeyRingError, KeyUse};
