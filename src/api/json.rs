@@ -16,11 +16,37 @@ use serde::{
 use serde_json::{Value, ser::Formatter};
 use std::io::{self, Write};
 
+/// The memory for the parsed JSON of one request, in bytes.
+const TREE_BYTES_MAX: usize = 48 << 20;
+
 /// Reads a value, and refuses unknown and repeated fields. The error names the place and the problem.
 pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result<T, String> {
+    // The second limit lets an array of bytes have the size of any value.
+    if tree_bytes(text) > TREE_BYTES_MAX.max(text.len() / 2 * size_of::<Value>()) {
+        return Err("the JSON has too many objects and arrays: divide the request".into());
+    }
     let parsed = convert(serde_json::from_slice(text).map_err(|error| error.to_string())?)?;
     check_json_fields(text, &parsed, |changed| convert(changed).ok())?;
     Ok(parsed)
+}
+
+/// Estimates the memory for the structure of a parsed text. An object of six bytes takes over 600.
+fn tree_bytes(text: &[u8]) -> usize {
+    let mut values = 0;
+    let mut is_in_string = false;
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            _ if is_in_string => {}
+            b'{' => values += 20,
+            b'[' => values += 4,
+            b',' => values += 1,
+            _ => {}
+        }
+    }
+    values * size_of::<Value>()
 }
 
 fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {
@@ -215,6 +241,14 @@ mod tests {
                 r#""map":{"7":["-170141183460469231731687303715884105728"]}}}"#,
             ),
         );
+    }
+
+    #[test]
+    fn too_many_objects_are_refused_before_parsing() {
+        let objects = format!("[{}0]", r#"{"":0},"#.repeat(80_000));
+
+        assert!(parse::<u8>(objects.as_bytes()).unwrap_err().contains("too many objects"));
+        assert!(parse::<String>(&write(&format!("\"{objects}")).unwrap()).is_ok());
     }
 
     #[test]

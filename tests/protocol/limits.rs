@@ -46,6 +46,25 @@ fn overloaded(fx: &Effects<Transcript>) -> bool {
 }
 
 #[test]
+fn one_update_releases_limited_bytes_of_answers() {
+    let mut parts = alone();
+    for number in 1..100 {
+        query(&mut parts, number, [1, 0]);
+    }
+    let (party, state, fx) = &mut parts;
+
+    let op = "v".repeat(1 << 20);
+    party.on_update(
+        state,
+        Update { id: id(0), acknowledged: Serial::default(), prev: ts([0, 0]), op },
+        fx,
+    );
+
+    let answers = fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::QueryReply { .. }));
+    assert_eq!((answers.count(), state.waiting.len()), (32, 0));
+}
+
+#[test]
 fn blocked_updates_are_limited() {
     let mut parts = alone();
     for number in 0..PENDING_UPDATES_MAX as u64 {

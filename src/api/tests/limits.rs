@@ -10,7 +10,7 @@ use crate::{
     connections::Connections,
     socket::Socket,
 };
-use chinwag::services::Store;
+use chinwag::{ReplicaId, runtime::udp, services::Store};
 use futures_util::FutureExt;
 use serde_json::json;
 use std::{
@@ -153,7 +153,12 @@ fn requests_without_a_majority_leave_room_for_others() {
     let cluster = Cluster::start::<Store>(2, &files.settings);
     let token = bearer("shop");
     let put = || cluster.ask(0, "PUT kv/a", &[("Authorization", &token)], "1").status;
-    put();
+    // A new replica takes updates only after its peers have answered.
+    let config = &cluster.configs[0];
+    let name = (udp::random_front_end().unwrap(), 0);
+    let patience = Duration::from_secs(60);
+    let mut client = udp::connect::<Store>(config, name, config.group().zero(), patience).unwrap();
+    while client.status(ReplicaId(0), patience).unwrap().recovering {}
     cluster.stop(1);
     let lock = json!({ "compare_and_set": { "key": "lock", "value": "me" } }).to_string();
     while cluster.ask(0, "GET replicas", &[("Authorization", &token)], "").body["replicas"][1]["answers"]
@@ -165,9 +170,10 @@ fn requests_without_a_majority_leave_room_for_others() {
         .collect();
 
     assert_eq!(put(), 200);
-    let first = waiting[0].get_ref();
-    first.set_nonblocking(true).unwrap();
-    assert!(first.peek(&mut [0]).is_err(), "the write had to wait for the end of another request");
+    for request in waiting.iter().map(|request| request.get_ref()) {
+        request.set_nonblocking(true).unwrap();
+        assert!(request.peek(&mut [0]).is_err(), "the write has waited for another request");
+    }
 }
 
 #[test]

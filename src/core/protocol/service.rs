@@ -221,8 +221,8 @@ pub trait Service: Datum + Default {
     /// Answers a query.
     fn answer(&self, query: &Self::Query) -> Self::Answer;
 
-    /// Returns a replacement for an answer that is too large for a message, for example a page in which a mark
-    /// stands for a large value. By default there is none, and the client gets an error.
+    /// Returns a replacement for an answer that is too large for a message, for example a page in which a
+    /// mark stands for a large value. By default there is none, and the client gets an error.
     fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
         let _ = answer;
         None

@@ -56,8 +56,8 @@ pub trait Syntax: Service {
         ""
     }
 
-    /// Returns the prefix of all keys on whose values the outcome of an update depends, or `None` for an update
-    /// without a condition. A client of the HTTP API needs the right to read these keys.
+    /// Returns the prefix of all keys on whose values the outcome of an update depends, or `None` for an
+    /// update without a condition. A client of the HTTP API needs the right to read these keys.
     ///
     /// By default, every ordered update has a condition on its own key. Implement this method if
     /// [`Service::decide`] also reads other keys.

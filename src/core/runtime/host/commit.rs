@@ -133,6 +133,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.subscribers.serve(desk);
     }
 
+    /// Returns whether the answer to a query waits for the next commit.
+    pub(in crate::runtime) fn has_queued_answer(&self) -> bool {
+        self.queued.sends.iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
+    }
+
     /// Syncs the complete journal.
     pub fn sync(&mut self) -> Result<(), HostError> {
         if self.sync_at.is_some() {

@@ -33,6 +33,9 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 /// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
+/// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
+const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
+
 /// The pause after a socket error.
 pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -145,6 +148,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     let (mut memory, mut look_at) = (Memory::of_this_process(), clock.now());
     while !stop.load(Ordering::Relaxed) {
         let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
+        let mut batch_began = None;
         for _ in 0..BATCH_INPUTS_MAX {
             let received = transport.receive(&mut buffer, wait);
             failures = if received.is_ok() { 0 } else { failures + 1 };
@@ -162,7 +166,11 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
                 }
             };
             let bytes = &buffer[..length];
-            host.take(clock.now(), Input::Datagram { from, bytes })?;
+            let now = clock.now();
+            host.take(now, Input::Datagram { from, bytes })?;
+            if now > *batch_began.get_or_insert(now) + ANSWERS_WITHIN && host.has_queued_answer() {
+                break;
+            }
             wait = Duration::ZERO;
         }
         // Take new addresses before sending, because a lookup may have finished during the wait.

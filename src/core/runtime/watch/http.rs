@@ -231,3 +231,13 @@ async fn drain(stream: &TcpStream) -> io::Result<()> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn busiest_address_loses_its_oldest_connection() {
+        let open = [1, 2, 2, 3].map(|last| ([10, 0, 0, last].into(), ()));
+
+        assert_eq!(super::first_to_close(&open.into()), Some(1));
+    }
+}
