@@ -143,7 +143,9 @@ impl fmt::Display for SessionError {
             ),
             Self::InUse => f.write_str("another process is using this session"),
             Self::Io(error) => error.fmt(f),
-            Self::NotASession(why) => write!(f, "not a session file: {why}. To start a new session, name another file"),
+            Self::NotASession(why) => {
+                write!(f, "not a session file: {why}. To start a new session, name another file")
+            }
         }
     }
 }
