@@ -6,15 +6,15 @@
 #![cfg(all(feature = "program", target_os = "linux"))]
 
 #[path = "failures/chance.rs"]
-mod chance;
+pub mod chance;
 #[path = "failures/cluster.rs"]
-mod cluster;
+pub mod cluster;
 #[path = "failures/load.rs"]
 mod load;
 #[path = "failures/namespaces.rs"]
 mod namespaces;
 #[path = "failures/proxy.rs"]
-mod proxy;
+pub mod proxy;
 #[path = "failures/system.rs"]
 mod system;
 

@@ -29,6 +29,11 @@ impl Chance {
         self.0.random_range(least..=most)
     }
 
+    /// Returns one of these items.
+    pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.0.random_range(0..items.len())]
+    }
+
     /// Returns true with this probability, in thousandths.
     pub fn permille(&mut self, chance: u64) -> bool {
         self.between(1, 1_000) <= chance

@@ -2,7 +2,7 @@
 
 use super::proxy::{End, Network};
 use chinwag::{
-    ReplicaId, Service,
+    ReplicaId, Service, Timestamp,
     runtime::{
         ClientConfig, Config, ReplicaConfig, Route, Status,
         command::ReadyMade,
@@ -15,6 +15,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
+    marker::PhantomData,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -28,6 +29,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The number of replicas in a cluster.
 pub const REPLICAS: u16 = 3;
+
+/// The number of the process that a test can start as a gateway.
+pub const GATEWAY: u16 = REPLICAS;
 
 /// The number of clients of a cluster.
 pub const CLIENTS: usize = 3;
@@ -44,25 +48,27 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// The processes and the network between them. They end when this value is dropped.
-pub struct Cluster {
+/// The processes and the network between them. They end when this value is dropped. If the test fails,
+/// their directory stays.
+pub struct Cluster<S = OrSet> {
     directory: tempfile::TempDir,
     /// The configuration with the real addresses of the replicas, which bypasses the network.
     direct: Config,
     pub network: Network,
     children: Vec<Option<Child>>,
+    service: PhantomData<S>,
 }
 
-impl Cluster {
+impl<S: Service> Cluster<S> {
     /// Creates a cluster without starting its replicas.
-    pub fn new(seed: u64, sealed: bool) -> Self {
+    pub fn of_service(seed: u64, sealed: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses = addresses();
         let keys = sealed.then(|| directory.path().join("ring"));
         let direct = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", addresses[0].ip()),
-            service: OrSet::name().into(),
+            service: S::name().into(),
             replicas: addresses.iter().map(SocketAddr::to_string).collect(),
             replaced: Vec::new(),
             value_bytes_max: None,
@@ -79,8 +85,8 @@ impl Cluster {
             }
             (0..CLIENTS).for_each(|client| network.link((End::Client(client), None), (end, *at)));
         }
-        let children = (0..REPLICAS).map(|_| None).collect();
-        let cluster = Self { directory, direct, network, children };
+        let children = (0..=GATEWAY).map(|_| None).collect();
+        let cluster = Self { directory, direct, network, children, service: PhantomData };
         if sealed {
             let made = chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap();
             assert!(made.status.success(), "{made:?}");
@@ -89,19 +95,16 @@ impl Cluster {
         cluster
     }
 
-    /// Creates a cluster, and starts it. Returns when all replicas are ready.
-    pub fn start(seed: u64, sealed: bool) -> Self {
-        let mut cluster = Self::new(seed, sealed);
-        (0..REPLICAS).for_each(|id| cluster.run(id, true));
-        cluster.wait_until_ready();
-        cluster
-    }
-
-    /// Writes the configuration file of a replica.
+    /// Writes the configuration file of a replica that records a trace.
     pub fn configure(&self, id: u16, data_dir: &Path) {
         let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20\nrecord = 'trace'");
         let replica: ReplicaConfig = toml::from_str(&text).unwrap();
-        let replica = ReplicaConfig { data_dir: data_dir.into(), ..replica };
+        self.configure_as(ReplicaConfig { data_dir: data_dir.into(), ..replica });
+    }
+
+    /// Writes the configuration file of a replica with these settings.
+    pub fn configure_as(&self, replica: ReplicaConfig) {
+        let id = replica.id;
         let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
         fs::write(self.path(&format!("rm{id}.toml")), toml::to_string(&config).unwrap()).unwrap();
     }
@@ -130,10 +133,10 @@ impl Cluster {
         command
     }
 
-    /// Opens the log file of a replica.
+    /// Opens the log file of a process.
     pub fn log(&self, id: u16) -> File {
-        let log = self.path(&format!("rm{id}.log"));
-        File::options().create(true).append(true).open(log).unwrap()
+        let log = self.path(&format!("{}.log", process_name(id)));
+        File::options().create(true).read(true).append(true).open(log).unwrap()
     }
 
     pub fn run(&mut self, id: u16, init: bool) {
@@ -169,11 +172,20 @@ impl Cluster {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     }
 
-    /// Sends SIGKILL.
+    /// Sends SIGKILL. Panics if the process had ended by itself.
     pub fn kill(&mut self, id: u16) {
+        self.assert_running(id);
         let mut child = self.children[usize::from(id)].take().expect("it runs");
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+
+    /// Panics if the process has ended by itself.
+    pub fn assert_running(&mut self, id: u16) {
+        let child = self.children[usize::from(id)].as_mut().expect("it was started");
+        if let Some(status) = child.try_wait().unwrap() {
+            panic!("{} ended by itself with {status}", process_name(id));
+        }
     }
 
     /// Waits until the process ends by itself.
@@ -195,7 +207,7 @@ impl Cluster {
     }
 
     /// Returns a client that bypasses the network and its faults.
-    pub fn client(&self) -> UdpClient<OrSet> {
+    pub fn client(&self) -> UdpClient<S> {
         connect(&self.direct, PATIENCE)
     }
 
@@ -204,8 +216,8 @@ impl Cluster {
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty. Returns their
-    /// answers.
-    pub fn wait_until_quiet(&self) -> Vec<BTreeSet<String>> {
+    /// timestamp.
+    pub fn wait_until_settled(&self) -> Timestamp {
         let mut client = self.client();
         let mut last = String::new();
         let end = Instant::now() + PATIENCE;
@@ -221,13 +233,35 @@ impl Cluster {
                 })
             };
             if all.iter().all(done) {
-                return (0..REPLICAS).map(|id| read_at(&mut client, id)).collect();
+                return first.expect("all replicas have answered");
             }
             all.iter().for_each(|status| last = format!("{last}\n{status:?}"));
             assert!(Instant::now() < end, "not quiet within {PATIENCE:?}:{last}");
             last.clear();
             thread::sleep(Duration::from_millis(20));
         }
+    }
+}
+
+impl Cluster {
+    /// Creates a cluster of the service `set` without starting its replicas.
+    pub fn new(seed: u64, sealed: bool) -> Self {
+        Self::of_service(seed, sealed)
+    }
+
+    /// Creates a cluster, and starts it. Returns when all replicas are ready.
+    pub fn start(seed: u64, sealed: bool) -> Self {
+        let mut cluster = Self::new(seed, sealed);
+        (0..REPLICAS).for_each(|id| cluster.run(id, true));
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Waits until the replicas have settled, and returns their answers.
+    pub fn wait_until_quiet(&self) -> Vec<BTreeSet<String>> {
+        self.wait_until_settled();
+        let mut client = self.client();
+        (0..REPLICAS).map(|id| read_at(&mut client, id)).collect()
     }
 
     /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
@@ -259,7 +293,7 @@ pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
 }
 
 /// Starts a new session.
-pub fn connect(config: &Config, patience: Duration) -> UdpClient<OrSet> {
+pub fn connect<S: Service>(config: &Config, patience: Duration) -> UdpClient<S> {
     let name = (udp::random_front_end().unwrap(), 0);
     udp::connect(config, name, config.group().zero(), patience).unwrap()
 }
@@ -283,6 +317,10 @@ pub fn may(through: &[&str], what: &str) -> bool {
     may
 }
 
+fn process_name(id: u16) -> String {
+    if id == GATEWAY { "gateway".into() } else { format!("rm{id}") }
+}
+
 fn chinwag() -> Command {
     Command::new(env!("CARGO_BIN_EXE_chinwag"))
 }
@@ -296,16 +334,24 @@ fn addresses() -> Vec<SocketAddr> {
     (0..REPLICAS).map(|id| (at, FIRST_PORT + id).into()).collect()
 }
 
-impl Drop for Cluster {
+impl<S> Drop for Cluster<S> {
     fn drop(&mut self) {
         for child in self.children.iter_mut().flatten() {
             let _ = child.kill();
             let _ = child.wait();
         }
-        for id in (0..REPLICAS).filter(|_| thread::panicking()) {
-            let log = fs::read_to_string(self.path(&format!("rm{id}.log"))).unwrap_or_default();
+        if !thread::panicking() {
+            return;
+        }
+        self.directory.disable_cleanup(true);
+        let directory = self.directory.path();
+        eprintln!("the logs and the data stay in {}", directory.display());
+        for name in (0..=GATEWAY).map(process_name) {
+            let Ok(log) = fs::read_to_string(directory.join(format!("{name}.log"))) else {
+                continue;
+            };
             let last: Vec<_> = log.lines().rev().take(10).collect();
-            eprintln!("rm{id} said, the last first:\n{}", last.join("\n"));
+            eprintln!("{name} said, the last first:\n{}", last.join("\n"));
         }
     }
 }

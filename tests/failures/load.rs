@@ -12,7 +12,7 @@ use super::{
 use chinwag::{
     ReplicaId,
     runtime::{ClientError, Config, Route},
-    services::OrSetOp,
+    services::{OrSet, OrSetOp},
 };
 use chinwag_history::{Outcome, Question, Recorder, judge};
 use std::{
@@ -103,7 +103,7 @@ pub fn under_load(
 }
 
 fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<Event> {
-    let mut client = connect(config, UPDATE_PATIENCE);
+    let mut client = connect::<OrSet>(config, UPDATE_PATIENCE);
     let mut chance = Chance::of([seed, 77, number as u64]);
     let mut events = Vec::new();
     for count in 0.. {

@@ -3,6 +3,9 @@
 //!
 //! A link between two ends is two sockets. Each socket represents the other end: a datagram that arrives at
 //! one socket leaves through the other one. Replies and address validation therefore work.
+//!
+//! One end can have many client sockets, such as the sessions of an HTTP server. As behind a NAT, each of
+//! them gets a separate socket towards the replica, so that it receives its own replies.
 
 use super::chance::Chance;
 use std::{
@@ -10,7 +13,7 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
@@ -20,6 +23,9 @@ use std::{
 
 /// The longest time until a thread checks whether it should end.
 const POLL: Duration = Duration::from_millis(50);
+
+/// The time without a reply after which a client loses its socket towards a replica.
+const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
 
 /// More than the size of any datagram.
 const BUFFER_BYTES: usize = 65_536;
@@ -44,6 +50,8 @@ pub struct Weather {
     pub late: u64,
     /// The longest delay in milliseconds. Delays vary, so datagrams overtake each other.
     pub delay_ms: u64,
+    /// A constant delay in milliseconds, which is added to the varying one.
+    pub latency_ms: u64,
 }
 
 /// The shortest and the longest delay of a late copy, in milliseconds. This is longer than any timeout of
@@ -66,19 +74,24 @@ pub struct Counts {
 struct Way {
     weather: Mutex<Weather>,
     chance: Mutex<Chance>,
-    out: UdpSocket,
-    /// The address of the receiver. A client's address is unknown until it sends something.
-    to: Mutex<Option<SocketAddr>>,
     counts: [AtomicU64; 6],
     /// The number of the latest datagram that arrived, and the highest number that left.
     last_in: AtomicU64,
     last_out: AtomicU64,
 }
 
+/// The path of a datagram from its arrival to its receiver.
+#[derive(Clone)]
+struct Path {
+    way: Arc<Way>,
+    out: Arc<UdpSocket>,
+    to: SocketAddr,
+}
+
 /// A datagram in transit.
 struct Flight {
     leaves_at: Instant,
-    way: Arc<Way>,
+    path: Path,
     /// The datagram's number in this direction of the link.
     number: u64,
     bytes: Vec<u8>,
@@ -100,24 +113,24 @@ impl Network {
     pub fn new(seed: u64) -> Self {
         let (flights, taken_off) = channel();
         let stop = Arc::new(AtomicBool::new(false));
-        let threads = vec![thread::spawn(move || fly(&taken_off))];
+        let stopped = Arc::clone(&stop);
+        let threads = vec![thread::spawn(move || fly(&taken_off, &stopped))];
         let (ways, doors) = (BTreeMap::new(), BTreeMap::new());
         Self { seed, ways, doors, flights, stop, threads }
     }
 
-    /// Adds a link between a replica and another end, whose address may still be unknown.
+    /// Adds a link between the replica `b` and another end, which has an address if it is a replica too.
     pub fn link(&mut self, a: (End, Option<SocketAddr>), b: (End, SocketAddr)) {
-        let bind =
-            || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are ports on loopback");
-        let (facing_a, facing_b) = (bind(), bind());
-        let to_b = self.way(a.0, b.0, &facing_b, Some(b.1));
-        let to_a = self.way(b.0, a.0, &facing_a, a.1);
+        let [facing_a, facing_b] = [bind(POLL), bind(POLL)];
+        let [to_a, to_b] = [self.way(b.0, a.0), self.way(a.0, b.0)];
         let door = |socket: &UdpSocket| socket.local_addr().expect("it is bound");
         self.doors.insert((a.0, b.0), door(&facing_a));
         self.doors.insert((b.0, a.0), door(&facing_b));
-        let moves = a.1.is_none();
-        self.listen(facing_a, to_b.clone(), moves.then(|| to_a.clone()));
-        self.listen(facing_b, to_a, None);
+        if let Some(to) = a.1 {
+            let path = Path { way: to_a.clone(), out: facing_a.clone(), to };
+            self.listen(facing_b.clone(), Some(b.1), path, to_b.clone());
+        }
+        self.listen(facing_a, a.1, Path { way: to_b, out: facing_b, to: b.1 }, to_a);
     }
 
     /// Returns the address to which `from` sends datagrams for `to`.
@@ -125,7 +138,7 @@ impl Network {
         self.doors[&(from, to)]
     }
 
-    fn way(&mut self, from: End, to: End, out: &UdpSocket, at: Option<SocketAddr>) -> Arc<Way> {
+    fn way(&mut self, from: End, to: End) -> Arc<Way> {
         let name = |end| match end {
             End::Replica(id) => u64::from(id),
             End::Client(number) => 1_000 + number as u64,
@@ -133,8 +146,6 @@ impl Network {
         let way = Arc::new(Way {
             weather: Mutex::default(),
             chance: Mutex::new(Chance::of([self.seed, name(from), name(to)])),
-            out: out.try_clone().expect("a socket can be shared"),
-            to: Mutex::new(at),
             counts: Default::default(),
             last_in: AtomicU64::new(0),
             last_out: AtomicU64::new(0),
@@ -143,21 +154,35 @@ impl Network {
         way
     }
 
-    /// Forwards the datagrams that arrive at this socket. The opposite direction leads to the latest sender,
-    /// because clients can change their address.
-    fn listen(&mut self, socket: UdpSocket, way: Arc<Way>, back: Option<Arc<Way>>) {
+    /// Forwards the datagrams that arrive at `door`. All senders except `peer` are clients, whose replies
+    /// take the direction `back`.
+    fn listen(
+        &mut self,
+        door: Arc<UdpSocket>,
+        peer: Option<SocketAddr>,
+        path: Path,
+        back: Arc<Way>,
+    ) {
         let (stop, flights) = (Arc::clone(&self.stop), self.flights.clone());
-        socket.set_read_timeout(Some(POLL)).expect("it is no zero");
         self.threads.push(thread::spawn(move || {
+            let mut mappings = BTreeMap::<SocketAddr, Weak<UdpSocket>>::new();
             let mut buffer = vec![0; BUFFER_BYTES];
             while !stop.load(Relaxed) {
                 // No datagram arrived in time, or the system reported an absent receiver of an earlier one
                 // (ICMP).
-                let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
-                if let Some(back) = &back {
-                    *back.to.lock().unwrap() = Some(from);
-                }
-                way.enter(&buffer[..length], &flights);
+                let Ok((length, from)) = door.recv_from(&mut buffer) else { continue };
+                let out = if Some(from) == peer {
+                    path.out.clone()
+                } else if let Some(out) = mappings.get(&from).and_then(Weak::upgrade) {
+                    out
+                } else {
+                    let back = Path { way: back.clone(), out: door.clone(), to: from };
+                    let out = relay_replies(back, flights.clone());
+                    mappings.retain(|_, socket| socket.strong_count() > 0);
+                    mappings.insert(from, Arc::downgrade(&out));
+                    out
+                };
+                Path { out, ..path.clone() }.enter(&buffer[..length], &flights);
             }
         }));
     }
@@ -193,25 +218,48 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.stop.store(true, Relaxed);
-        // The thread of the flights ends when no sender is left.
-        self.flights = channel().0;
         for thread in self.threads.drain(..).rev() {
             let _ = thread.join();
         }
     }
 }
 
-impl Way {
+fn bind(read_timeout: Duration) -> Arc<UdpSocket> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are ports on loopback");
+    socket.set_read_timeout(Some(read_timeout)).expect("it is not zero");
+    Arc::new(socket)
+}
+
+/// Opens the socket of one client towards a replica, and forwards the replies until they cease.
+fn relay_replies(back: Path, flights: Sender<Flight>) -> Arc<UdpSocket> {
+    let socket = bind(MAPPING_LIFETIME);
+    let replies = Arc::clone(&socket);
+    thread::spawn(move || {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            match replies.recv(&mut buffer) {
+                Ok(length) => back.enter(&buffer[..length], &flights),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // A delayed request has yet to leave through this socket.
+                Err(_) if Arc::strong_count(&replies) > 1 => {}
+                Err(_) => return,
+            }
+        }
+    });
+    socket
+}
+
+impl Path {
     /// Decides the fate of an arriving datagram.
-    fn enter(self: &Arc<Self>, bytes: &[u8], flights: &Sender<Flight>) {
-        let number = self.last_in.fetch_add(1, Relaxed) + 1;
-        let weather = *self.weather.lock().unwrap();
-        let [passed, cut, lost, twice, late, _] = &self.counts;
+    fn enter(&self, bytes: &[u8], flights: &Sender<Flight>) {
+        let number = self.way.last_in.fetch_add(1, Relaxed) + 1;
+        let weather = *self.way.weather.lock().unwrap();
+        let [passed, cut, lost, twice, late, _] = &self.way.counts;
         if weather.cut {
             cut.fetch_add(1, Relaxed);
             return;
         }
-        let mut chance = self.chance.lock().unwrap();
+        let mut chance = self.way.chance.lock().unwrap();
         if chance.permille(weather.lost) {
             lost.fetch_add(1, Relaxed);
             return;
@@ -228,37 +276,35 @@ impl Way {
         }
         let now = Instant::now();
         for delay in delays {
-            match delay {
+            match weather.latency_ms + delay {
                 0 => self.leave(number, bytes),
                 ms => {
                     let leaves_at = now + Duration::from_millis(ms);
-                    let (way, bytes) = (Arc::clone(self), bytes.to_vec());
+                    let flight =
+                        Flight { leaves_at, path: self.clone(), number, bytes: bytes.to_vec() };
                     // This fails only while the network is being dropped.
-                    let _ = flights.send(Flight { leaves_at, way, number, bytes });
+                    let _ = flights.send(flight);
                 }
             }
         }
     }
 
     fn leave(&self, number: u64, bytes: &[u8]) {
-        if self.last_out.fetch_max(number, Relaxed) > number {
-            self.counts[5].fetch_add(1, Relaxed);
+        if self.way.last_out.fetch_max(number, Relaxed) > number {
+            self.way.counts[5].fetch_add(1, Relaxed);
         }
-        let to = *self.to.lock().unwrap();
-        if let Some(to) = to {
-            // A full buffer or an absent receiver loses the datagram.
-            let _: Result<usize, io::Error> = self.out.send_to(bytes, to);
-        }
+        // A full buffer or an absent receiver loses the datagram.
+        let _: Result<usize, io::Error> = self.out.send_to(bytes, self.to);
     }
 }
 
 /// Sends each datagram when its delay is over.
-fn fly(taken_off: &Receiver<Flight>) {
+fn fly(taken_off: &Receiver<Flight>, stop: &AtomicBool) {
     let mut flights = BTreeMap::new();
-    for place in 0u64.. {
+    for place in (0u64..).take_while(|_| !stop.load(Relaxed)) {
         let next = flights.first_key_value().map(|((at, _), _)| *at);
         let wait = next.map_or(POLL, |at: Instant| at.saturating_duration_since(Instant::now()));
-        match taken_off.recv_timeout(wait) {
+        match taken_off.recv_timeout(wait.min(POLL)) {
             Ok(flight) => drop(flights.insert((flight.leaves_at, place), flight)),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -266,8 +312,8 @@ fn fly(taken_off: &Receiver<Flight>) {
         while let Some(flight) = flights.first_entry()
             && flight.key().0 <= Instant::now()
         {
-            let Flight { way, number, bytes, .. } = flight.remove();
-            way.leave(number, &bytes);
+            let Flight { path, number, bytes, .. } = flight.remove();
+            path.leave(number, &bytes);
         }
     }
 }
