@@ -13,6 +13,7 @@ mod connections;
 mod dependency;
 mod directory;
 mod embedded;
+mod end_to_end;
 mod failures;
 mod live;
 mod maelstrom;

@@ -1,0 +1,49 @@
+//! `chinwag update` and `chinwag query`, with and without a session file.
+
+use super::{Client, Reply, Request};
+use crate::{failures::chance::Chance, processes::chinwag};
+use serde_json::json;
+use std::{path::PathBuf, time::Duration};
+
+pub struct CommandLine {
+    config: PathBuf,
+    session_file: PathBuf,
+    used_session: bool,
+    chance: Chance,
+}
+
+impl CommandLine {
+    pub fn new(config: PathBuf, session_file: PathBuf, chance: Chance) -> Self {
+        Self { config, session_file, used_session: false, chance }
+    }
+}
+
+impl Client for CommandLine {
+    fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
+        let mut command = chinwag();
+        match request {
+            Request::Update(op) => command.args(["update", &json!(op).to_string()]),
+            Request::Query { query, fresh } => {
+                command.args(["query", &json!(query).to_string()]).args(fresh.then_some("--fresh"))
+            }
+        };
+        command.args(["--json", "--timeout-ms", &timeout.as_millis().to_string()]);
+        command.arg("--config").arg(&self.config);
+        self.used_session = self.chance.permille(700);
+        if self.used_session {
+            command.arg("--session").arg(&self.session_file);
+        }
+        let output = command.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        match (output.status.code(), serde_json::from_slice(&output.stdout)) {
+            (Some(0), Ok(json)) => Reply::from_json(json),
+            (Some(1 | 6), _) => Reply::NoEffect(error),
+            (Some(3), _) => Reply::Unknown(error),
+            _ => Reply::Unexpected(format!("{output:?}")),
+        }
+    }
+
+    fn continued_session(&self) -> bool {
+        self.used_session
+    }
+}

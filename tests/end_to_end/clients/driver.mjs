@@ -1,0 +1,32 @@
+// Sends the requests of script.rs with the JavaScript client, and prints each result as a line of JSON.
+
+import { webcrypto } from "node:crypto";
+import { createInterface } from "node:readline";
+import { Client } from "../../../clients/typescript/index.js";
+
+// Node.js 18 lacks this global.
+globalThis.crypto ??= webcrypto;
+
+function connect({ urls, token, seconds }, session) {
+  return new Client(urls, { token, session, timeout: 1000 * seconds });
+}
+
+async function send(client, { update, query }) {
+  try {
+    return update ? { id: await client.update(update) } : { answer: await client.query(query) };
+  } catch (error) {
+    return { status: error.status, message: String(error), may_take_effect: error.mayTakeEffect };
+  }
+}
+
+let lasting;
+let seconds;
+for await (const line of createInterface({ input: process.stdin })) {
+  const order = JSON.parse(line);
+  // The time limit of a client is fixed, so another client continues the session.
+  if (order.seconds !== seconds) {
+    seconds = order.seconds;
+    lasting = connect(order, lasting?.session);
+  }
+  console.log(JSON.stringify(await send(order.mode === "New" ? connect(order) : lasting, order)));
+}

@@ -1,0 +1,199 @@
+//! Plain HTTP requests, as `docs/http.md` describes them.
+//!
+//! The client ignores some responses to updates, as if they were lost, and repeats the update at another
+//! server with the same idempotency key.
+
+use super::{Client, Reply, Request};
+use crate::failures::{chance::Chance, cluster::GATEWAY};
+use chinwag::services::StoreOp;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+    time::{Duration, Instant},
+};
+use ureq::Agent;
+
+const SESSION: &str = "Chinwag-Session";
+
+const KEY: &str = "Idempotency-Key";
+
+type Headers = BTreeMap<&'static str, String>;
+
+pub struct Http {
+    name: String,
+    urls: Vec<String>,
+    access_token: &'static str,
+    agent: Agent,
+    chance: Chance,
+    keeps_session: bool,
+    session: Option<String>,
+    updates: u64,
+    /// The servers that have acknowledged the last update.
+    acknowledged_by: BTreeSet<usize>,
+}
+
+struct Response {
+    /// The status, or 0 if the server did not answer.
+    status: u16,
+    session: Option<String>,
+    body: Value,
+}
+
+impl Http {
+    pub fn new(
+        name: String,
+        urls: Vec<String>,
+        access_token: &'static str,
+        chance: Chance,
+    ) -> Self {
+        let agent =
+            Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
+        Self {
+            name,
+            urls,
+            access_token,
+            agent,
+            chance,
+            keeps_session: true,
+            session: None,
+            updates: 0,
+            acknowledged_by: BTreeSet::new(),
+        }
+    }
+
+    /// Makes the client begin each request without a session token.
+    pub fn without_session(self) -> Self {
+        Self { keeps_session: false, ..self }
+    }
+
+    fn headers(&mut self, request: &Request) -> Headers {
+        let mut headers =
+            Headers::from([("Authorization", format!("Bearer {}", self.access_token))]);
+        headers.extend(self.session.clone().map(|token| (SESSION, token)));
+        match request {
+            Request::Update(_) => {
+                self.updates += 1;
+                // A numbered key, a key for this update alone, or no key.
+                if let Some(separator) =
+                    self.chance.pick(&[Some(";n="), Some(";n="), Some("-"), Some("-"), None])
+                {
+                    headers.insert(KEY, format!("{}{separator}{}", self.name, self.updates));
+                }
+            }
+            Request::Query { fresh, .. } => {
+                headers.extend(fresh.then(|| ("Chinwag-Fresh", "true".into())))
+            }
+        }
+        headers
+    }
+
+    fn exchange(
+        &self,
+        server: usize,
+        request: &Request,
+        headers: &Headers,
+        timeout: Duration,
+    ) -> Result<Response, ureq::Error> {
+        let url = |path: &str| format!("{}/v1/{path}", self.urls[server]);
+        let (mut builder, body) = match request {
+            Request::Update(StoreOp::Put { key, value }) => {
+                (self.agent.put(url(&format!("kv/{key}"))), value.clone())
+            }
+            Request::Update(op) => (self.agent.post(url("update")), json!(op).to_string()),
+            Request::Query { query, .. } => {
+                (self.agent.post(url("query")), json!(query).to_string())
+            }
+        };
+        for (name, value) in headers {
+            builder = builder.header(*name, value);
+        }
+        let mut response = builder.config().timeout_global(Some(timeout)).build().send(body)?;
+        let text = response.body_mut().read_to_string()?;
+        Ok(Response {
+            status: response.status().as_u16(),
+            session: response.headers().get(SESSION).map(|token| token.to_str().unwrap().into()),
+            body: serde_json::from_str(&text).unwrap_or_else(|_| json!({ "no JSON": text })),
+        })
+    }
+
+    /// Sends a request to one server. After status 428, it and all later attempts have the offered token.
+    fn attempt(
+        &self,
+        server: usize,
+        request: &Request,
+        headers: &mut Headers,
+        timeout: Duration,
+    ) -> Response {
+        match self.exchange(server, request, headers, timeout) {
+            Ok(Response { status: 428, session: Some(token), .. })
+                if !headers.contains_key(SESSION) =>
+            {
+                headers.insert(SESSION, token);
+                self.attempt(server, request, headers, timeout)
+            }
+            Ok(response) => response,
+            Err(error) => {
+                let body =
+                    json!({ "status": 0, "message": error.to_string(), "may_take_effect": true });
+                Response { status: 0, session: None, body }
+            }
+        }
+    }
+}
+
+impl Client for Http {
+    fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
+        let end = Instant::now() + timeout;
+        let mut headers = self.headers(request);
+        let has_key = headers.contains_key(KEY);
+        let may_repeat = has_key || matches!(request, Request::Query { .. });
+        // A repetition with another session token breaks the rules. It can be refused or count twice, which
+        // is harmless for a text, but it must not make the replicas differ.
+        let is_put = matches!(request, Request::Update(StoreOp::Put { .. }));
+        let forgets_token = is_put && !self.keeps_session && self.chance.permille(500);
+        // The gateway gets most queries, because all its datagrams cross the network.
+        let at_gateway = matches!(request, Request::Query { .. }) && self.chance.permille(600);
+        let mut server = if at_gateway {
+            GATEWAY.into()
+        } else {
+            self.chance.between(0, GATEWAY.into()) as usize
+        };
+        let mut may_take_effect = false;
+        self.acknowledged_by.clear();
+        loop {
+            let wait = if self.chance.permille(200) { timeout / 10 } else { timeout };
+            let Response { status, session, mut body } =
+                self.attempt(server, request, &mut headers, wait);
+            if status == 200 && has_key {
+                self.acknowledged_by.insert(server);
+            }
+            if forgets_token && body["code"] == "key_reused" {
+                return Reply::Unknown(body.to_string());
+            }
+            may_take_effect |= status == 200 || body["may_take_effect"] == true;
+            let is_lost = has_key && self.chance.permille(600);
+            let has_failed = is_lost || matches!(status, 0 | 429 | 503 | 504);
+            if !(has_failed && may_repeat && Instant::now() < end) {
+                if self.keeps_session && session.is_some() {
+                    self.session = session;
+                }
+                body["may_take_effect"] = may_take_effect.into();
+                return Reply::from_json(body);
+            }
+            if forgets_token {
+                headers.remove(SESSION);
+            }
+            server = (server + self.chance.between(1, GATEWAY.into()) as usize) % self.urls.len();
+            thread::sleep(Duration::from_millis(self.chance.between(0, 100)));
+        }
+    }
+
+    fn continued_session(&self) -> bool {
+        self.keeps_session
+    }
+
+    fn repeated_elsewhere(&self) -> bool {
+        self.acknowledged_by.len() > 1
+    }
+}

@@ -1,0 +1,112 @@
+//! The clients for Python and JavaScript, each in a process that exchanges lines of JSON with the test.
+
+use super::{Client, FULL_TOKEN, Reply, Request};
+use crate::failures::{chance::Chance, cluster::PATIENCE};
+use serde::Serialize;
+use serde_json::json;
+use std::{
+    io::{BufRead, BufReader, Write},
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    path::Path,
+    process::{Child, Command},
+    time::Duration,
+};
+
+pub const PYTHON: Language = Language {
+    interpreter: "python3",
+    probe: ["-c", "import dataclasses, http.client"],
+    driver: "driver.py",
+};
+
+pub const JAVASCRIPT: Language =
+    Language { interpreter: "node", probe: ["-e", "fetch"], driver: "driver.mjs" };
+
+pub struct Language {
+    interpreter: &'static str,
+    /// Arguments that fail if the interpreter is too old for the client.
+    probe: [&'static str; 2],
+    driver: &'static str,
+}
+
+impl Language {
+    pub fn check_installed(&self) -> Result<(), String> {
+        match Command::new(self.interpreter).args(self.probe).output() {
+            Ok(output) if output.status.success() => Ok(()),
+            _ => Err(format!("`{}` is missing or too old", self.interpreter)),
+        }
+    }
+}
+
+/// Selects the client object for a request.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum Mode {
+    /// The lasting client.
+    Same,
+    /// A client for this request alone.
+    New,
+    /// The copy of the lasting client in a forked child.
+    Fork,
+}
+
+/// A running driver. It ends when this value is dropped.
+pub struct Script {
+    process: Child,
+    /// The driver's standard input and output. Unlike a pipe, a socket has a time limit.
+    socket: BufReader<UnixStream>,
+    modes: &'static [Mode],
+    last_mode: Mode,
+    urls: Vec<String>,
+    chance: Chance,
+}
+
+impl Script {
+    /// Starts a driver that uses one of `modes` for each request.
+    pub fn start(
+        language: Language,
+        modes: &'static [Mode],
+        urls: Vec<String>,
+        chance: Chance,
+    ) -> Self {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/clients");
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let theirs = OwnedFd::from(theirs);
+        let mut command = Command::new(language.interpreter);
+        command
+            .arg(directory.join(language.driver))
+            .stdin(theirs.try_clone().unwrap())
+            .stdout(theirs);
+        let process = command.spawn().unwrap();
+        Self { process, socket: BufReader::new(ours), modes, last_mode: Mode::Same, urls, chance }
+    }
+}
+
+impl Client for Script {
+    fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
+        self.last_mode = self.chance.pick(self.modes);
+        self.urls.sort_by_cached_key(|_| self.chance.between(0, u64::MAX));
+        let mut order = json!({
+            "mode": self.last_mode, "urls": self.urls, "token": FULL_TOKEN, "seconds": timeout.as_secs()
+        });
+        match request {
+            Request::Update(op) => order["update"] = json!(op),
+            Request::Query { query, .. } => order["query"] = json!(query),
+        }
+        let socket = self.socket.get_mut();
+        socket.set_read_timeout(Some(timeout + PATIENCE)).unwrap();
+        socket.write_all(format!("{order}\n").as_bytes()).expect("the driver runs");
+        let mut line = String::new();
+        self.socket.read_line(&mut line).expect("the client obeys its time limit");
+        Reply::from_json(serde_json::from_str(&line).expect("the driver prints a result"))
+    }
+
+    fn continued_session(&self) -> bool {
+        self.last_mode == Mode::Same
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}

@@ -1,0 +1,128 @@
+//! The faults of processes and of the network, and their schedule.
+
+use super::{deployment::Deployment, report::Report, workload::Round};
+use crate::failures::{
+    chance::Chance,
+    cluster::{CLIENTS, GATEWAY, REPLICAS, wait_until},
+    proxy::{Counts, End, Weather},
+};
+use std::{thread, time::Duration};
+
+/// The delay of a slow link in one direction. Clients repeat a request sooner, so they get several replies.
+const LATENCY_MS: u64 = 300;
+
+/// A fault lasts until at least this number of requests have ended, also on a slow machine.
+const REQUESTS_MIN: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// One replica gets SIGKILL.
+    KillReplica,
+    /// The gateway and any number of replicas get SIGKILL.
+    KillSeveral,
+    /// One replica or the gateway gets SIGSTOP.
+    Pause,
+    /// All datagrams are slow.
+    Delay,
+    /// The datagrams to the clients and to the gateway are slow.
+    SlowReplies,
+    /// One replica is separated from its peers. Each client reaches one side or both.
+    Partition,
+    /// One replica receives datagrams, but its own are lost.
+    OneWay,
+    /// Datagrams are lost, repeated and reordered.
+    Loss,
+}
+
+const OF_PROCESSES: [Fault; 3] = [Fault::KillReplica, Fault::KillSeveral, Fault::Pause];
+
+const OF_NETWORK: [Fault; 5] =
+    [Fault::Delay, Fault::SlowReplies, Fault::Partition, Fault::OneWay, Fault::Loss];
+
+/// Causes every kind of fault, in a random order. Sometimes a process fails during a fault of the network.
+pub fn inject_all(
+    deployment: &mut Deployment,
+    round: &Round,
+    chance: &mut Chance,
+    report: &mut Report,
+) {
+    let mut schedule = [&OF_PROCESSES[..], &OF_NETWORK].concat();
+    schedule.sort_by_cached_key(|_| chance.between(0, u64::MAX));
+    for first in schedule {
+        let overlaps = OF_NETWORK.contains(&first) && chance.permille(250);
+        let second = overlaps.then(|| chance.pick(&OF_PROCESSES));
+        for fault in [first].into_iter().chain(second) {
+            fault.begin(deployment, chance);
+            let requests = round.requests();
+            let before = deployment.network().counts(|_, _| true);
+            thread::sleep(fault.duration(chance));
+            wait_until(&format!("{fault:?} meets requests"), || {
+                let now = deployment.network().counts(|_, _| true);
+                round.requests() >= requests + REQUESTS_MIN && fault.had_effect(before, now)
+            });
+            report.count_fault(fault);
+        }
+        deployment.heal();
+        thread::sleep(Duration::from_millis(chance.between(0, 400)));
+    }
+}
+
+impl Fault {
+    fn begin(self, deployment: &mut Deployment, chance: &mut Chance) {
+        let replica = chance.between(0, (REPLICAS - 1).into()) as u16;
+        let calm = Weather::default();
+        let slow = Weather { latency_ms: LATENCY_MS, ..calm };
+        let network = deployment.network();
+        match self {
+            Self::KillReplica => deployment.kill(replica),
+            Self::KillSeveral => {
+                for id in (0..=GATEWAY).filter(|id| *id == GATEWAY || chance.permille(600)) {
+                    deployment.kill(id);
+                }
+            }
+            Self::Pause => deployment.pause(chance.between(0, GATEWAY.into()) as u16),
+            Self::Delay => network.set(|_, _| slow),
+            Self::SlowReplies => {
+                network.set(|_, to| if matches!(to, End::Client(_)) { slow } else { calm })
+            }
+            Self::Partition => {
+                let clients = [(); CLIENTS].map(|()| chance.pick(&[Some(true), Some(false), None]));
+                let side = |end| match end {
+                    End::Replica(id) => Some(id == replica),
+                    End::Client(number) => clients[number],
+                };
+                let is_cut = |from, to| side(from).zip(side(to)).is_some_and(|(a, b)| a != b);
+                network.set(|from, to| Weather { cut: is_cut(from, to), ..calm });
+            }
+            Self::OneWay => {
+                network.set(|from, _| Weather { cut: from == End::Replica(replica), ..calm })
+            }
+            Self::Loss => network.set(|_, _| Weather {
+                lost: 200,
+                twice: 200,
+                late: 100,
+                delay_ms: 60,
+                ..calm
+            }),
+        }
+    }
+
+    fn duration(self, chance: &mut Chance) -> Duration {
+        Duration::from_millis(match self {
+            Self::KillReplica | Self::KillSeveral | Self::Pause => chance.between(100, 1_200),
+            Self::Delay | Self::OneWay | Self::Loss => chance.between(1_000, 2_500),
+            // A fresh read needs three replies in sequence, and a repeated update must visit both sides.
+            Self::SlowReplies | Self::Partition => chance.between(3_000, 4_000),
+        })
+    }
+
+    /// Returns whether the fault has met datagrams between these two counts, if it is a fault of the network.
+    fn had_effect(self, before: Counts, now: Counts) -> bool {
+        match self {
+            Self::KillReplica | Self::KillSeveral | Self::Pause => true,
+            Self::Delay | Self::SlowReplies => now.passed > before.passed,
+            Self::Partition | Self::OneWay => now.cut > before.cut,
+            Self::Loss => now.lost > before.lost && now.twice > before.twice,
+        }
+    }
+}
