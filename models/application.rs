@@ -6,7 +6,7 @@
 
 use crate::user_service::{UserOp, UserValue};
 use chinwag::{
-    AppliedUpdate, Order, Service, Timestamp,
+    AppliedUpdate, Encoding, Order, Service, Timestamp,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
         Shown, Store, StoreOp, StoreQuery,
@@ -182,6 +182,7 @@ pub struct Answer {
 }
 
 impl Service for Application {
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = Op;
     type Query = ();
     type Answer = Answer;

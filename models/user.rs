@@ -11,12 +11,8 @@ use crate::{
     party::FOREVER,
     user_service::{SUBJECTS, Subject},
 };
-use chinwag::{AppliedUpdate, Order, Request, Service, Timestamp};
-use serde::Serialize;
-use std::{
-    panic::{self, AssertUnwindSafe},
-    sync::{PoisonError, RwLock},
-};
+use chinwag::{AppliedUpdate, Datum, Order, Request, Service, Timestamp, encoding};
+use std::sync::{PoisonError, RwLock};
 
 /// Maximum number of replicas in a user's model.
 pub const REPLICAS_MAX: u16 = 5;
@@ -45,12 +41,14 @@ impl<S: Service> Described<S> {
     }
 
     fn read(&self, value: &[u8]) -> S {
-        postcard::from_bytes(value).expect("a stored value can be read back")
+        encoding::decode::<S, S>(value).expect("a stored value can be read back")
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("a value can be stored")
+fn encode<S: Service>(value: &S) -> Vec<u8> {
+    let mut bytes = encoding::encode::<S, S>(value).expect("a value can be stored");
+    bytes.shrink_to_fit();
+    bytes
 }
 
 fn with<'a, Op>(op: &'a Op, update: AppliedUpdate<'a, ()>) -> AppliedUpdate<'a, Op> {
@@ -156,8 +154,9 @@ pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static 
             queries.push(query.clone());
         }
     }
-    operations.iter().try_for_each(|op| comes_back("operation", op))?;
-    comes_back("value", &S::default())?;
+    operations.iter().try_for_each(|op| comes_back::<S>("operation", op))?;
+    queries.iter().try_for_each(|query| comes_back::<S>("query", query))?;
+    comes_back::<S>("value", &S::default())?;
     let mut all = SUBJECTS.write().unwrap_or_else(PoisonError::into_inner);
     let number = u16::try_from(all.len()).map_err(|_| "there are too many models".to_owned())?;
     let places = (0..operations.len() as u16).map(|place| UserOp { model: number, place });
@@ -168,16 +167,9 @@ pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static 
 }
 
 /// Fails if a value changes when it is stored and read again.
-fn comes_back<T: chinwag::Datum>(what: &str, value: &T) -> Result<(), String> {
-    let there_and_back = || postcard::from_bytes::<T>(&postcard::to_allocvec(value).ok()?).ok();
-    let read = panic::catch_unwind(AssertUnwindSafe(there_and_back)).ok().flatten();
-    match read.as_ref() == Some(value) {
-        true => Ok(()),
-        false => Err(format!(
-            "the {what} {value:?} cannot be stored and read again. The format has no field names, so serde \
-             attributes such as `skip`, `untagged`, `flatten` and `skip_serializing_if` do not work"
-        )),
-    }
+fn comes_back<S: Service>(what: &str, value: &impl Datum) -> Result<(), String> {
+    let stored = encoding::encode_checked::<S, _>(value).map(drop);
+    stored.map_err(|why| format!("the {what} {value:?} cannot be stored and read again: {why}"))
 }
 
 /// Returns a user's model as one of this crate.

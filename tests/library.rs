@@ -7,6 +7,7 @@ mod hosts;
 mod corpus;
 mod disk;
 mod durability;
+mod encoding;
 mod faults;
 mod inductive;
 mod journal;

@@ -5,8 +5,9 @@ use chinwag::{
     AppliedUpdate, FrontEndId, Group, Message, MigrateFrom, Migrations, Refusal, ReplicaId,
     RequestId, Sender, Serial, Service, ServiceTypes, Update,
     runtime::{
-        ClientError, ClientSetup, Config, DecodeError, FileStorage, Host, HostConfig, HostError,
-        Input, Obstacle, Packet, ReplicaConfig, Session, StorageError, replacement, udp,
+        Backup, ClientError, ClientSetup, Config, DecodeError, FileStorage, Host, HostConfig,
+        HostError, Input, Obstacle, Packet, ReplicaConfig, Session, StorageError, inspect,
+        replacement, udp,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -161,6 +162,62 @@ fn unversioned_type_change_is_refused_without_data_loss() {
         let host = open::<first::List>(path, false).unwrap();
         assert_eq!(host.state().replica.value().ops.len(), 2);
     }
+}
+
+#[test]
+fn every_reader_of_stored_data_names_the_change() {
+    type Changed = variant_in_the_middle::List;
+    let directory = written(true);
+    let path = directory.path();
+    let mut file = Vec::new();
+    Backup::of_directory::<first::List>(path).unwrap().write(&mut file).unwrap();
+    let backup = Backup::parse(path, &file).unwrap();
+
+    let errors = [
+        refused::<Changed>(path),
+        backup.replica::<Changed>().unwrap_err().to_string(),
+        inspect(path).unwrap().replica::<Changed>().unwrap_err().to_string(),
+    ];
+
+    let change = "`value.ops.item` was `enum Add, Check`, and is now `enum Add, Rename, Check`";
+    assert!(errors.iter().all(|why| why.contains(change)), "{errors:#?}");
+    assert_eq!(backup.replica::<third::List>().unwrap().value().ops.len(), 2);
+}
+
+#[test]
+fn interrupted_migration_is_repeated() {
+    let directory = written(true);
+    let obstacle = directory.path().join("identity.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    assert!(open::<second::List>(directory.path(), false).is_err());
+    std::fs::remove_dir(obstacle).unwrap();
+
+    let host = open::<second::List>(directory.path(), false).unwrap();
+
+    assert_eq!(
+        host.state().replica.value().ops,
+        [second::Op::Add("milk".into()), second::Op::Check(7)]
+    );
+}
+
+#[test]
+fn earlier_version_with_other_types_is_refused() {
+    let plain = config(Path::new("unused")).codec();
+    let id = crate::hosts::request(1);
+    let op = variants_sorted::Op::Check(7);
+    let update = Update::<variants_sorted::List> {
+        id,
+        acknowledged: id.serial,
+        prev: Group::of(1).zero(),
+        op,
+    };
+    let bytes = plain
+        .of_service::<variants_sorted::List>()
+        .encode(Sender::FrontEnd(id.front_end), &Packet::Message(Message::Update(update)));
+
+    let (_, read) = plain.decode::<second::List>(&bytes.unwrap()).unwrap();
+
+    assert!(matches!(read, Packet::OtherVersion { .. }), "{read:?}");
 }
 
 #[test]

@@ -250,6 +250,7 @@ fn deeply_nested_request_is_malformed() {
     #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
     struct Nest(Option<Box<Nest>>);
     impl chinwag::Service for Nest {
+        const ENCODING: chinwag::Encoding = chinwag::Encoding::Compact;
         type Op = ();
         type Query = Self;
         type Answer = ();
@@ -265,7 +266,7 @@ fn deeply_nested_request_is_malformed() {
         codec().decode_long::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err()
     };
 
-    assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Malformed)]);
+    assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A service that also remembers in which order its updates ran. It is written and read as the service is, so
 //! digests and messages are the same with it.
 
-use chinwag::{AppliedUpdate, Order, RequestId, Service, Timestamp};
+use chinwag::{AppliedUpdate, Encoding, Order, RequestId, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A value with the order of execution beside it.
@@ -16,6 +16,7 @@ pub struct Witnessed<S: Service> {
 }
 
 impl<S: Service> Service for Witnessed<S> {
+    const ENCODING: Encoding = S::ENCODING;
     type Op = S::Op;
     type Query = S::Query;
     type Answer = S::Answer;

@@ -268,6 +268,7 @@ impl<S: Hashable> Names<S> {
                     Refusal::DiskFull
                     | Refusal::LogFull
                     | Refusal::Restored
+                    | Refusal::Encoding
                     | Refusal::OtherVersion { .. }
                     | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
                 }

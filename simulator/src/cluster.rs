@@ -379,7 +379,9 @@ fn is_ignored<S: chinwag::Service>(
     let Some(Slip::Host(slip)) = slip else { return Ok(false) };
     match (slip, codec.decode::<S>(bytes)) {
         (HostSlip::IgnoresKnown, Ok((_, Packet::Known { .. }))) => Ok(true),
-        (HostSlip::StopsAtGarbage, Err(_)) => Err(HostError::Unreadable { what: "datagram" }),
+        (HostSlip::StopsAtGarbage, Err(_)) => {
+            Err(HostError::Unreadable { what: "datagram", why: "it is garbage".into() })
+        }
         _ => Ok(false),
     }
 }

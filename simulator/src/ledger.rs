@@ -2,7 +2,7 @@
 //! updates.
 
 use chinwag::{
-    AppliedUpdate, FrontEndId, Order, RequestId, Service, Timestamp,
+    AppliedUpdate, Encoding, FrontEndId, Order, RequestId, Service, Timestamp,
     services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
@@ -93,6 +93,7 @@ pub struct Ledger {
 const FENCE: u32 = u32::MAX;
 
 impl Service for Ledger {
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
     type Query = ();
     type Answer = Tags;

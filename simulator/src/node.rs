@@ -8,7 +8,7 @@ use chinwag::{
     Destination, Group, Message, ReplicaId, ReplicaManager, Sender, Service,
     runtime::{
         ClusterId, Codec, DropReason, Durability, FileStorage, Host, HostConfig, HostError,
-        Identity, Observer, Recorder, ServiceTypes, StorageError, TraceHeader, replacement,
+        Identity, Observer, Recorder, Schema, StorageError, TraceHeader, replacement,
         udp::START_GRACE,
     },
 };
@@ -108,7 +108,7 @@ impl Common {
     pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
         let (cluster, service) = ("simulated".to_owned(), "any".to_owned());
         let (cluster_id, group) = (self.codec(after).cluster, self.group(after));
-        Identity { cluster, service, cluster_id, group, replica, types: ServiceTypes::default() }
+        Identity { cluster, service, cluster_id, group, replica, types: Schema::default() }
     }
 
     fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {

@@ -4,7 +4,9 @@
 //! So every `u64` and `i64` is written as text, even a small one: `"8816227382550578956"`.
 //! In a request, every integer can be text or a number.
 
-use chinwag::runtime::command::check_json_fields;
+use chinwag::{
+    Datum, Encoding, Service, encoding::typed_integers, runtime::command::check_json_fields,
+};
 use serde::{
     Deserializer, Serialize,
     de::{
@@ -14,7 +16,10 @@ use serde::{
     forward_to_deserialize_any,
 };
 use serde_json::{Value, ser::Formatter};
-use std::io::{self, Write};
+use std::{
+    fmt::Display,
+    io::{self, Write},
+};
 
 /// The memory for the parsed JSON of one request, in bytes.
 const TREE_BYTES_MAX: usize = 48 << 20;
@@ -60,9 +65,22 @@ fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {
 
 /// Writes a value. Errors: JSON cannot represent the value, for example a map with structures as keys.
 pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
+    write_with(value, LongNumbers::default())
+}
+
+/// Writes data of a service. An integer stays a number where serde would take text for a string, as in a
+/// [`Value`] or a tagged enum, unless JavaScript would round it.
+pub fn write_data<S: Service>(value: &impl Datum) -> Result<Vec<u8>, serde_json::Error> {
+    if const { matches!(S::ENCODING, Encoding::Compact) } {
+        return write(value);
+    }
+    let typed = typed_integers(value).map_err(serde_json::Error::custom)?.into_iter();
+    write_with(value, LongNumbers { in_text: false, typed })
+}
+
+fn write_with(value: &impl Serialize, format: LongNumbers) -> Result<Vec<u8>, serde_json::Error> {
     let mut out = Vec::new();
-    value
-        .serialize(&mut serde_json::Serializer::with_formatter(&mut out, LongNumbers::default()))?;
+    value.serialize(&mut serde_json::Serializer::with_formatter(&mut out, format))?;
     Ok(out)
 }
 
@@ -70,30 +88,41 @@ pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
 #[derive(Default)]
 struct LongNumbers {
     in_text: bool,
+    /// For each further integer, whether its type can read it from text. Empty: all can.
+    typed: std::vec::IntoIter<bool>,
 }
 
 impl LongNumbers {
-    fn integer(&self, to: &mut (impl Write + ?Sized), digits: impl ToString) -> io::Result<()> {
-        let quote = if self.in_text { "" } else { "\"" };
-        write!(to, "{quote}{}{quote}", digits.to_string())
+    fn integer<N: Copy + Display + TryInto<i64>>(
+        &mut self,
+        to: &mut (impl Write + ?Sized),
+        number: N,
+    ) -> io::Result<()> {
+        let is_long = self.typed.next().unwrap_or(true) && size_of::<N>() >= size_of::<u64>();
+        let is_exact =
+            number.try_into().is_ok_and(|n| n.unsigned_abs() < 1 << f64::MANTISSA_DIGITS);
+        let quote = if !self.in_text && (is_long || !is_exact) { "\"" } else { "" };
+        write!(to, "{quote}{number}{quote}")
     }
 }
 
+macro_rules! write_integers {
+    ($($method:ident $type:ty;)*) => {
+        $(fn $method<W: Write + ?Sized>(&mut self, to: &mut W, value: $type) -> io::Result<()> {
+            self.integer(to, value)
+        })*
+    };
+}
+
 impl Formatter for LongNumbers {
-    fn write_u64<W: Write + ?Sized>(&mut self, to: &mut W, value: u64) -> io::Result<()> {
-        self.integer(to, value)
+    write_integers! {
+        write_u8 u8; write_u16 u16; write_u32 u32; write_u64 u64; write_u128 u128;
+        write_i8 i8; write_i16 i16; write_i32 i32; write_i64 i64; write_i128 i128;
     }
 
-    fn write_i64<W: Write + ?Sized>(&mut self, to: &mut W, value: i64) -> io::Result<()> {
-        self.integer(to, value)
-    }
-
-    fn write_u128<W: Write + ?Sized>(&mut self, to: &mut W, value: u128) -> io::Result<()> {
-        self.integer(to, value)
-    }
-
-    fn write_i128<W: Write + ?Sized>(&mut self, to: &mut W, value: i128) -> io::Result<()> {
-        self.integer(to, value)
+    /// The bytes of a byte string have no entries in `typed`.
+    fn write_byte_array<W: Write + ?Sized>(&mut self, to: &mut W, bytes: &[u8]) -> io::Result<()> {
+        serde_json::ser::CompactFormatter.write_byte_array(to, bytes)
     }
 
     fn begin_string<W: Write + ?Sized>(&mut self, to: &mut W) -> io::Result<()> {
@@ -249,6 +278,16 @@ mod tests {
 
         assert!(parse::<u8>(objects.as_bytes()).unwrap_err().contains("too many objects"));
         assert!(parse::<String>(&write(&format!("\"{objects}")).unwrap()).is_ok());
+    }
+
+    #[test]
+    fn integers_in_json_values_stay_numbers() {
+        let value = (1_u8, serde_json::json!([2, u64::MAX]), 3_u64);
+        let typed = typed_integers(&value).unwrap().into_iter();
+
+        let written = write_with(&value, LongNumbers { in_text: false, typed }).unwrap();
+
+        assert_eq!(written, br#"[1,[2,"18446744073709551615"],"3"]"#);
     }
 
     #[test]

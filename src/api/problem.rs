@@ -40,10 +40,14 @@ impl From<ClientError> for Problem {
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         let (status, code) = match &error {
             ClientError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "request_too_large"),
+            ClientError::UnencodableRequest(_) | ClientError::UnreadableAnswer(_) => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "encoding")
+            }
             ClientError::AnswerTooLarge { .. } => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "answer_too_large")
             }
             ClientError::Refused(reason) => match reason {
+                Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
                 Refusal::ReadOnly => (unavailable, "read_only"),
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),

@@ -85,7 +85,8 @@ async fn query<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) 
     let query =
         json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
-    Ok(seen.respond([b"{\"answer\":", &written(&answer)?[..], b"}"].concat()))
+    Ok(seen
+        .respond([b"{\"answer\":", &written(json::write_data::<S>(&answer))?[..], b"}"].concat()))
 }
 
 /// The response to an update.
@@ -128,7 +129,7 @@ async fn change<S: Syntax>(
     };
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
-    Ok(seen.after(&session).respond(written(&Recorded { id: done.id, position })?))
+    Ok(seen.after(&session).respond(written(json::write(&Recorded { id: done.id, position }))?))
 }
 
 /// Sends a query to the cluster.
@@ -218,7 +219,7 @@ async fn read<S: Syntax>(
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
     match S::is_nothing(&answer) {
         true => Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response())),
-        false => Ok(seen.respond(written(&answer)?)),
+        false => Ok(seen.respond(written(json::write_data::<S>(&answer))?)),
     }
 }
 
@@ -243,7 +244,7 @@ async fn entries<S: Syntax>(
     let query = StoreQuery::Entries(Page { prefix, after, limit });
     let query = S::store_query(query).ok_or_else(no_store::<S>)?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(written(&answer)?))
+    Ok(seen.respond(written(json::write_data::<S>(&answer))?))
 }
 
 /// Tells which replicas have applied everything that the session has seen.
@@ -262,8 +263,8 @@ async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: Header
     Ok(seen.respond(json!({ "replicas": all }).to_string()))
 }
 
-fn written(value: &impl Serialize) -> Result<Vec<u8>> {
-    json::write(value).map_err(|error| {
+fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
+    json.map_err(|error| {
         let why = format!("the value cannot be written as JSON: {error}");
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
     })

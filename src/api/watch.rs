@@ -152,7 +152,7 @@ impl<S: Syntax> Local<S> {
 
 fn event<S: Syntax>(notification: &Notification<S>) -> Option<Bytes> {
     let head = format!("id: {}\ndata: ", notification.position);
-    Some([head.as_bytes(), &json::write(notification).ok()?, b"\n\n"].concat().into())
+    Some([head.as_bytes(), &json::write_data::<S>(notification).ok()?, b"\n\n"].concat().into())
 }
 
 /// The origin of the notifications for one connection.
@@ -174,7 +174,9 @@ async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
 fn refused(error: SubscribeError) -> Problem {
     match error {
         SubscribeError::Token(_) => Problem::invalid(format!("since: {error}")),
-        SubscribeError::QueryTooLarge => Problem::invalid(error.to_string()),
+        SubscribeError::QueryTooLarge | SubscribeError::Encoding(_) => {
+            Problem::invalid(error.to_string())
+        }
         SubscribeError::TooMany => {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
         }

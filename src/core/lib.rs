@@ -2,6 +2,7 @@
 
 #[cfg(feature = "checker")]
 pub mod actor;
+pub mod encoding;
 #[cfg(feature = "law")]
 pub mod law;
 mod migration;

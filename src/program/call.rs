@@ -222,7 +222,14 @@ fn query<S: Syntax>(
     while let Some(query) = next {
         let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
         match as_json {
-            true => println!("{}", json!({ "answer": answer, "token": client.token() })),
+            true => {
+                // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
+                let answer = serde_json::to_value(&answer)
+                    .map(|value| value.to_string())
+                    .or_else(|_| serde_json::to_string(&answer))
+                    .map_err(|error| Failure::new(1, format!("--json: {error}")))?;
+                println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
+            }
             // Print this to standard error, because a line of output would look like a value.
             false if S::is_nothing(&answer) && is_first => {
                 eprintln!("{}: no value found", program_name())
@@ -266,7 +273,7 @@ fn watch<S: Syntax>(
 fn failed(error: &ClientError) -> Failure {
     let code = match error {
         ClientError::OutcomeUnknown { .. } => 3,
-        ClientError::TooLarge(_) => 2,
+        ClientError::TooLarge(_) | ClientError::UnencodableRequest(_) => 2,
         ClientError::DependencyUnavailable(_) | ClientError::Refused(Refusal::Restored) => 6,
         _ => 1,
     };

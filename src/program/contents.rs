@@ -28,13 +28,16 @@ fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
         "dedup_entries": replica.executed().len(),
     });
     if all {
-        value["log"] = json!(replica.log().collect::<Vec<_>>());
+        value["log"] = replica.log().map(json_or_text).collect();
         value["dedup_entries"] = json!(replica.executed().iter().collect::<Vec<_>>());
-        // Some values have keys that JSON does not have.
-        let debug = || Value::String(format!("{:?}", replica.value()));
-        value["value"] = serde_json::to_value(replica.value()).unwrap_or_else(|_| debug());
+        value["value"] = json_or_text(replica.value());
     }
     value
+}
+
+/// Returns data as JSON, or as text if JSON cannot represent them, such as a map with tuples as keys.
+pub fn json_or_text(data: &impl chinwag::Datum) -> Value {
+    serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }
 
 pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {

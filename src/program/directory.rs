@@ -82,7 +82,8 @@ fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
     for batch in &found.batches {
         let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
         let (sequence, offset) = (batch.sequence, batch.offset);
-        let value = json!({ "number": sequence, "offset": offset, "changes": changes });
+        let as_json = crate::contents::json_or_text(&changes);
+        let value = json!({ "number": sequence, "offset": offset, "changes": as_json });
         print(json, "batch", &value, || {
             let mut lines = vec![format!("batch {sequence} at byte {offset}")];
             lines.extend(changes.iter().flat_map(describe));

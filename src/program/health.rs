@@ -90,6 +90,7 @@ impl Asked<'_> {
                  restart is not necessary"
             ));
         }
+        found.extend(status.data_problem.clone());
         // If all peers answer, recovering takes only a moment and is no problem.
         if status.recovering && all.iter().any(|one| one.status.is_none()) {
             found.push(

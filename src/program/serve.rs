@@ -170,8 +170,11 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::Version { .. } => 2,
             StorageError::Io { .. } | StorageError::FailedBefore { .. } => 4,
         },
-        HostError::Unreadable { .. } | HostError::OtherVersion { .. } => 2,
-        HostError::Unwritable | HostError::Panicked { .. } => 4,
+        HostError::Unreadable { .. }
+        | HostError::OtherVersion { .. }
+        | HostError::ChangedTypes { .. }
+        | HostError::OpaqueType(_) => 2,
+        HostError::Unwritable(_) | HostError::Panicked { .. } => 4,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,

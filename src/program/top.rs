@@ -291,6 +291,7 @@ mod tests {
             updates: 0,
             queries: 0,
             lag,
+            data_problem: None,
             service_version: 1,
             lost: Vec::new(),
             conflicts: Vec::new(),

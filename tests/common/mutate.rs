@@ -144,6 +144,7 @@ fn status(ts: &Timestamp) -> Status {
         updates: 1,
         queries: 2,
         lag: vec![0, 3],
+        data_problem: None,
         service_version: 2,
         lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: Obstacle::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],

@@ -179,6 +179,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                     updates: dedup_entries,
                     queries: waiting,
                     lag: vec![log as u32; (pending % 64) as usize],
+                    data_problem: (log % 2 == 0).then(|| "a problem".into()),
                     service_version: log as u32,
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                     conflicts: vec![

@@ -105,7 +105,7 @@ impl<S: Service> LogRecord<S> {
 impl<S: Service> Update<S> {
     /// Returns the size of the encoded update in bytes, or zero if the operation cannot be encoded.
     pub(crate) fn bytes(&self) -> usize {
-        postcard::experimental::serialized_size(self).unwrap_or(0)
+        crate::encoding::size::<S, _>(self).unwrap_or(0)
     }
 
     /// Returns the update for another service, with this operation.

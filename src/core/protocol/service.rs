@@ -85,12 +85,24 @@ pub enum Order {
     Immediate,
 }
 
+/// The format in which the data of a service are stored and sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Encoding {
+    /// CBOR with the names of fields and variants. It supports `serde_json::Value`, tagged and untagged
+    /// enums, `flatten` and `skip_serializing_if`.
+    #[default]
+    SelfDescribing,
+    /// `postcard`, which has no names, and so is smaller and faster. It supports only types with a fixed
+    /// structure: a replica does not start if its schema has an opaque place.
+    Compact,
+}
+
 /// The version of a service, and the fingerprint of its types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServiceTypes {
     /// [`Service::VERSION`].
     pub version: u32,
-    /// A number for the shape of the types. Zero if it is not known, which fits all types.
+    /// The checksum of the schema. Zero if it is not known, which fits all types.
     pub fingerprint: u32,
 }
 
@@ -125,9 +137,11 @@ pub trait Service: Datum + Default {
     /// The version of the types of this service. Increase it whenever you change any of them, and write a
     /// migration from the version before.
     ///
-    /// Stored data have no field names, so data of other types could be misread. A replica notices changed
-    /// types with an old version at its start, and refuses to run.
+    /// Replicas refuse stored data, peers and clients that have the same version but other types.
     const VERSION: u32 = 1;
+
+    /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
+    const ENCODING: Encoding = Encoding::SelfDescribing;
 
     /// Returns the name: [`Service::NAME`], or else the name of the type.
     fn name() -> &'static str {

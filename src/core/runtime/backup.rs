@@ -1,13 +1,15 @@
 //! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
-//! The file begins with some lines of text, so that `head` describes it. The image follows, and a checksum
-//! of the complete file.
+//! The file begins with some lines of text, so that `head` describes it. The schema and the image follow,
+//! and a checksum of the complete file.
+
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 use super::{
-    COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, ServiceTypes, StorageError,
-    date::http_date, host::copy::decode, inspect, migrating::recover_from, toml_writer::to_toml,
+    COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, Schema, StorageError,
+    date::http_date, image, inspect, migrating::recover_image, toml_writer::to_toml,
 };
-use crate::{Group, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
+use crate::{Replica, ReplicaId, ReplicaManager, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -23,8 +25,8 @@ pub const BACKUP_VERSION: u16 = 2;
 const TITLE: &str = "chinwag backup\n";
 const CHECKSUM_BYTES: usize = 32;
 
-/// Maximum size of the text header, in bytes.
-const TEXT_BYTES_MAX: usize = 1 << 16;
+/// Maximum size of the text header and the schema, in bytes.
+const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +59,7 @@ pub struct BackupHeader {
 pub struct Backup {
     /// The origin of the backup.
     pub header: BackupHeader,
+    schema: Schema,
     image: Vec<u8>,
 }
 
@@ -78,7 +81,7 @@ pub enum BackupError {
     },
     /// The data directory cannot be made.
     Storage(StorageError),
-    /// The data directory belongs to another service.
+    /// The service cannot decode or encode the data.
     Host(HostError),
     /// The replica did not answer.
     Silent(ReplicaId),
@@ -103,8 +106,8 @@ impl fmt::Display for BackupError {
             Self::Host(error) => error.fmt(f),
             Self::Silent(replica) => write!(
                 f,
-                "{replica:?} cannot provide a backup: it does not answer, is still starting, or \
-                 another backup of it is being taken. `chinwag status` shows the cause; \
+                "{replica:?} cannot provide a backup: it does not answer, is still starting, cannot encode \
+                 its data, or another backup of it is being taken. `chinwag doctor` shows the cause; \
                  --replica asks another one"
             ),
         }
@@ -113,14 +116,24 @@ impl fmt::Display for BackupError {
 
 impl std::error::Error for BackupError {}
 
+impl From<HostError> for BackupError {
+    fn from(error: HostError) -> Self {
+        Self::Host(error)
+    }
+}
+
 impl Backup {
     /// Creates a backup from an image that a replica sent.
     pub(super) fn received<S: Service>(
         config: &Config,
         from: ReplicaId,
-        image: Vec<u8>,
+        mut image: Vec<u8>,
     ) -> Result<Self, BackupError> {
-        let replica = sound::<S>(&image, config.group().writable)?;
+        let types = image::pop_types(&mut image)?;
+        let replica = recover_image::<S>(&types.into(), &image, config.group().writable)?;
+        if types.version != S::VERSION {
+            image = image::encode(&replica)?;
+        }
         Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
     }
 
@@ -142,18 +155,17 @@ impl Backup {
             holds: replica.replica_ts().clone(),
             bytes: image.len() as u64,
         };
-        Self { header, image }
+        Self { header, schema: Schema::of::<S>(), image }
     }
 
     /// Creates a backup from a data directory that is not in use, or from a copy of one.
     pub fn of_directory<S: Service>(path: &Path) -> Result<Self, BackupError> {
         let found = inspect(path).map_err(BackupError::Storage)?;
-        let replica = found.replica::<S>().map_err(BackupError::Host)?;
+        let replica = found.replica::<S>()?;
         if let Some(damage) = found.damage {
             return Err(BackupError::Storage(damage));
         }
-        let image = postcard::to_allocvec(&replica);
-        let image = image.map_err(|_| BackupError::Host(HostError::Unwritable))?;
+        let image = image::encode(&replica)?;
         let changed = fs::metadata(path.join("journal")).and_then(|file| file.modified());
         let made = changed.unwrap_or_else(|_| SystemTime::now());
         Ok(Self::of(&found.identity, &replica, image, made))
@@ -176,9 +188,7 @@ impl Backup {
         if !start.starts_with(TITLE.as_bytes()) {
             return Err(damaged("not a backup of chinwag"));
         }
-        let end = start.windows(2).position(|two| two == b"\n\n");
-        let text = end
-            .and_then(|end| std::str::from_utf8(&start[TITLE.len()..=end]).ok().zip(Some(end + 2)));
+        let text = paragraph(start, TITLE.len());
         let (text, end) = text.ok_or_else(|| damaged("damaged in its first lines"))?;
         let found = text.lines().find_map(|line| line.strip_prefix("format = "));
         if let Some(found) =
@@ -188,6 +198,9 @@ impl Backup {
         }
         let header: BackupHeader =
             toml::from_str(text).map_err(|_| damaged("damaged in its first lines"))?;
+        let (schema, end) =
+            paragraph(start, end).ok_or_else(|| damaged("damaged in its schema"))?;
+        let schema = Schema::new(header.service_version, schema);
         let expected =
             (end as u64).saturating_add(header.bytes).saturating_add(CHECKSUM_BYTES as u64);
         if bytes.len() as u64 != expected {
@@ -200,13 +213,13 @@ impl Backup {
         if Sha256::digest(content)[..] != *checksum {
             return Err(damaged("damaged: its checksum is wrong"));
         }
-        Ok(Self { header, image: content[end..].to_vec() })
+        Ok(Self { header, schema, image: content[end..].to_vec() })
     }
 
     /// Writes the backup in its file format.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         let text = to_toml(&self.header);
-        let text = format!("{TITLE}{text}\n");
+        let text = format!("{TITLE}{text}\n{}\n", self.schema);
         let checksum = Sha256::new().chain_update(&text).chain_update(&self.image).finalize();
         to.write_all(text.as_bytes())?;
         to.write_all(&self.image)?;
@@ -231,14 +244,7 @@ impl Backup {
 
     /// Decodes the replica in the backup. Fails if it belongs to another service.
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
-        let BackupHeader { replica, writable, service_version, .. } = self.header;
-        if service_version == S::VERSION {
-            return sound(&self.image, writable);
-        }
-        let types = ServiceTypes { version: service_version, fingerprint: 0 };
-        let node = ReplicaManager::new(ReplicaId(replica), Group::of(writable));
-        let found = recover_from::<S>(types, &node, Some(&self.image), &[]);
-        found.map_err(BackupError::Host)
+        Ok(recover_image(&self.schema, &self.image, self.header.writable)?)
     }
 
     /// Makes the data directory of a replica of a new cluster, which starts with this backup.
@@ -254,8 +260,7 @@ impl Backup {
         let rules = ReplicaManager::new(identity.replica, identity.group);
         let entries = identity.group.writable.into();
         let new = saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
-        let image =
-            postcard::to_allocvec(&new).map_err(|_| BackupError::Host(HostError::Unwritable))?;
+        let image = image::encode(&new)?;
         FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
     }
 
@@ -272,9 +277,10 @@ impl Backup {
     }
 }
 
-fn sound<S: Service>(image: &[u8], writable: u16) -> Result<Replica<S>, BackupError> {
-    let replica = decode::<S>(image).filter(|replica| replica.is_sound(writable.into()));
-    replica.ok_or(BackupError::Host(HostError::Unreadable { what: "backup" }))
+/// Returns the text from `start` to the next empty line, and the position after that line.
+fn paragraph(bytes: &[u8], start: usize) -> Option<(&str, usize)> {
+    let end = start + bytes[start..].windows(2).position(|two| two == b"\n\n")?;
+    Some((std::str::from_utf8(&bytes[start..=end]).ok()?, end + 2))
 }
 
 /// The number after which a cluster that is restored now counts its updates: microseconds since 1970.

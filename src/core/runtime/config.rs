@@ -4,8 +4,8 @@
 //! only that address's kind. Of a name with several addresses, the first is used.
 
 use super::{
-    ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, ServiceTypes,
-    cluster::WRITABLE_MAX, interval::interval_problem,
+    ClientConfig, ClusterId, Codec, DurabilityConfig, Identity, Schema, cluster::WRITABLE_MAX,
+    interval::interval_problem,
 };
 use super::{VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 use crate::{Group, REPLACEABLE_MAX, ReplicaId, Service};
@@ -247,7 +247,7 @@ impl Config {
             cluster_id: self.codec().cluster,
             group: self.group(),
             replica,
-            types: ServiceTypes::of::<S>(),
+            types: Schema::of::<S>(),
         }
     }
 

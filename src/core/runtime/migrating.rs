@@ -2,22 +2,14 @@
 //! `wire/earlier.rs` finds the conversions for one version.
 
 use crate::{
-    MigrateFrom, Migrations, Replica, ReplicaManager, Service,
+    Group, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service, encoding,
     runtime::{
-        HostError, ServiceTypes,
+        HostError, Schema,
         host::recover,
-        wire::{
-            earlier::{Earlier, Recover, earlier},
-            nesting,
-        },
+        wire::earlier::{Earlier, Recover, earlier},
     },
 };
-use serde::Serialize;
 use std::sync::Arc;
-
-fn write<T: Serialize>(value: &T) -> Option<Vec<u8>> {
-    postcard::to_allocvec(value).ok()
-}
 
 impl<S: Service> Migrations<S> {
     /// This version reads data of `Old`, and all data that `Old` can read.
@@ -44,11 +36,12 @@ impl<S: Service> Earlier<S> {
         S: MigrateFrom<Old>,
     {
         let own = Earlier::<Old> {
-            version: Old::VERSION,
-            types: crate::runtime::fingerprint::<Old>(),
-            op: Arc::new(nesting::take),
-            query: Arc::new(nesting::take),
-            answer: Arc::new(write),
+            schema: Schema::of::<Old>(),
+            op: Arc::new(encoding::take::<Old, _>),
+            query: Arc::new(|bytes, origin| {
+                encoding::take::<Old, _>(bytes, origin).map(|(query, rest)| (Some(query), rest))
+            }),
+            answer: Arc::new(|answer| encoding::encode::<Old, _>(answer).ok()),
             replica: Arc::new(|node, image, batches| recover(node, image, batches)),
         };
         let all = [own].into_iter().chain(Old::migrations().conversions());
@@ -60,11 +53,11 @@ impl<S: Service> Earlier<S> {
     where
         W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
     {
-        let Self { version, types, op, query, answer, replica } = self;
+        let Self { schema, op, query, answer, replica } = self;
         let replica: Recover<W> = Arc::new(move |node, image, batches| {
             Ok(replica(node, image, batches)?.migrated(wrap, |op| op))
         });
-        Earlier { version, types, op, query, answer, replica }
+        Earlier { schema, op, query, answer, replica }
     }
 
     /// Extends an earlier version by one more migration.
@@ -72,16 +65,19 @@ impl<S: Service> Earlier<S> {
     where
         S: MigrateFrom<Old>,
     {
-        let Earlier { version, types, op, query, answer, replica } = old;
+        let Earlier { schema, op, query, answer, replica } = old;
         Self {
-            version,
-            types,
-            op: Arc::new(move |bytes, stack| {
-                op(bytes, stack).map(|(op, rest)| (S::migrate_op(op), rest))
+            schema,
+            op: Arc::new(move |bytes, origin| {
+                let (old, rest) = op(bytes, origin)?;
+                let new = S::migrate_op(old);
+                // The journal and the peers get the new operation.
+                encoding::encode_checked::<S, _>(&new)?;
+                Ok((new, rest))
             }),
-            query: Arc::new(move |bytes, stack| {
-                let (query, rest) = query(bytes, stack)?;
-                Some((S::migrate_query(query)?, rest))
+            query: Arc::new(move |bytes, origin| {
+                let (old, rest) = query(bytes, origin)?;
+                Ok((old.and_then(S::migrate_query), rest))
             }),
             answer: Arc::new(move |new| answer(&S::migrate_answer(new.clone())?)),
             replica: Arc::new(move |node, image, batches| {
@@ -93,17 +89,46 @@ impl<S: Service> Earlier<S> {
 
 /// Recovers a replica from an image and its later batches, written by any supported version of the service.
 pub(super) fn recover_from<S: Service>(
-    types: ServiceTypes,
+    stored: &Schema,
     node: &ReplicaManager,
     image: Option<&[u8]>,
     batches: &[Vec<u8>],
 ) -> Result<Replica<S>, HostError> {
-    let (found, expected) = (types.version, S::VERSION);
-    if found == expected {
-        return recover(node, image, batches);
+    match conversion::<S>(stored)? {
+        None => recover(node, image, batches),
+        Some(earlier) => (earlier.replica)(node, image, batches),
     }
+}
+
+/// Recovers a replica from a backup or a copy, for a cluster with this number of writable replicas.
+pub(super) fn recover_image<S: Service>(
+    stored: &Schema,
+    image: &[u8],
+    writable: u16,
+) -> Result<Replica<S>, HostError> {
+    let node = ReplicaManager::new(ReplicaId(0), Group::of(writable));
+    let replica = recover_from::<S>(stored, &node, Some(image), &[])?;
+    if !replica.is_sound(writable.into()) {
+        let why = "its log and timestamps do not fit the cluster".into();
+        return Err(HostError::Unreadable { what: "image", why });
+    }
+    Ok(replica)
+}
+
+/// Decides how a service reads data with this schema: directly (`None`), with a migration, or not at all.
+pub(super) fn conversion<S: Service>(stored: &Schema) -> Result<Option<Earlier<S>>, HostError> {
     let service = S::name();
-    let earlier = earlier::<S>(found);
-    let earlier = earlier.ok_or(HostError::OtherVersion { service, found, expected })?;
-    (earlier.replica)(node, image, batches)
+    let found = stored.types().version;
+    let unknown = HostError::OtherVersion { service, found, expected: S::VERSION };
+    let earlier =
+        if found == S::VERSION { None } else { Some(earlier::<S>(found).ok_or(unknown)?) };
+    let own = earlier.as_ref().map_or_else(Schema::of::<S>, |earlier| earlier.schema.clone());
+    if !stored.types().fits(own.types()) {
+        return Err(HostError::ChangedTypes {
+            service,
+            version: found,
+            change: stored.change_to(&own),
+        });
+    }
+    Ok(earlier)
 }

@@ -33,6 +33,7 @@ pub mod command;
 mod config;
 mod date;
 mod host;
+mod image;
 mod interval;
 mod migrating;
 mod net;

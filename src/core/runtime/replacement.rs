@@ -2,7 +2,7 @@
 //! the service. The change is made once, durably, before the replica sends anything.
 
 use super::{
-    Config, Disk, FileStorage, HostError, Identity, ServiceTypes, Storage, StorageError,
+    Config, Disk, FileStorage, HostError, Identity, Storage, StorageError, image,
     migrating::recover_from, udp, wire::earlier::earlier,
 };
 use crate::{ReplicaId, ReplicaManager, Service};
@@ -23,16 +23,13 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let (directory, id) = (&replica.data_dir, ReplicaId(replica.id));
     let Some(found) = Identity::of(directory)? else { return Ok(Recorded::default()) };
-    let types = found.types;
+    let types = &found.types;
     let all: Vec<_> = config.earlier().into_iter().chain([config.clone()]).collect();
-    let is_found = |config: &Config| Identity { types, ..config.identity::<S>(id) } == found;
+    let is_found =
+        |config: &Config| Identity { types: types.clone(), ..config.identity::<S>(id) } == found;
     let Some(epoch) = all.iter().position(is_found) else { return Ok(Recorded::default()) };
     let replaced = all.len() - 1 - epoch;
-    let reads = |version| {
-        let fingerprint = earlier::<S>(version)?.types;
-        types.fits(ServiceTypes { version, fingerprint }).then_some(version)
-    };
-    let version = reads(types.version);
+    let version = Some(types.types().version).filter(|version| earlier::<S>(*version).is_some());
     if replaced == 0 && version.is_none() {
         return Ok(Recorded::default());
     }
@@ -52,7 +49,7 @@ pub fn record_in<S: Service, D: Disk>(
     let saved = storage.load()?;
     let held = recover_from::<S>(storage.types(), node, saved.image.as_deref(), &saved.batches)?;
     let wide = held.widened(next.group.writable.into());
-    let image = postcard::to_allocvec(&wide).map_err(|_| HostError::Unwritable)?;
+    let image = image::encode(&wide)?;
     Ok(storage.become_of(next, &image)?)
 }
 

@@ -25,6 +25,12 @@ pub(super) fn to_toml(value: &impl Serialize) -> String {
     text
 }
 
+/// Returns a key with a list of texts, each on its own line.
+pub(super) fn list_of_lines(key: &str, lines: &[String]) -> String {
+    let lines = lines.iter().map(|line| format!("    {},\n", inline(&line.as_str().into())));
+    format!("{key} = [\n{}]\n", lines.collect::<String>())
+}
+
 /// The fields of a struct in their order, which [`Value`] does not keep.
 struct Table(Vec<(String, Field)>);
 

@@ -1,6 +1,6 @@
 //! A bank account with forced withdrawals, and the naive one without, as a counterexample.
 
-use crate::{AppliedUpdate, Order, Service};
+use crate::{AppliedUpdate, Encoding, Order, Service};
 use serde::{Deserialize, Serialize};
 
 /// An account that is never overdrawn.
@@ -45,6 +45,7 @@ impl BankAccount {
 
 impl Service for BankAccount {
     const NAME: &'static str = "bank";
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = BankOp;
     type Query = ();
     /// The balance.
@@ -130,6 +131,7 @@ pub enum NaiveOp {
 }
 
 impl Service for NaiveAccount {
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = NaiveOp;
     type Query = ();
     /// The balance.

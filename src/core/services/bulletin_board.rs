@@ -1,6 +1,6 @@
 //! A bulletin board with posts and replies, in which no reply appears before its post.
 
-use crate::{AppliedUpdate, RequestId, Service};
+use crate::{AppliedUpdate, Encoding, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +75,7 @@ pub struct Shown {
 
 impl Service for BulletinBoard {
     const NAME: &str = "board";
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = Post;
     type Query = ();
     /// The posts, each followed by its replies; causes first among the replies to one post.

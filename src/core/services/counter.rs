@@ -1,6 +1,6 @@
 //! A number that clients add to.
 
-use crate::{AppliedUpdate, Service};
+use crate::{AppliedUpdate, Encoding, Service};
 use serde::{Deserialize, Serialize};
 
 /// The sum of all amounts added, positive and negative.
@@ -23,6 +23,7 @@ pub struct Counter(i128);
 impl Service for Counter {
     const NAME: &str = "counter";
     /// The amount to add.
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = i64;
     type Query = ();
     /// The total.

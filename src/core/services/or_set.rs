@@ -1,7 +1,7 @@
 //! A set of strings in which additions win over concurrent removals.
 
 use super::Stamps;
-use crate::{AppliedUpdate, RequestId, Service};
+use crate::{AppliedUpdate, Encoding, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +40,7 @@ pub enum OrSetOp {
 
 impl Service for OrSet {
     const NAME: &str = "set";
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = OrSetOp;
     type Query = ();
     /// The elements.

@@ -1,6 +1,6 @@
 //! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
-use crate::{AppliedUpdate, Service};
+use crate::{AppliedUpdate, Encoding, Service};
 use serde::{Deserialize, Serialize};
 
 /// The executed operations in the order of execution.
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 pub struct Transcript(pub Vec<u8>);
 
 impl Service for Transcript {
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = u8;
     type Query = ();
     type Answer = Vec<u8>;

@@ -1,6 +1,6 @@
 //! Registers that are written many at a time, for transactions.
 
-use chinwag::{AppliedUpdate, RequestId, Service};
+use chinwag::{AppliedUpdate, Encoding, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ pub struct Registers(BTreeMap<String, (u128, RequestId, String)>);
 
 impl Service for Registers {
     /// Keys and values: one transaction's writes.
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = Vec<(String, String)>;
     /// Keys.
     type Query = Vec<String>;

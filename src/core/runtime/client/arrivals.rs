@@ -3,15 +3,28 @@
 use super::Session;
 use crate::{
     Input, Message, Refusal, RequestId, Sender, Service,
-    runtime::{Condition, Direction, Packet, Route, Status},
+    runtime::{Condition, Direction, Packet, Route, Status, wire::Unreadable},
 };
 use std::time::Duration;
 
 impl<S: Service> Session<S> {
     /// Handles a datagram. Datagrams for other receivers are dropped.
     pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
-        let Ok((sender, packet)) = self.setup.codec.decode::<S>(bytes) else { return };
-        self.on_packet(now, sender, packet);
+        match self.setup.codec.decode::<S>(bytes) {
+            Ok((sender, packet)) => self.on_packet(now, sender, packet),
+            Err(_) => self.on_unreadable(bytes),
+        }
+    }
+
+    /// Ends the wait for a request whose reply does not fit the types of this program.
+    pub(super) fn on_unreadable(&mut self, bytes: &[u8]) {
+        if let Some(Unreadable { sender: Sender::Replica(_), request: Some(id), problem }) =
+            self.setup.codec.unreadable::<S>(bytes)
+            && id == self.id(id.serial.number)
+            && let Some(attempts) = self.attempts.get_mut(&id.serial.number)
+        {
+            attempts.unreadable = Some(problem);
+        }
     }
 
     pub(super) fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>) {

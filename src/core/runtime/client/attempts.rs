@@ -1,5 +1,6 @@
 //! The attempts to send a request.
 
+use crate::encoding::DataError;
 use crate::{Group, Refusal, ReplicaId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +28,8 @@ pub(super) struct Attempts {
     pub rounds: u32,
     pub refused: u32,
     pub reason: Option<Refusal>,
+    /// Why a reply could not be decoded.
+    pub unreadable: Option<DataError>,
     /// After a refusal because of a full log: the deadline for another replica to report that it accepts
     /// updates.
     pub room_by: Option<Duration>,
@@ -64,6 +67,7 @@ impl Attempts {
             rounds: 0,
             refused: 0,
             reason: None,
+            unreadable: None,
             room_by: None,
             no_room: false,
             abandoned: false,
@@ -93,5 +97,20 @@ impl Attempts {
         let asked = self.asked.entry(replica).or_insert(Asked { last: now, times: 0, refused: 0 });
         (asked.last, asked.times) = (now, asked.times + 1);
         self.round.push(replica);
+    }
+
+    /// Returns whether the request fails because of the types of the service.
+    pub fn has_wrong_types(&self, group: Group) -> bool {
+        let has_refused = |replica| self.asked.get(&replica).is_some_and(|asked| asked.refused > 0);
+        match self.reason {
+            Some(Refusal::Encoding) => true,
+            // One replica with changed types must not stop the clients of the others.
+            Some(Refusal::OtherVersion { client, replica })
+                if client.version == replica.version =>
+            {
+                group.members().filter(|replica| group.is_writable(*replica)).all(has_refused)
+            }
+            _ => self.unreadable.is_some(),
+        }
     }
 }

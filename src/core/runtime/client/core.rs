@@ -8,6 +8,7 @@ use super::{
 use crate::{
     Effects, Event, FrontEnd, FrontEndState, Input, Message, Order, ReplicaId, Request, RequestId,
     Routing, Serial, Service, Timer, Timestamp, Update,
+    encoding::check_request,
     runtime::{
         COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Packet, Route, SessionError, SessionToken,
         Status, client::nearest::Nearest, wire::long::check_length, wire::transfers::Transfers,
@@ -152,6 +153,7 @@ impl<S: Service> Session<S> {
     /// Begins a query. [`Event::Answered`] has the same identifier, and the answer. It reflects all that the
     /// session has seen. Errors: the query is too large.
     pub fn query(&mut self, now: Duration, query: S::Query) -> Result<RequestId, ClientError> {
+        check_request::<S, _>(&query).map_err(ClientError::UnencodableRequest)?;
         let (id, prev) = (self.id(COUNT_MAX), self.state.ts.clone());
         let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
         let codec = self.setup.codec;
@@ -207,6 +209,7 @@ impl<S: Service> Session<S> {
         if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
             return Err(ClientError::NoFence);
         }
+        check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
         // The largest possible numbers give a size limit that never changes.
         let group = self.setup.codec.group;
         let prev = std::iter::repeat_n(COUNT_MAX, group.writable.into()).collect();

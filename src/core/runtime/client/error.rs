@@ -1,6 +1,6 @@
 //! Errors of a client, and their guarantees about the effect of the request.
 
-use crate::{Refusal, ReplicaId, RequestId, runtime::EncodeError};
+use crate::{Refusal, ReplicaId, RequestId, encoding::DataError, runtime::EncodeError};
 use std::{borrow::Cow, fmt};
 
 /// Updates that a session has seen and that no answering replica has.
@@ -52,6 +52,10 @@ impl fmt::Display for UnavailableDependencies {
 pub enum ClientError {
     /// Nothing was sent: the request is too large.
     TooLarge(EncodeError),
+    /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
+    UnencodableRequest(DataError),
+    /// The answer does not fit the types of this program.
+    UnreadableAnswer(DataError),
     /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
     Refused(Refusal),
     /// The service refused the update because of its data, for this reason: see
@@ -124,6 +128,13 @@ impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLarge(error) => write!(f, "the request is too large: {error}"),
+            Self::UnencodableRequest(error) => {
+                write!(f, "not sent: the request cannot be encoded and decoded again: {error}")
+            }
+            Self::UnreadableAnswer(error) => write!(
+                f,
+                "the answer cannot be decoded: {error}. Check that the replicas have the same types"
+            ),
             Self::Refused(reason) => write!(f, "refused, without effect: {}", explain(*reason)),
             Self::Declined(reason) => write!(f, "declined, without effect: {reason}"),
             Self::NoAddress(names) => {
@@ -197,6 +208,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         Refusal::KeyReused => {
             "another update has the same idempotency key. Use a new key for each update, and the same one \
              only to repeat an update with the same content and the same session token"
+        }
+        Refusal::Encoding => {
+            "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
+             types as this client, and that the answer is not nested too deeply"
         }
         Refusal::ReadOnly => "a read-only replica takes no updates",
         Refusal::MissingDependency => {

@@ -7,7 +7,7 @@ use crate::runtime::{
     Packet, Poll, Route, Since, SubscribeError, Transport,
     subscription::{PROGRESS_EVERY_MIN, PollError, PollResult},
 };
-use crate::{ReplicaId, RequestId, Service, ServiceTypes};
+use crate::{Refusal, ReplicaId, RequestId, Service, ServiceTypes, encoding};
 use std::{ops::ControlFlow, time::Duration};
 
 /// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
@@ -56,10 +56,10 @@ impl<S: Service> Session<S> {
         query: &S::Query,
         since: Since,
     ) -> Result<(), SubscribeError> {
-        let query = postcard::to_allocvec(query).ok();
-        let query = query
-            .filter(|query| query.len() <= POLL_QUERY_BYTES_MAX)
-            .ok_or(SubscribeError::QueryTooLarge)?;
+        let query = encoding::encode_checked::<S, _>(query).map_err(SubscribeError::Encoding)?;
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(SubscribeError::QueryTooLarge);
+        }
         let start = match since {
             Since::Now => Ok((self.state.ts.clone(), None)),
             Since::Session(token) => {
@@ -98,16 +98,21 @@ impl<S: Service> Session<S> {
 
     fn read_reply(&mut self, subscriber: &mut Subscriber) -> Next<S> {
         let Some((replica, bytes)) = subscriber.reply.take() else { return Ok(None) };
-        let news = match postcard::from_bytes::<PollResult<S>>(&bytes) {
-            Ok(Ok(news)) => news,
-            Ok(Err(PollError::AnswerTooLarge { bytes })) => {
+        let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
+            return Ok(None);
+        };
+        let news: Notification<S> = match result {
+            Ok(()) => encoding::decode::<S, _>(rest).map_err(ClientError::UnreadableAnswer)?,
+            Err(PollError::Refused(Refusal::Encoding)) => {
+                return Err(ClientError::Refused(Refusal::Encoding));
+            }
+            Err(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });
             }
-            Ok(Err(PollError::Refused(reason))) => {
+            Err(PollError::Refused(reason)) => {
                 subscriber.refused = Some(reason);
                 return Ok(None);
             }
-            Err(_) => return Ok(None),
         };
         let Ok(place) = news.position.open(self.setup.codec, &[]) else { return Ok(None) };
         self.merge_token(news.position.session()).expect("the position is valid");

@@ -1,5 +1,7 @@
 //! Sends and receives the long messages of a session. `wire/transfers.rs` has the mechanism.
 
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 use super::Session;
 use crate::{
     Sender, Service,
@@ -18,6 +20,8 @@ impl<S: Service> Session<S> {
                 let decoded = self.setup.codec.decode_long(&bytes).ok();
                 if let Some((_, packet)) = decoded.filter(|(author, _)| *author == sender) {
                     self.on_packet(now, sender, packet);
+                } else {
+                    self.on_unreadable(&bytes);
                 }
             }
             Progress::Advanced(_) | Progress::NoRoom | Progress::None => {}

@@ -88,6 +88,9 @@ impl<S: Service> Session<S> {
         let is_final = [Some(Refusal::Restored), Some(Refusal::KeyReused)];
         let lost = attempts.is_some_and(|a| is_final.contains(&a.reason));
         let group = self.setup.codec.group;
+        if attempts.is_some_and(|a| a.has_wrong_types(group)) {
+            return true;
+        }
         let no_room = attempts
             .is_some_and(|a| (a.no_room || a.is_room_late(now)) && !a.may_be_recorded(group));
         let only = matches!(self.route, Route::Only(_));
@@ -144,6 +147,10 @@ impl<S: Service> Session<S> {
     }
 
     fn failed_query(&mut self, number: u64) -> ClientError {
+        if let Some(problem) = self.attempts.get_mut(&number).and_then(|a| a.unreadable.take()) {
+            self.forget(number);
+            return ClientError::UnreadableAnswer(problem);
+        }
         let refused = self.attempts.get(&number).and_then(|a| a.reason);
         let missing = self.missing(number);
         // The request has no effect, so dropping it is safe. A late answer is ignored.

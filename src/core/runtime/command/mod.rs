@@ -6,7 +6,7 @@ mod strict_json;
 pub use strict_json::check_json_fields;
 
 use crate::{
-    AppliedUpdate, Migrations, Model, Order, Service, Timestamp,
+    AppliedUpdate, Encoding, Migrations, Model, Order, Service, Timestamp,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Store, StoreOp,
         StoreQuery,
@@ -134,6 +134,7 @@ impl<S: Service> fmt::Debug for AsJson<S> {
 #[deny(clippy::missing_trait_methods, reason = "a default would hide the method of the service")]
 impl<S: Service> Service for AsJson<S> {
     const VERSION: u32 = S::VERSION;
+    const ENCODING: Encoding = S::ENCODING;
     type Op = S::Op;
     type Query = S::Query;
     type Answer = S::Answer;

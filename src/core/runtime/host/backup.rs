@@ -1,9 +1,11 @@
 //! Sends a backup to one client at a time, in the same way as a copy to a replacement replica.
 
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 use super::{Host, HostError};
 use crate::{
     FrontEndId, Service,
-    runtime::{DropReason, Observer, Packet, Storage, Wanted, wire::payload, wire::pieces::Given},
+    runtime::{DropReason, Observer, Packet, Storage, Wanted, wire::payload},
 };
 use std::{net::SocketAddr, time::Duration};
 
@@ -25,7 +27,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.forget_images(now);
         if self.backup.is_none() {
-            self.backup = Given::of(&self.state.replica, now).map(|given| (client, given));
+            self.backup = self.image_to_send(now).map(|given| (client, given));
         }
         let Some((_, given)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
             return self.drop(DropReason::Busy);

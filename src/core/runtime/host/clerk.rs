@@ -141,12 +141,12 @@ impl<'a, S: Service> Clerk<'a, S> {
     fn answer(&mut self, query: &S::Query) -> (S::Answer, usize) {
         self.answers += 1;
         let answer = self.value.answer(query);
-        let bytes = encoded_bytes(&answer);
+        let bytes = encoded_bytes::<S>(&answer);
         self.work += bytes;
         if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
             && let Some(short) = S::shortened(&answer)
         {
-            let bytes = encoded_bytes(&short);
+            let bytes = encoded_bytes::<S>(&short);
             return (short, bytes);
         }
         (answer, bytes)
@@ -165,7 +165,7 @@ impl<'a, S: Service> Clerk<'a, S> {
             self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
         }
         let seen = |(id, op)| {
-            let bytes = UPDATE_BYTES + encoded_bytes(&op);
+            let bytes = UPDATE_BYTES + encoded_bytes::<S>(&op);
             (SeenUpdate { id, op: Arc::new(op) }, bytes)
         };
         let after = Rc::new(match self.feed.unseen(self.rules, position) {
@@ -178,6 +178,6 @@ impl<'a, S: Service> Clerk<'a, S> {
     }
 }
 
-fn encoded_bytes(value: &impl serde::Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+fn encoded_bytes<S: Service>(value: &impl crate::Datum) -> usize {
+    crate::encoding::size::<S, _>(value).unwrap_or(0)
 }

@@ -6,12 +6,14 @@ use super::{
     poison,
     subscribers::{self, Subscribers},
 };
+use crate::encoding::DataError;
 use crate::{
     Change, Destination, Effects, Feed, Message, Replica, ReplicaId, ReplicaManager, Sender,
     Service, Timestamp,
     runtime::{
-        Condition, DropReason, Observer, Packet, Storage, StorageError, Topic, decode_changes,
-        encode_changes, host::held_replies::is_held_by, subscription::Desk, wire::payload,
+        Condition, DropReason, Observer, Packet, Storage, StorageError, Topic, encode_changes,
+        host::held_replies::is_held_by, image, storage::journal::read_batch, subscription::Desk,
+        wire::payload, wire::pieces::Given,
     },
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -65,9 +67,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.release_transfers(now, &mut datagrams);
         datagrams.append(&mut self.notices);
         let is_long = self.journal_bytes > self.image_bytes.max(CHECKPOINT_BYTES_MIN);
-        if (is_long || self.may_free_space()) && now >= self.room.checkpoint_from {
+        let is_due = is_long || self.may_free_space() || self.data_problems.has_image_failed();
+        self.data_problems.expire(now);
+        if is_due
+            && now >= self.room.checkpoint_from
+            && let Some(image) = self.image(now, image::encode)
+        {
             self.room.checkpoint_from = now + CHECKPOINT_RETRY_EVERY;
-            match self.checkpoint() {
+            match self.store_checkpoint(&image) {
                 // Without space for a checkpoint, keep appending to the journal.
                 Err(HostError::Storage(StorageError::NoSpace { .. })) => {}
                 done => done.map(|()| self.room.checkpoint_from = now)?,
@@ -99,7 +106,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     ) -> Result<(), HostError> {
         (self.room.reserved, self.room.for_votes) = (0, 0);
         if !changes.is_empty() {
-            let batch = encode_changes(changes).map_err(|_| HostError::Unwritable)?;
+            let batch = encode_changes(changes)
+                .map_err(|error| HostError::Unwritable(DataError::new(error)))?;
             self.storage.append(&batch)?;
             self.journal_bytes += batch.len();
             self.updates += recorded_by(self.config.node.id, changes);
@@ -233,12 +241,35 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Writes a checkpoint. The cost is proportional to the size of the replica, which is smaller than the
-    /// journal that it replaces.
+    /// journal that it replaces. If the checkpoint cannot be read again, this fails and keeps the journal.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
+        self.store_checkpoint(&image::encode(&self.state.replica)?)
+    }
+
+    /// Returns the image for a copy or a backup.
+    pub(super) fn image_to_send(&mut self, now: Duration) -> Option<Given> {
+        self.image(now, image::encode_with_types).map(|image| Given::new(image, now))
+    }
+
+    /// Encodes the replica, unless this has failed recently. The status reports a failure.
+    fn image(
+        &mut self,
+        now: Duration,
+        encode: impl FnOnce(&Replica<S>) -> Result<Vec<u8>, HostError>,
+    ) -> Option<Vec<u8>> {
+        let image = self.data_problems.may_make_image(now).then(|| encode(&self.state.replica))?;
+        match &image {
+            Ok(_) => self.data_problems.on_image(),
+            Err(why) => {
+                self.data_problems.on_failed_image(now, why, self.image_bytes + self.journal_bytes)
+            }
+        }
+        image.ok()
+    }
+
+    fn store_checkpoint(&mut self, image: &[u8]) -> Result<(), HostError> {
         assert!(self.queued.journal.is_empty(), "an image would be ahead of its journal");
-        let image =
-            postcard::to_allocvec(&self.state.replica).map_err(|_| HostError::Unwritable)?;
-        self.storage.checkpoint(&image)?;
+        self.storage.checkpoint(image)?;
         (self.image_bytes, self.journal_bytes, self.sync_at) = (image.len(), 0, None);
         self.note_checkpoint();
         self.observer.checkpointed(image.len());
@@ -272,16 +303,13 @@ pub(super) fn recover_with_feed<S: Service>(
 ) -> Result<(Replica<S>, Feed<S>), HostError> {
     let replica = match image {
         None => Replica::empty(node.group.writable.into()),
-        Some(image) => match postcard::take_from_bytes(image) {
-            Ok((replica, [])) => replica,
-            _ => return Err(HostError::Unreadable { what: "image" }),
-        },
+        Some(image) => image::decode(image)
+            .map_err(|why| HostError::Unreadable { what: "image", why: why.to_string() })?,
     };
     let feed = Feed::starting_at(node.rules(), replica.value_ts());
     let mut recovered = (replica, feed);
     for batch in batches {
-        let changes = decode_changes(node.group, batch.as_ref());
-        let changes = changes.map_err(|_| HostError::Unreadable { what: "journal" })?;
+        let changes = read_batch(node.group, S::VERSION, batch.as_ref())?;
         let replay = |(replica, feed): &mut (Replica<S>, Feed<S>)| {
             let mut processed = Vec::new();
             for change in &changes {

@@ -1,6 +1,11 @@
 //! How a replacement replica gets a copy of another replica. `pieces.rs` transfers the image.
 
-use crate::runtime::{COPY_ASK_EVERY, CopyPart, Packet, wire::pieces::Pieces};
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+use crate::runtime::{
+    COPY_ASK_EVERY, CopyPart, HostError, Packet, image, migrating::recover_image,
+    wire::pieces::Pieces,
+};
 use crate::{Replica, ReplicaId, Service, Votes};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,30 +42,25 @@ impl<S: Service> Copying<S> {
         Some((members[self.turn % members.len()], Packet::CopyRequest(wanted)))
     }
 
-    /// Handles a piece. Returns the image when it is complete, its digest is correct, and it belongs to
-    /// this cluster.
+    /// Handles a piece. Decodes the image when it is complete and its digest is correct.
     pub fn take(
         &mut self,
         now: Duration,
         from: ReplicaId,
         members: &[ReplicaId],
         part: &CopyPart,
-        entries: usize,
-    ) -> Option<Replica<S>> {
+        entries: u16,
+    ) -> Option<Result<Replica<S>, HostError>> {
         if members.is_empty() || from != members[self.turn % members.len()] {
             return None;
         }
-        let image = self.pieces.take(now, part)?;
+        let mut image = self.pieces.take(now, part)?;
         self.from = now + COPY_ASK_EVERY;
-        decode(&image).filter(|replica: &Replica<S>| replica.is_sound(entries))
-    }
-}
-
-/// The replica in an image.
-pub(in crate::runtime) fn decode<S: Service>(image: &[u8]) -> Option<Replica<S>> {
-    match postcard::take_from_bytes(image) {
-        Ok((replica, [])) => Some(replica),
-        _ => None,
+        let copy = image::pop_types(&mut image)
+            .and_then(|types| recover_image(&types.into(), &image, entries));
+        // Another member may have a version that this program can read.
+        self.turn += usize::from(copy.is_err());
+        Some(copy)
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn only_the_requested_member_may_send_the_copy() {
         let whole = replica(100);
-        let mut given = Given::of(&whole, Duration::ZERO).unwrap();
+        let mut given = Given::new(image::encode_with_types(&whole).unwrap(), Duration::ZERO);
         let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
         let copy = loop {
             now += COPY_ASK_EVERY;
@@ -107,22 +107,35 @@ mod tests {
                 copying.take(now, to, &MEMBERS, &part, 3)
             });
             if let Some(done) = done {
-                break done;
+                break done.unwrap();
             }
         };
         assert!(copy == whole);
+    }
+
+    #[test]
+    fn copy_with_other_types_is_refused() {
+        let now = Duration::ZERO;
+        let mut bytes = image::encode_with_types(&replica(1)).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        let mut copying = Copying::<Counter>::new(now);
+        let parts = Given::new(bytes, now).answer(now, copying.pieces.ask(now).unwrap());
+
+        let copy = copying.take(now, MEMBERS[0], &MEMBERS, &parts[0], 3);
+
+        assert!(matches!(copy, Some(Err(HostError::ChangedTypes { .. }))));
     }
 
     /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
     /// panic.
     #[test]
     fn altered_image_is_rejected_or_well_formed() {
-        let image = postcard::to_allocvec(&replica(3)).unwrap();
+        let image = image::encode(&replica(3)).unwrap();
         let (mut read, mut sound, mut strangers) = (0, 0, 0);
         for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             let mut altered = image.clone();
             altered[place] = byte;
-            let Some(replica) = decode::<Counter>(&altered) else { continue };
+            let Ok(replica) = image::decode::<Counter>(&altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
             assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
             (read, sound) = (read + 1, sound + usize::from(replica.is_sound(3)));
@@ -135,7 +148,7 @@ mod tests {
     fn mixed_or_altered_images_are_rejected() {
         let now = Duration::ZERO;
         let pieces = |updates| {
-            let mut given = Given::of(&replica(updates), now).unwrap();
+            let mut given = Given::new(image::encode_with_types(&replica(updates)).unwrap(), now);
             given.answer(now, Wanted { digest: given.name(), first: 0, mask: u64::MAX })
         };
         let (old, new) = (pieces(300), pieces(301));

@@ -1,5 +1,6 @@
 //! Why a host stops.
 
+use crate::encoding::DataError;
 use crate::runtime::StorageError;
 use crate::{RecordKey, ReplicaId, RequestId};
 use std::{fmt, net::SocketAddr};
@@ -9,11 +10,24 @@ use std::{fmt, net::SocketAddr};
 pub enum HostError {
     /// The storage failed.
     Storage(StorageError),
-    /// The stored data belongs to another service.
+    /// The service cannot decode the stored data.
     Unreadable {
         /// The unreadable part.
         what: &'static str,
+        /// The place and the problem.
+        why: String,
     },
+    /// The program has other types for a version of the service than the stored data.
+    ChangedTypes {
+        /// The service's name.
+        service: &'static str,
+        /// The version of the data.
+        version: u32,
+        /// The first place that differs.
+        change: String,
+    },
+    /// The service has the compact encoding, but its schema is opaque at this place.
+    OpaqueType(String),
     /// The stored data belongs to another version of the service.
     OtherVersion {
         /// The service's name.
@@ -23,8 +37,8 @@ pub enum HostError {
         /// The version of the service.
         expected: u32,
     },
-    /// The service's types cannot be encoded.
-    Unwritable,
+    /// The service's data cannot be encoded, or cannot be decoded again.
+    Unwritable(DataError),
     /// A peer says that this replica was replaced by another one.
     Replaced,
     /// This replica was restored from a backup, and a peer was not restored together with it.
@@ -76,19 +90,27 @@ impl fmt::Display for HostError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Storage(error) => error.fmt(f),
-            Self::Unreadable { what } => {
-                write!(
-                    f,
-                    "the {what} is intact, but this service cannot decode it: was the program \
-                     changed?"
-                )
-            }
+            Self::Unreadable { what, why } => write!(
+                f,
+                "the {what} is intact, but this service cannot decode it: {why}. If a type was changed, undo \
+                 the change, or increase `Service::VERSION` and write a migration"
+            ),
+            Self::ChangedTypes { service, version, change } => write!(
+                f,
+                "the data were written by {service} {version}, and this program has other types for that \
+                 version: {change}. Undo the change, or make it in a new `Service::VERSION` with a migration"
+            ),
+            Self::OpaqueType(place) => write!(
+                f,
+                "the structure of `{place}` is unknown, so the compact encoding could misread it. Remove \
+                 `Service::ENCODING` to use the self-describing encoding"
+            ),
             Self::OtherVersion { service, found, expected } => write!(
                 f,
                 "the data were written by {service} {found}, and this is {service} {expected}, which cannot \
                  read them. Use a program of version {found}, or return a migration in `Service::migrations`"
             ),
-            Self::Unwritable => f.write_str("the service's types cannot be encoded"),
+            Self::Unwritable(why) => write!(f, "the data cannot be stored and read again: {why}"),
             Self::Replaced => f.write_str(
                 "this replica was replaced: a peer says that another one has its place. Its \
                  directory is of no use any more, and it must not serve",

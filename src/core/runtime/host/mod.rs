@@ -7,7 +7,9 @@
 use super::{
     Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, DropReason, LostPeer, MissingDependencies,
     Observer, Obstacle, Packet, Step, StepInput, Storage, payload,
-    wire::{VERSION_AT, pieces::Given, transfers::Transfers, versions::service_version},
+    wire::{
+        Unreadable, VERSION_AT, pieces::Given, transfers::Transfers, versions::service_version,
+    },
 };
 use crate::{
     Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message, Refusal,
@@ -33,6 +35,7 @@ mod config;
 mod conflict;
 pub(in crate::runtime) mod contacts;
 pub(in crate::runtime) mod copy;
+mod data_problems;
 mod error;
 pub(in crate::runtime) mod front_ends;
 pub(in crate::runtime) mod held_replies;
@@ -112,6 +115,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// The peers without contact, as of the last report.
     lost: Vec<LostPeer>,
     identities: identity::Identities,
+    data_problems: data_problems::DataProblems,
     joining: Joining,
     is_joining: bool,
     /// The unfinished copy of a replacement replica.
@@ -192,6 +196,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             Err(error) => {
                 if error == DecodeError::Cluster {
                     self.tell_replaced(from, bytes);
+                }
+                if error == DecodeError::Data
+                    && let Some(packet) = self.config.codec.unreadable::<S>(bytes)
+                {
+                    self.on_unreadable(now, from, &packet);
                 }
                 if let Some(obstacle) = Obstacle::of_decoding(error) {
                     self.note_obstacle(now, from, obstacle);
@@ -318,6 +327,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             | Packet::Status(..)
             | Packet::PollReply { .. }
             | Packet::Rejected { .. } => self.drop(DropReason::Useless),
+        }
+    }
+
+    /// Refuses the unreadable request of a client, or reports the unreadable data of a peer.
+    fn on_unreadable(&mut self, now: Duration, from: SocketAddr, packet: &Unreadable) {
+        match (packet.sender, packet.request) {
+            (Sender::Replica(peer), None) => {
+                self.data_problems.on_unreadable(now, peer, &packet.problem)
+            }
+            (Sender::FrontEnd(_), Some(id)) => {
+                let refused =
+                    Packet::<S>::Message(Message::Refused { id, reason: Refusal::Encoding });
+                let bytes = self.config.codec.encode(self.me(), &refused);
+                self.notices.extend(bytes.map(|bytes| (from, bytes)));
+            }
+            (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
         }
     }
 

@@ -8,10 +8,10 @@ use super::{
 use crate::runtime::{
     DATAGRAM_BYTES_MAX, DecodeError, DropReason, Notification, NotificationKind, Observer,
     POLL_HELD_FOR, Packet, Poll, Shares, Storage, Topic,
-    subscription::{From, PollError},
+    subscription::{From, PollError, PollResult},
     wire::{codec::Reader, payload},
 };
-use crate::{FrontEndId, Refusal, RequestId, Sender, Service, ServiceTypes, Timestamp};
+use crate::{FrontEndId, Refusal, RequestId, Sender, Service, ServiceTypes, Timestamp, encoding};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
@@ -141,7 +141,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let mut reader = Reader::new(&poll.query, self.config.codec.group);
         reader.limit_nesting();
         let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
-            return self.drop(DropReason::Undecodable(DecodeError::Malformed));
+            refuse(Refusal::Encoding);
+            return self.drop(DropReason::Undecodable(DecodeError::Data));
         };
         let earlier = polls.held.get(&client).map(|held| held.address);
         if earlier != Some(address) {
@@ -185,8 +186,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
 /// Encodes a notification, without its updates if it would be too long.
 fn encode<S: Service>(news: &Notification<S>, limit: usize) -> Vec<u8> {
-    // The subscriber drops an empty result, as if it was lost.
-    let bytes = postcard::to_allocvec(&Ok::<_, PollError>(news)).unwrap_or_default();
+    let mut bytes = encode_result(Ok(()));
+    if encoding::append::<S, _>(news, &mut bytes).is_err() {
+        return encode_error(PollError::Refused(Refusal::Encoding));
+    }
     if bytes.len() <= limit {
         return bytes;
     }
@@ -200,5 +203,9 @@ fn encode<S: Service>(news: &Notification<S>, limit: usize) -> Vec<u8> {
 }
 
 fn encode_error(error: PollError) -> Vec<u8> {
-    postcard::to_allocvec(&Err::<(), _>(error)).expect("numbers can be encoded")
+    encode_result(Err(error))
+}
+
+fn encode_result(result: PollResult) -> Vec<u8> {
+    postcard::to_allocvec(&result).expect("numbers can be encoded")
 }

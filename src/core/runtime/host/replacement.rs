@@ -4,10 +4,7 @@
 use super::{Host, HostError};
 use crate::{
     Effects, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Votes,
-    runtime::{
-        Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError, Wanted,
-        wire::pieces::Given,
-    },
+    runtime::{Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError, Wanted},
 };
 use std::{net::SocketAddr, time::Duration};
 
@@ -111,7 +108,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return self.drop(DropReason::Useless);
         }
         if !self.given.as_ref().is_some_and(|given| given.is_kept(now)) {
-            self.given = Given::of(&self.state.replica, now);
+            self.given = self.image_to_send(now);
         }
         let Some(given) = &mut self.given else { return self.drop(DropReason::Unencodable) };
         let parts = given.answer(now, wanted);
@@ -125,10 +122,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: ReplicaId,
         part: &CopyPart,
     ) -> Result<(), HostError> {
-        let (members, entries) = (self.members(), usize::from(self.config.node.group.writable));
+        let (members, entries) = (self.members(), self.config.node.group.writable);
         let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
-        let Some(mut replica) = copying.take(now, from, &members, part, entries) else {
-            return Ok(());
+        let mut replica = match copying.take(now, from, &members, part, entries) {
+            None => return Ok(()),
+            Some(Ok(replica)) => replica,
+            Some(Err(why)) => {
+                self.data_problems.on_unreadable(now, from, &why);
+                return Ok(());
+            }
         };
         replica.add_votes(copying.votes.values());
         let mut fx = Effects::default();

@@ -4,7 +4,7 @@ use super::{Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_w
 use crate::{
     Destination, Effects, Message, RecordKey, ReplicaId, RequestId, Service, Timestamp,
     runtime::{
-        HostError, MissingDependencies, Observer, Packet, Step, StepInput, Storage,
+        HostError, MissingDependencies, Observer, Packet, Schema, Step, StepInput, Storage,
         host::contacts::Contacts, host::copy::Copying, host::front_ends::FrontEnds,
         host::held_replies::HeldReplies, host::joining::Joining,
     },
@@ -22,6 +22,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         mut observer: O,
         now: Duration,
     ) -> Result<Self, HostError> {
+        if let Some(place) = Schema::unprotected::<S>() {
+            return Err(HostError::OpaqueType(place));
+        }
         config.codec = config.codec.of_service::<S>();
         let saved = storage.load()?;
         observer.recovered(&saved);
@@ -53,6 +56,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             contacts: Contacts::default(),
             lost: Vec::new(),
             identities: super::identity::Identities::default(),
+            data_problems: Default::default(),
             joining,
             is_joining: true,
             copying: None,

@@ -134,7 +134,7 @@ impl<S: Service> Subscribers<S> {
                 }
             };
             // A query that cannot be encoded cannot have arrived either.
-            let key = postcard::to_allocvec(&other.query).unwrap_or_default();
+            let key = crate::encoding::encode::<S, _>(&other.query).unwrap_or_default();
             let new =
                 || Group { query: other.query, place, told_at: *applied, mailboxes: Vec::new() };
             let group = groups.entry(key).or_insert_with(new);

@@ -19,7 +19,7 @@
 
 use crate::ReplicaId;
 use crate::runtime::{
-    DirectoryDisk, Disk, Identity, Saved, ServiceTypes, Storage, StorageError,
+    DirectoryDisk, Disk, Identity, Saved, Schema, Storage, StorageError,
     storage::disk::io_error,
     storage::frames::{Chain, FRAME_OVERHEAD, Frames, frame_length},
     storage::identity::{HEADER_BYTES, Header, Numbers},
@@ -30,8 +30,6 @@ use std::path::Path;
 pub(in crate::runtime) const IDENTITY: &str = "identity";
 pub(in crate::runtime) const IMAGE: &str = "image";
 pub(in crate::runtime) const JOURNAL: &str = "journal";
-/// The journal of the identity that the directory is about to have.
-const JOURNAL_NEXT: &str = "journal.next";
 
 /// The number of bytes by which the journal grows at a time.
 pub const JOURNAL_EXTENT: usize = 1 << 20;
@@ -105,13 +103,18 @@ impl<D: Disk> FileStorage<D> {
             return Err(StorageError::Initialised { path: directory });
         }
         let (found, numbers) = Identity::read(&path, &bytes)?;
-        if (Identity { types: identity.types, ..found.clone() }) != *identity {
+        if (Identity { types: identity.types.clone(), ..found.clone() }) != *identity {
             let (found, expected) = (found.describe(), identity.describe());
             return Err(StorageError::Foreign { path, found, expected });
         }
-        if !found.types.fits(identity.types) {
-            let (service, found, expected) = (found.service, found.types, identity.types);
-            return Err(StorageError::Types { path, service, found, expected });
+        if !found.types.types().fits(identity.types.types()) {
+            return Err(StorageError::Types {
+                path,
+                service: found.service,
+                found: found.types.types(),
+                expected: identity.types.types(),
+                change: found.types.change_to(&identity.types),
+            });
         }
         let mut storage = Self::new(disk, identity, numbers);
         storage.finish_becoming()?;
@@ -145,8 +148,8 @@ impl<D: Disk> FileStorage<D> {
     }
 
     /// Returns the types of the data.
-    pub(in crate::runtime) fn types(&self) -> ServiceTypes {
-        self.identity.types
+    pub(in crate::runtime) fn types(&self) -> &Schema {
+        &self.identity.types
     }
 
     /// Returns the disk.
@@ -180,20 +183,22 @@ impl<D: Disk> FileStorage<D> {
     ) -> Result<D, StorageError> {
         let (replica, cluster) = (identity.replica, identity.cluster_id);
         let header = Header { replica, cluster, base: self.chain.sequence, ..self.header };
-        self.replace(JOURNAL_NEXT, &[&beginning(&header, image)?.0])?;
+        self.replace(&next_journal(identity), &[&beginning(&header, image)?.0])?;
         let text = identity.text(&self.numbers);
         self.replace(IDENTITY, &[text.as_bytes()])?;
         self.header = header;
+        self.identity = identity.clone();
         self.finish_becoming()?;
         Ok(self.disk)
     }
 
     fn finish_becoming(&mut self) -> Result<(), StorageError> {
-        let path = self.disk.path(JOURNAL_NEXT);
-        let found = self.disk.read(JOURNAL_NEXT).map_err(io_error("read it", &path))?;
+        let next = &next_journal(&self.identity);
+        let path = self.disk.path(next);
+        let found = self.disk.read(next).map_err(io_error("read it", &path))?;
         // A file that a failed attempt left behind was written for another identity.
         if found.is_some_and(|bytes| Header::read(&self.header, &bytes).is_ok()) {
-            self.certain("rename it", JOURNAL_NEXT, |disk| disk.rename(JOURNAL_NEXT, JOURNAL))?;
+            self.certain("rename it", next, |disk| disk.rename(next, JOURNAL))?;
             self.certain("sync its directory", JOURNAL, D::sync_directory)?;
         }
         Ok(())
@@ -360,6 +365,12 @@ impl<D: Disk> Storage for FileStorage<D> {
         self.keep_spare(&beginning);
         Ok(())
     }
+}
+
+/// Returns the name of the journal for the identity that a directory is about to have. The name contains the
+/// version of the service, so that the result of an interrupted migration is never read with the old types.
+pub(super) fn next_journal(identity: &Identity) -> String {
+    format!("{JOURNAL}.{}.next", identity.types.types().version)
 }
 
 /// Fails if the directory contains files. Leftovers of a failed restore and of the file system do not

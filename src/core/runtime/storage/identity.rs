@@ -1,7 +1,9 @@
 //! The identity of a data directory, and the file headers that contain it.
 
 use crate::runtime::{
-    ClusterId, ServiceTypes, StorageError, storage::interface::FORMAT_VERSION, toml_writer::to_toml,
+    ClusterId, Schema, StorageError,
+    storage::interface::FORMAT_VERSION,
+    toml_writer::{list_of_lines, to_toml},
 };
 use crate::{Group, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -26,7 +28,7 @@ pub struct Identity {
     /// The number of the replica.
     pub replica: ReplicaId,
     /// The types of the data.
-    pub types: ServiceTypes,
+    pub types: Schema,
 }
 
 /// The content of the file `identity`.
@@ -41,7 +43,9 @@ struct Written {
     replicas: u16,
     replica: u16,
     service_version: u32,
-    service_types: String,
+    /// The lines of the schema, at the end of the file.
+    #[serde(skip_serializing)]
+    schema: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<u16>,
     directory: String,
@@ -69,8 +73,8 @@ impl Identity {
             writable: group.writable,
             replicas: group.replicas,
             replica: replica.0,
-            service_version: types.version,
-            service_types: format!("{:08x}", types.fingerprint),
+            service_version: types.types().version,
+            schema: types.to_string().lines().map(String::from).collect(),
             replaced: group
                 .places()
                 .filter(|place| !group.is_member(*place))
@@ -79,7 +83,7 @@ impl Identity {
             directory: format!("{:016x}", numbers.own),
             peers: numbers.peers.clone(),
         };
-        to_toml(&written)
+        to_toml(&written) + &list_of_lines("schema", &written.schema)
     }
 
     /// Parses the file into the identity and the directory numbers.
@@ -99,7 +103,7 @@ impl Identity {
             number.map_err(|_| corrupt("it contains an invalid number"))
         };
         let (directory, cluster_id) = (number(&written.directory)?, number(&written.cluster_id)?);
-        let types = number(&written.service_types)?;
+        let schema: String = written.schema.iter().flat_map(|line| [line, "\n"]).collect();
         let identity = Self {
             cluster: written.cluster,
             service: written.service,
@@ -110,7 +114,7 @@ impl Identity {
                 ..Group::replaced(&written.replaced)
             },
             replica: ReplicaId(written.replica),
-            types: ServiceTypes { version: written.service_version, fingerprint: types as u32 },
+            types: Schema::new(written.service_version, &schema),
         };
         Ok((identity, Numbers { own: directory, peers: written.peers }))
     }
@@ -122,7 +126,7 @@ impl Identity {
         format!(
             "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
              {writable} writable, service {service} {}",
-            types.version
+            types.types().version
         )
     }
 }

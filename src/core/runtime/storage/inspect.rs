@@ -1,11 +1,12 @@
 //! Reads a data directory without changing it, for `chinwag verify` and `chinwag dump`.
 
 use crate::runtime::{
-    HostError, Identity, StorageError, decode_changes,
-    migrating::recover_from,
+    HostError, Identity, StorageError,
+    migrating::{conversion, recover_from},
+    storage::journal::read_batch,
     storage::{
         disk::{Locked, io_error, read_if_there},
-        file_storage::{IDENTITY, IMAGE, JOURNAL},
+        file_storage::{IDENTITY, IMAGE, JOURNAL, next_journal},
         frames::{Chain, read_frames},
         identity::{HEADER_BYTES, Header},
         journal_file::{corrupt, read_journal, repair},
@@ -47,8 +48,8 @@ pub struct FoundBatch {
 /// Reads a directory that no process serves.
 pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
     let _lock = lock(directory)?;
-    let path = |name| directory.join(name);
-    let read = |name| read_if_there(&path(name)).map_err(io_error("read it", &path(name)));
+    let path = |name: &str| directory.join(name);
+    let read = |name: &str| read_if_there(&path(name)).map_err(io_error("read it", &path(name)));
     let Some(identity) = read(IDENTITY)? else {
         return Err(StorageError::NoReplica { path: directory.into() });
     };
@@ -57,7 +58,11 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
     let owner = Header { replica, cluster, directory: numbers.own, base: 0 };
     let mut found =
         Inspection { identity, image: None, batches: Vec::new(), torn_bytes: 0, damage: None };
-    let Some(mut bytes) = read(JOURNAL)? else {
+    // After an interrupted change of the identity, the new journal does not have its final name yet.
+    let next =
+        read(&next_journal(&found.identity))?.filter(|bytes| Header::read(&owner, bytes).is_ok());
+    let journal = if next.is_some() { next } else { read(JOURNAL)? };
+    let Some(mut bytes) = journal else {
         found.damage = Some(corrupt(&path(JOURNAL), 0, "the file is missing"));
         return Ok(found);
     };
@@ -96,7 +101,7 @@ impl Inspection {
 
     /// Returns the replica that a start would recover.
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, HostError> {
-        let Identity { replica, group, types, .. } = self.identity;
+        let Identity { replica, group, ref types, .. } = self.identity;
         let node = ReplicaManager::new(replica, group);
         let image = self.image.as_ref().map(|(_, image)| image.as_slice());
         let batches: Vec<_> = self.batches.iter().map(|batch| batch.bytes.clone()).collect();
@@ -105,8 +110,9 @@ impl Inspection {
 
     /// The changes of one batch.
     pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, HostError> {
-        let changes = decode_changes(self.identity.group, &batch.bytes);
-        changes.map_err(|_| HostError::Unreadable { what: "journal" })
+        let Identity { group, types, .. } = &self.identity;
+        conversion::<S>(types)?;
+        read_batch(*group, types.types().version, &batch.bytes)
     }
 }
 

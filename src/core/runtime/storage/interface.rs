@@ -119,6 +119,8 @@ pub enum StorageError {
         found: ServiceTypes,
         /// The types of the service.
         expected: ServiceTypes,
+        /// The first place in which the types differ.
+        change: String,
     },
     /// The directory has another disk format version.
     Version {
@@ -187,7 +189,7 @@ impl fmt::Display for StorageError {
                 "{}: belongs to `{found}`, but the configuration says `{expected}`",
                 path.display()
             ),
-            Self::Types { path, service, found, expected } => {
+            Self::Types { path, service, found, expected, change } => {
                 let (path, written, now) = (path.display(), found.version, expected.version);
                 write!(
                     f,
@@ -204,8 +206,8 @@ impl fmt::Display for StorageError {
                     }
                     Ordering::Equal => write!(
                         f,
-                        ", and since then the types of the service have changed, but not its version. \
-                         Increase `Service::VERSION` and write a migration, or undo the change"
+                        ", and since then the types of the service have changed, but not its version: \
+                         {change}. Increase `Service::VERSION` and write a migration, or undo the change"
                     ),
                 }
             }

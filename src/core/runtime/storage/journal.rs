@@ -4,7 +4,7 @@ use crate::runtime::wire::{
     codec::{DecodeError, EncodeError, Reader, Writer},
     sequencing,
 };
-use crate::{Change, Group, Service};
+use crate::{Change, Group, Service, ServiceTypes, runtime::HostError};
 
 /// Maximum number of bytes by which journal changes exceed the datagram that caused them: the numbers of a
 /// record, and two timestamps of [`WRITABLE_MAX`](crate::runtime::WRITABLE_MAX) entries.
@@ -46,7 +46,24 @@ pub fn decode_changes<S: Service>(
     group: Group,
     bytes: &[u8],
 ) -> Result<Vec<Change<S>>, DecodeError> {
+    read(&mut Reader::new(bytes, group))
+}
+
+/// Reads a batch that this version of the service has written. The error names the place in the data.
+pub(in crate::runtime) fn read_batch<S: Service>(
+    group: Group,
+    version: u32,
+    bytes: &[u8],
+) -> Result<Vec<Change<S>>, HostError> {
     let mut reader = Reader::new(bytes, group);
+    reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
+    read(&mut reader).map_err(|error| {
+        let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
+        HostError::Unreadable { what: "journal", why }
+    })
+}
+
+fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeError> {
     let mut changes = Vec::new();
     while !reader.is_empty() {
         let first: u8 = reader.take()?;
@@ -54,8 +71,8 @@ pub fn decode_changes<S: Service>(
         changes.push(match first & !HAS_ORDER {
             0 => Change::Log { replica_ts: reader.timestamp()?, records: reader.records()? },
             1 => Change::Discard { upto: reader.timestamp()? },
-            2 => Change::Join { view: sequencing::read_view(&mut reader)? },
-            3 => Change::Accept { proposal: sequencing::read_proposal(&mut reader)? },
+            2 => Change::Join { view: sequencing::read_view(reader)? },
+            3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
             4 => Change::RaiseBarrier { position: reader.count()? },
             _ => return Err(DecodeError::Kind),
         });

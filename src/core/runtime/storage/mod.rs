@@ -1,5 +1,7 @@
 //! The data directory of a replica, which survives a power failure.
 
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 pub(in crate::runtime) mod disk;
 mod durability;
 mod faulty_disk;
@@ -8,7 +10,7 @@ pub(in crate::runtime) mod frames;
 pub(in crate::runtime) mod identity;
 mod inspect;
 mod interface;
-mod journal;
+pub(in crate::runtime) mod journal;
 pub(in crate::runtime) mod journal_file;
 mod reserve;
 mod timed_storage;

@@ -1,6 +1,7 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API.
 
 use super::{Notification, POLL_QUERY_BYTES_MAX, Since, poll::From};
+use crate::encoding::{DataError, encode_checked};
 use crate::{
     Service,
     runtime::{Codec, SessionError, udp::SocketWaker},
@@ -75,12 +76,15 @@ pub enum SubscribeError {
     TooMany,
     /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
     QueryTooLarge,
+    /// The query cannot be encoded and decoded again.
+    Encoding(DataError),
 }
 
 impl fmt::Display for SubscribeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Token(error) => error.fmt(f),
+            Self::Encoding(error) => write!(f, "the query cannot be encoded: {error}"),
             Self::QueryTooLarge => write!(
                 f,
                 "the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes"
@@ -210,6 +214,8 @@ impl<S: Service> Subscriptions<S> {
         query: S::Query,
         since: Since,
     ) -> Result<Subscription<S>, SubscribeError> {
+        // The replica groups its subscribers by their encoded queries.
+        encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
         let Desk { codec, earlier, .. } = &*self.0;
         let from = match since {
             Since::Now => Ok(From::Session(codec.group.zero())),

@@ -3,7 +3,7 @@
 //! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
 //! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
 
-use super::{Notification, Place};
+use super::Place;
 use crate::{
     FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp,
     runtime::wire::codec::{DecodeError, Reader, Writer},
@@ -42,8 +42,9 @@ pub struct Poll {
     pub query: Vec<u8>,
 }
 
-/// The content of the reply to a poll. Clients of every version of a service can read an error.
-pub(in crate::runtime) type PollResult<S> = Result<Notification<S>, PollError>;
+/// The beginning of the reply to a poll, which clients of every version of a service can read. After `Ok`,
+/// the notification follows in the encoding of the service.
+pub(in crate::runtime) type PollResult = Result<(), PollError>;
 
 /// The reason why a replica sends no notification.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -52,7 +52,7 @@ pub(in crate::runtime) struct Place {
 /// Returns a short digest of an answer, the same at every replica.
 pub(in crate::runtime) fn digest<S: Service>(answer: &S::Answer) -> u64 {
     // An answer that cannot be encoded cannot be sent either.
-    let bytes = postcard::to_allocvec(answer).unwrap_or_default();
+    let bytes = crate::encoding::encode::<S, _>(answer).unwrap_or_default();
     let digest = Sha256::digest(&bytes);
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }

@@ -242,7 +242,7 @@ pub struct Digest(pub u64);
 impl Digest {
     /// The digest of a value.
     pub fn of<T: Serialize + ?Sized>(value: &T) -> Self {
-        // Types that postcard cannot write cannot be journalled either.
+        // Postcard cannot write `flatten`. Such values all have one digest, and so are not compared.
         let bytes = postcard::to_allocvec(value).unwrap_or_default();
         Self((bytes.len() as u64) << 32 | u64::from(crc32fast::hash(&bytes)))
     }

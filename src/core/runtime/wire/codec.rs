@@ -1,17 +1,18 @@
 //! Encoding of the protocol's data types. `datagram.rs` and `journal.rs` combine them into datagrams and
 //! files.
 //!
-//! `postcard` encodes each value. Redundant data is left out: the length of a timestamp follows from the
+//! `postcard` encodes each value, except for the data of the service: see [`encoding`].
+//!
+//! Redundant data is left out: the length of a timestamp follows from the
 //! group, and the timestamp of a record from its dependencies and number.
 
+use crate::encoding::{self, Append, DataError, Origin};
 use crate::runtime::wire::earlier::{Earlier, earlier};
 pub(in crate::runtime) use crate::runtime::wire::error::{DecodeError, EncodeError};
-use crate::runtime::wire::nesting;
 use crate::{
-    FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, ServiceTypes,
-    Timestamp, Update,
+    Datum, FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service,
+    ServiceTypes, Timestamp, Update,
 };
-use postcard::{experimental::serialized_size, ser_flavors::Flavor};
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ const WRITER_BYTES: usize = 128;
 /// Encodes a sequence of values.
 pub(in crate::runtime) struct Writer {
     bytes: Vec<u8>,
-    failed: bool,
+    failed: Option<DataError>,
     /// Whether each timestamp is written with the number of ordered updates.
     ordered: bool,
     /// Whether a number of ordered updates was left out that is not zero.
@@ -35,7 +36,7 @@ pub(in crate::runtime) struct Writer {
 impl Default for Writer {
     fn default() -> Self {
         let bytes = Vec::with_capacity(WRITER_BYTES);
-        Self { bytes, failed: false, ordered: false, left_out: false }
+        Self { bytes, failed: None, ordered: false, left_out: false }
     }
 }
 
@@ -52,7 +53,7 @@ pub(in crate::runtime) fn update_bytes<S: Service>(
     let Update { id, acknowledged, prev, op } = update;
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let counts: usize = prev.entries().map(|(_, count)| number_bytes(count)).sum();
-    let op = serialized_size(op).map_err(|_| EncodeError::Service)?;
+    let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
     Ok(serial(&id.serial) + serial(acknowledged) + counts + op)
 }
 
@@ -73,34 +74,19 @@ pub(in crate::runtime) fn record_bytes<S: Service>(
     Ok(head + update_bytes(&record.update)? + order)
 }
 
-/// Lets `postcard` append to a buffer without moving it. Most values have one byte.
-struct Append<'a>(&'a mut Vec<u8>);
-
-impl Flavor for Append<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.try_extend(&[byte])
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        match bytes {
-            [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
-        }
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 impl Writer {
     pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
-        self.failed |= postcard::serialize_with_flavor(value, Append(&mut self.bytes)).is_err();
+        if let Err(error) = postcard::serialize_with_flavor(value, Append(&mut self.bytes)) {
+            self.failed = Some(DataError::new(error));
+        }
+        self
+    }
+
+    /// Writes an operation, a query or an answer.
+    pub fn data<S: Service>(&mut self, value: &impl Datum) -> &mut Self {
+        if let Err(error) = encoding::append::<S, _>(value, &mut self.bytes) {
+            self.failed = Some(error);
+        }
         self
     }
 
@@ -158,7 +144,7 @@ impl Writer {
     /// Writes an update without its client, which the reader knows.
     pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
         let Update { id, acknowledged, prev, op } = update;
-        self.serial(id.serial).serial(*acknowledged).timestamp(prev).put(op)
+        self.serial(id.serial).serial(*acknowledged).timestamp(prev).data::<S>(op)
     }
 
     pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
@@ -180,7 +166,7 @@ impl Writer {
 
     pub fn finish(self) -> Result<Vec<u8>, EncodeError> {
         assert!(!self.left_out, "a number of ordered updates was left out: use `with_order`");
-        if self.failed { Err(EncodeError::Service) } else { Ok(self.bytes) }
+        self.failed.map_or(Ok(self.bytes), |error| Err(EncodeError::Service(error)))
     }
 }
 
@@ -191,24 +177,37 @@ pub(in crate::runtime) struct Reader<'a> {
     group: Group,
     /// The types that the bytes have; the service's own, if not given.
     types: Option<ServiceTypes>,
-    /// Whether the types have the version of the service, but another shape.
+    /// Whether the types have the version of the service, but another schema.
     is_changed: bool,
     /// Whether each timestamp has the number of ordered updates.
     ordered: bool,
-    /// Bytes of the stack that decoding an operation or a query may use.
-    stack_bytes_max: usize,
+    origin: Origin,
+    /// The cause of the last [`DecodeError::Data`].
+    problem: Option<DataError>,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(rest: &'a [u8], group: Group) -> Self {
-        let stack_bytes_max = usize::MAX;
-        Self { rest, group, types: None, is_changed: false, ordered: false, stack_bytes_max }
+        Self {
+            rest,
+            group,
+            types: None,
+            is_changed: false,
+            ordered: false,
+            origin: Origin::Replica,
+            problem: None,
+        }
     }
 
     /// Refuses deeply nested data from here on. This is only for requests, because a record that one replica
     /// has accepted must be readable everywhere.
     pub fn limit_nesting(&mut self) {
-        self.stack_bytes_max = nesting::REQUEST_STACK_BYTES_MAX;
+        self.origin = Origin::Client;
+    }
+
+    /// Returns the cause of a [`DecodeError::Data`].
+    pub fn into_problem(self) -> Option<DataError> {
+        self.problem
     }
 
     /// The members of the cluster.
@@ -241,34 +240,35 @@ impl<'a> Reader<'a> {
         match self.types::<S>().version {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
             version if version == S::VERSION => Ok(None),
-            version => earlier(version).map(Some).ok_or(DecodeError::ServiceVersion),
+            version => earlier(version)
+                .filter(|earlier| earlier.schema.types().fits(self.types::<S>()))
+                .map(Some)
+                .ok_or(DecodeError::ServiceVersion),
         }
     }
 
-    /// An operation, also of an earlier version of the service.
+    /// Reads an operation, also of an earlier version of the service.
     pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
-        let Some(earlier) = self.earlier::<S>()? else { return self.nested() };
-        let (op, rest) =
-            (earlier.op)(self.rest, self.stack_bytes_max).ok_or(DecodeError::Malformed)?;
-        self.rest = rest;
-        Ok(op)
-    }
-
-    /// Reads a query.
-    pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
-        let Some(earlier) = self.earlier::<S>()? else { return self.nested() };
-        let (query, rest) =
-            (earlier.query)(self.rest, self.stack_bytes_max).ok_or(DecodeError::ServiceVersion)?;
-        self.rest = rest;
-        Ok(query)
-    }
-
-    /// An answer, which must be of this version.
-    pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
-        match self.types::<S>().version == S::VERSION {
-            true => self.take(),
-            false => Err(DecodeError::ServiceVersion),
+        match self.earlier::<S>()? {
+            None => self.data(encoding::take::<S, _>),
+            Some(earlier) => self.data(&*earlier.op),
         }
+    }
+
+    /// Reads a query, also of an earlier version of the service.
+    pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
+        match self.earlier::<S>()? {
+            None => self.data(encoding::take::<S, _>),
+            Some(earlier) => self.data(&*earlier.query)?.ok_or(DecodeError::ServiceVersion),
+        }
+    }
+
+    /// Reads an answer, which must be of this version.
+    pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
+        if self.types::<S>().version != S::VERSION {
+            return Err(DecodeError::ServiceVersion);
+        }
+        self.data(encoding::take::<S, _>)
     }
 
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
@@ -278,9 +278,14 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    fn nested<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
-        let (value, rest) =
-            nesting::take(self.rest, self.stack_bytes_max).ok_or(DecodeError::Malformed)?;
+    fn data<T>(
+        &mut self,
+        take: impl FnOnce(&'a [u8], Origin) -> Result<(T, &'a [u8]), DataError>,
+    ) -> Result<T, DecodeError> {
+        let (value, rest) = take(self.rest, self.origin).map_err(|problem| {
+            self.problem = Some(problem);
+            DecodeError::Data
+        })?;
         self.rest = rest;
         Ok(value)
     }

@@ -74,7 +74,7 @@ fn write_record<S: Service>(
     if flags & SAME_PAST == 0 {
         out.timestamp(prev);
     }
-    out.put(op).barrier(record);
+    out.data::<S>(op).barrier(record);
 }
 
 /// Reads the records. A first record that refers to a previous one is invalid.

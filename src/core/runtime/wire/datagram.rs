@@ -6,8 +6,9 @@
 //! sender's types, and those between replicas also with a [`Mark`](crate::runtime::Mark).
 
 use crate::{
-    FrontEndId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Service, ServiceTypes,
-    Timestamp,
+    FrontEndId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
+    ServiceTypes, Timestamp,
+    encoding::DataError,
     protocol::reason_to_decline,
     runtime::{
         EncodeError, MARK_BYTES, MESSAGE_BYTES_MAX,
@@ -34,6 +35,14 @@ const HAS_ORDER: u8 = 2;
 /// Bytes of the fingerprint of the sender's types.
 const TYPES_BYTES: usize = 4;
 
+/// A packet whose operation, query or answer does not fit the types of this program.
+pub(in crate::runtime) struct Unreadable {
+    pub sender: Sender,
+    /// `None` for a packet between replicas.
+    pub request: Option<RequestId>,
+    pub problem: DataError,
+}
+
 impl Codec {
     /// Encodes a message, and cuts gossip into fragments. A result that is longer than
     /// [`DATAGRAM_BYTES_MAX`] needs a [`Transfer`](super::Transfer).
@@ -44,7 +53,11 @@ impl Codec {
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
         match message {
             Message::Gossip(gossip) => self.gossip(sender, gossip, None),
-            Message::QueryReply { id, ts, answer } => self.answer::<S>(sender, *id, ts, answer),
+            Message::QueryReply { id, ts, answer } => {
+                let refused = Message::<S>::Refused { id: *id, reason: Refusal::Encoding };
+                self.answer::<S>(sender, *id, ts, answer)
+                    .or_else(|_| self.datagrams(sender, &refused))
+            }
             Message::UpdateReply { id, ts, decided: Some(op) }
                 if self.written::<S>() != S::VERSION =>
             {
@@ -140,10 +153,11 @@ impl Codec {
             out.request_id(id).timestamp(ts);
         });
         if version == S::VERSION {
-            out.put(answer);
+            out.data::<S>(answer);
         } else {
             let written = earlier::<S>(version).and_then(|earlier| (earlier.answer)(answer));
-            out.raw(&written.ok_or(EncodeError::Service)?);
+            let missing = || EncodeError::Service(DataError::new("the answer has no migration"));
+            out.raw(&written.ok_or_else(missing)?);
         }
         out.finish()
     }
@@ -210,6 +224,25 @@ impl Codec {
         &self,
         bytes: &[u8],
     ) -> Result<(Sender, Packet<S>), DecodeError> {
+        let (sender, kind, mut reader) = self.read_header::<S>(bytes)?;
+        let packet = payload::read(self, &mut reader, sender, kind)?;
+        reader.end()?;
+        Ok((sender, packet))
+    }
+
+    /// Returns the details of a packet that fails with [`DecodeError::Data`].
+    pub(in crate::runtime) fn unreadable<S: Service>(&self, bytes: &[u8]) -> Option<Unreadable> {
+        let (sender, kind, mut reader) = self.read_header::<S>(bytes).ok()?;
+        let request = payload::request_of(&mut reader.clone(), sender, kind);
+        payload::read::<S>(self, &mut reader, sender, kind).err()?;
+        Some(Unreadable { sender, request, problem: reader.into_problem()? })
+    }
+
+    /// Returns the sender and the kind of a packet, and a reader for its payload.
+    fn read_header<'a, S: Service>(
+        &self,
+        bytes: &'a [u8],
+    ) -> Result<(Sender, u8, Reader<'a>), DecodeError> {
         let mut reader = Reader::new(bytes, self.group);
         if reader.array()? != MAGIC {
             return Err(DecodeError::Magic);
@@ -242,9 +275,7 @@ impl Codec {
         if direction == Some(Direction::ToReplica) {
             reader.limit_nesting();
         }
-        let packet = payload::read(self, &mut reader, sender, kind)?;
-        reader.end()?;
-        Ok((sender, packet))
+        Ok((sender, kind, reader))
     }
 
     fn sender(&self, reader: &mut Reader<'_>) -> Result<Sender, DecodeError> {

@@ -1,11 +1,13 @@
 //! The conversions for the data of an earlier version of a service. `runtime/migrating.rs` builds them.
 
-use crate::runtime::HostError;
+use crate::encoding::{DataError, Origin};
+use crate::runtime::{HostError, Schema};
 use crate::{Migrations, Replica, ReplicaManager, Service};
 use std::sync::Arc;
 
-/// Reads the beginning of some bytes, with at most the given bytes of stack. Returns the value and the rest.
-type Read<T> = Arc<dyn for<'a> Fn(&'a [u8], usize) -> Option<(T, &'a [u8])> + Send + Sync>;
+/// Reads the beginning of some bytes. Returns the value and the rest.
+type Read<T> =
+    Arc<dyn for<'a> Fn(&'a [u8], Origin) -> Result<(T, &'a [u8]), DataError> + Send + Sync>;
 
 /// Writes an answer. `None`: the earlier version has no such answer.
 type Write<T> = Arc<dyn Fn(&T) -> Option<Vec<u8>> + Send + Sync>;
@@ -19,11 +21,10 @@ pub(crate) type Recover<S> = Arc<
 
 /// An earlier version of a service, and how its data become those of this version.
 pub(crate) struct Earlier<S: Service> {
-    pub version: u32,
-    /// The fingerprint of its types.
-    pub types: u32,
+    pub schema: Schema,
     pub op: Read<S::Op>,
-    pub query: Read<S::Query>,
+    /// Gives `None` if this version has no such query.
+    pub query: Read<Option<S::Query>>,
     /// Writes an answer as clients of that version read it.
     pub answer: Write<S::Answer>,
     /// The replica in an image and the batches after it.
@@ -32,7 +33,7 @@ pub(crate) struct Earlier<S: Service> {
 
 /// The earlier version with this number, if the service can read its data.
 pub(crate) fn earlier<S: Service>(version: u32) -> Option<Earlier<S>> {
-    S::migrations().conversions().find(|earlier| earlier.version == version)
+    S::migrations().conversions().find(|earlier| earlier.schema.types().version == version)
 }
 
 impl<S: Service> Migrations<S> {

@@ -1,6 +1,6 @@
 //! Errors of decoding and encoding.
 
-use crate::ServiceTypes;
+use crate::{ServiceTypes, encoding::DataError};
 use std::fmt;
 
 /// Why received bytes are invalid. They changed nothing.
@@ -31,6 +31,8 @@ pub enum DecodeError {
     Sender,
     /// The data is truncated or has an invalid encoding.
     Malformed,
+    /// An operation, a query or an answer does not fit the types of the service.
+    Data,
     /// Extra bytes follow the message.
     Trailing,
     /// A count or number beyond [`COUNT_MAX`](super::COUNT_MAX).
@@ -58,7 +60,7 @@ impl DecodeError {
             Self::Types { .. } => "of the same version of the service with other types",
             Self::Kind => "of an unknown kind",
             Self::Sender => "from a sender that may not send it",
-            Self::Malformed => "malformed",
+            Self::Malformed | Self::Data => "malformed",
             Self::Trailing => "followed by something",
             Self::Count => "a count beyond the limit",
             Self::Record => "an impossible record",
@@ -78,7 +80,7 @@ impl fmt::Display for DecodeError {
 impl std::error::Error for DecodeError {}
 
 /// The reason why a message cannot be encoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EncodeError {
     /// The encoded message exceeds the size limit.
     TooLarge {
@@ -88,7 +90,7 @@ pub enum EncodeError {
         limit: usize,
     },
     /// The service's own encoding failed.
-    Service,
+    Service(DataError),
 }
 
 impl fmt::Display for EncodeError {
@@ -97,7 +99,7 @@ impl fmt::Display for EncodeError {
             Self::TooLarge { bytes, limit } => {
                 write!(f, "it takes {bytes} bytes, and the limit is {limit}")
             }
-            Self::Service => f.write_str("the service's types cannot be encoded"),
+            Self::Service(error) => error.fmt(f),
         }
     }
 }

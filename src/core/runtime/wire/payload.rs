@@ -230,6 +230,17 @@ pub(in crate::runtime) fn read<S: Service>(
     Ok(Packet::Message(message))
 }
 
+/// Reads only the identifier of the request to which a payload with data of the service belongs.
+pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> Option<RequestId> {
+    match (kind, sender) {
+        (KIND_UPDATE | KIND_QUERY, Sender::FrontEnd(front_end)) => {
+            Some(RequestId { front_end, serial: reader.serial().ok()? })
+        }
+        (KIND_ANSWER | KIND_DECIDED, Sender::Replica(_)) => reader.request_id().ok(),
+        _ => None,
+    }
+}
+
 fn read_gossip<S: Service>(
     codec: &Codec,
     reader: &mut Reader<'_>,
@@ -257,14 +268,14 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::Message(Message::Update(update)) => out.update(update),
         Packet::Message(Message::UpdateReply { id, ts, decided }) => {
             out.request_id(*id).timestamp(ts);
-            decided.iter().fold(out, |out, op| out.put(op))
+            decided.iter().fold(out, |out, op| out.data::<S>(op))
         }
         Packet::Message(Message::Sequencing(message)) => sequencing::write(out, message),
         Packet::Message(Message::Query { id, prev, query }) => {
-            out.serial(id.serial).timestamp(prev).put(query)
+            out.serial(id.serial).timestamp(prev).data::<S>(query)
         }
         Packet::Message(Message::QueryReply { id, ts, answer }) => {
-            out.request_id(*id).timestamp(ts).put(answer)
+            out.request_id(*id).timestamp(ts).data::<S>(answer)
         }
         Packet::Message(Message::Refused { id, reason }) => out.request_id(*id).put(reason),
         Packet::Message(Message::Gossip(gossip)) => write_gossip(out, gossip),

@@ -4,7 +4,6 @@
 //! window grows while pieces arrive and is halved after a loss. The sender needs no timer.
 
 use crate::runtime::DATAGRAM_BYTES_MAX;
-use crate::{Replica, Service};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -274,12 +273,6 @@ impl Given {
     pub fn new(mut image: Vec<u8>, now: Duration) -> Self {
         image.shrink_to_fit();
         Self { name: name(&image), image: Arc::new(image), asked: now }
-    }
-
-    /// Encodes the present state of a replica. Returns `None` if that fails or the image is too large.
-    pub fn of<S: Service>(replica: &Replica<S>, now: Duration) -> Option<Self> {
-        let image = postcard::to_allocvec(replica).ok()?;
-        (image.len() as u64 <= COPY_BYTES_MAX).then(|| Self::new(image, now))
     }
 
     pub fn name(&self) -> Name {

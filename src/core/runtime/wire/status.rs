@@ -6,6 +6,9 @@ use crate::{
 };
 use serde::Serialize;
 
+/// Maximum length of [`Status::data_problem`], in bytes.
+pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
+
 /// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Status {
@@ -48,6 +51,10 @@ pub struct Status {
     /// How many of its updates each replica is not known to have, for the first
     /// [`LAGS_MAX`](crate::runtime::LAGS_MAX) replicas.
     pub lag: Vec<u32>,
+    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
+    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_problem: Option<String>,
     /// The version of the service's types.
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::runtime::LOST_PEERS_MAX) peers without contact.

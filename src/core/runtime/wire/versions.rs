@@ -3,8 +3,8 @@
 //! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
 //! service's version, from which a program of a near version infers the whole number.
 
-use crate::runtime::{ClusterId, Codec, Mark, VALUE_BYTES_DEFAULT, fingerprint};
-use crate::{Group, Service};
+use crate::runtime::{ClusterId, Codec, Mark, VALUE_BYTES_DEFAULT};
+use crate::{Group, Service, ServiceTypes};
 
 /// The version of the wire format. Datagrams of other versions are dropped and counted.
 pub const WIRE_VERSION: u8 = 2;
@@ -25,7 +25,7 @@ impl Codec {
 
     /// Marks datagrams with the types of this service, so that replicas with other types refuse them.
     pub fn of_service<S: Service>(self) -> Self {
-        Self { types: fingerprint::<S>(), ..self }
+        Self { types: ServiceTypes::of::<S>().fingerprint, ..self }
     }
 
     /// Limits the number of records in each gossip datagram, for tests.

@@ -47,12 +47,8 @@
 //! There are no tombstones: a removal deletes exactly the changes that its client had seen, and every replica
 //! applies it after that. So removed data takes no memory.
 
-#[cfg(feature = "runtime")]
-mod json;
 mod list;
 
-#[cfg(feature = "runtime")]
-pub use json::*;
 pub use list::*;
 
 use super::Stamps;

@@ -5,7 +5,7 @@ mod requests;
 pub use requests::*;
 
 use super::data::{Data, List, Map, Place, Register, Set, Sum};
-use crate::{AppliedUpdate, Order, Service, Timestamp};
+use crate::{AppliedUpdate, Encoding, Order, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -59,6 +59,7 @@ crate::impl_data!(Other { counter, set, map, list });
 impl Service for Store {
     const NAME: &str = "kv";
     const VERSION: u32 = 2;
+    const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
     type Query = StoreQuery;
     type Answer = StoreAnswer;

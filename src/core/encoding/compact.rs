@@ -1,0 +1,96 @@
+//! The compact encoding: `postcard`, with a limit for the nesting of requests.
+//!
+//! If an operation has a recursive type, each byte can add a level, and a long request would overflow the
+//! stack of a replica. `postcard` does not count levels, so its source of bytes measures the stack.
+
+use super::{DataError, Origin};
+use postcard::{Deserializer, Error, de_flavors::Flavor, ser_flavors};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// Bytes of the stack that decoding a request may use: an eighth of the usual stack of a thread.
+const REQUEST_STACK_BYTES_MAX: usize = 256 << 10;
+
+pub(super) fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), DataError> {
+    postcard::serialize_with_flavor(value, Append(out)).map_err(DataError::new)
+}
+
+/// Decodes a value, and returns it with the remaining bytes.
+pub(super) fn take<T: DeserializeOwned>(
+    rest: &[u8],
+    origin: Origin,
+) -> Result<(T, &[u8]), DataError> {
+    let stack_bytes_max = match origin {
+        Origin::Client => REQUEST_STACK_BYTES_MAX,
+        Origin::Replica => usize::MAX,
+    };
+    let source = Source { rest, stack_start: stack_position(), stack_bytes_max };
+    let mut deserializer = Deserializer::from_flavor(source);
+    let value = T::deserialize(&mut deserializer).map_err(|error| match error {
+        Error::DeserializeBadEncoding => DataError::new("the data are nested too deeply"),
+        error => DataError::new(error),
+    })?;
+    Ok((value, deserializer.finalize().map_err(DataError::new)?))
+}
+
+/// Lets `postcard` append to a buffer without moving it. Most values have one byte.
+pub(crate) struct Append<'a>(pub &'a mut Vec<u8>);
+
+impl ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+struct Source<'a> {
+    rest: &'a [u8],
+    stack_start: usize,
+    stack_bytes_max: usize,
+}
+
+impl<'a> Flavor<'a> for Source<'a> {
+    type Remainder = &'a [u8];
+    type Source = &'a [u8];
+
+    #[inline]
+    fn pop(&mut self) -> postcard::Result<u8> {
+        if stack_position().abs_diff(self.stack_start) > self.stack_bytes_max {
+            return Err(Error::DeserializeBadEncoding);
+        }
+        self.rest.split_off_first().copied().ok_or(Error::DeserializeUnexpectedEnd)
+    }
+
+    #[inline]
+    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'a [u8]> {
+        self.rest.split_off(..count).ok_or(Error::DeserializeUnexpectedEnd)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.rest.len())
+    }
+
+    fn finalize(self) -> postcard::Result<&'a [u8]> {
+        Ok(self.rest)
+    }
+}
+
+#[inline]
+fn stack_position() -> usize {
+    let local = 0u8;
+    (&raw const local).addr()
+}

@@ -1,0 +1,100 @@
+//! Compares the CBOR that a type has read with the CBOR that it writes, and names a place that differs.
+//!
+//! The order of entries and elements does not count, because hash maps and hash sets have none. Both inputs
+//! have passed the reader or the writer, so their nesting is limited.
+
+use super::{DataError, cbor_reader::Token};
+use minicbor::Decoder;
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+/// How many levels an error names at most. Each level costs a pass over its data.
+const LEVELS_MAX: usize = 12;
+
+pub(super) fn check(read: &[u8], written: &[u8]) -> Result<(), DataError> {
+    if digest(&mut Decoder::new(read))? == digest(&mut Decoder::new(written))? {
+        return Ok(());
+    }
+    Err(explain(read, written, LEVELS_MAX)?)
+}
+
+/// An entry of a map, or an element of an array.
+struct Child<'a> {
+    /// Empty for an element.
+    key: &'a [u8],
+    /// The input from the value on.
+    value: &'a [u8],
+    digest: u64,
+}
+
+impl Child<'_> {
+    fn name(&self) -> &str {
+        Decoder::new(self.key).str().unwrap_or_default()
+    }
+}
+
+fn digest(input: &mut Decoder<'_>) -> Result<u64, DataError> {
+    let token = Token::read(input)?;
+    let mut sum = if token == Token::Some { digest(input)? } else { 0 };
+    while let Some(child) = next_child(token, input)? {
+        sum = sum.wrapping_add(child.digest);
+    }
+    Ok(hash((token, sum)))
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn next_child<'a>(
+    parent: Token<'_>,
+    input: &mut Decoder<'a>,
+) -> Result<Option<Child<'a>>, DataError> {
+    let start = input.position();
+    if !matches!(parent, Token::Array | Token::Map) || Token::read(input)? == Token::End {
+        return Ok(None);
+    }
+    input.set_position(start);
+    let of_key = if parent == Token::Map { digest(input)? } else { 0 };
+    let (key, value) = input.input()[start..].split_at(input.position() - start);
+    Ok(Some(Child { key, value, digest: hash((of_key, digest(input)?)) }))
+}
+
+fn children(bytes: &[u8]) -> Result<Vec<Child<'_>>, DataError> {
+    let mut input = Decoder::new(bytes);
+    let parent = Token::read(&mut input)?;
+    std::iter::from_fn(|| next_child(parent, &mut input).transpose()).collect()
+}
+
+fn only_in<'a>(
+    these: &'a [Child<'a>],
+    others: &[Child<'_>],
+) -> impl Iterator<Item = &'a Child<'a>> {
+    let known: BTreeSet<_> = others.iter().map(|child| child.digest).collect();
+    these.iter().filter(move |child| !known.contains(&child.digest))
+}
+
+fn explain(read: &[u8], written: &[u8], levels: usize) -> Result<DataError, DataError> {
+    let converted = DataError::new("the type would change this part of the data");
+    if levels == 0 {
+        return Ok(converted);
+    }
+    let read = children(read)?;
+    let written = children(written)?;
+    let old = only_in(&read, &written).next();
+    let new = only_in(&written, &read).find(|new| old.is_none_or(|old| old.key == new.key));
+    Ok(match (old, new) {
+        (Some(old), Some(new)) => explain(old.value, new.value, levels - 1)?.inside(old.name()),
+        (Some(old), None) => {
+            DataError::new("the type would drop this part of the data").inside(old.name())
+        }
+        (None, Some(new)) => {
+            DataError::new("the data lack this part of the type").inside(new.name())
+        }
+        (None, None) => converted,
+    })
+}

@@ -1,0 +1,70 @@
+//! The error of encoding and decoding, with the place in the data.
+
+use std::fmt;
+
+/// Maximum lengths of the two parts of a message, in bytes. Both can quote data of any size.
+const PLACE_BYTES_MAX: usize = 100;
+const PROBLEM_BYTES_MAX: usize = 300;
+
+/// Why data of a service cannot be encoded or decoded, for example ``at `orders.state`: unknown variant``.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct DataError(Box<Details>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Details {
+    place: String,
+    problem: String,
+}
+
+impl DataError {
+    pub(crate) fn new(problem: impl fmt::Display) -> Self {
+        let problem = cut(&problem.to_string(), PROBLEM_BYTES_MAX).into();
+        Self(Box::new(Details { place: String::new(), problem }))
+    }
+
+    pub(super) fn too_deep(depth_max: usize) -> Self {
+        Self::new(format_args!("the data are nested deeper than {depth_max} levels"))
+    }
+
+    /// Adds the field, key or variant that contains the place so far. An empty name adds nothing.
+    pub(super) fn inside(mut self, name: &str) -> Self {
+        let dot = if self.0.place.is_empty() || name.is_empty() { "" } else { "." };
+        let place = format!("{}{dot}{}", cut(name, PLACE_BYTES_MAX).escape_debug(), self.0.place);
+        self.0.place = cut(&place, PLACE_BYTES_MAX).into();
+        self
+    }
+}
+
+fn cut(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
+impl fmt::Display for DataError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.0.place.is_empty() {
+            write!(f, "at `{}`: ", self.0.place)?;
+        }
+        f.write_str(&self.0.problem)
+    }
+}
+
+impl std::error::Error for DataError {}
+
+impl serde::ser::Error for DataError {
+    fn custom<T: fmt::Display>(problem: T) -> Self {
+        Self::new(problem)
+    }
+}
+
+impl serde::de::Error for DataError {
+    fn custom<T: fmt::Display>(problem: T) -> Self {
+        Self::new(problem)
+    }
+}
+
+#[doc(hidden)]
+impl From<minicbor::decode::Error> for DataError {
+    fn from(error: minicbor::decode::Error) -> Self {
+        Self::new(error)
+    }
+}
