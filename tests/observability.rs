@@ -268,7 +268,12 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.health.condition().word(), "recovering", "it remembers nothing");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::Known { replica_ts: GROUP.zero(), newest: None };
+        let packet = Packet::<Counter>::Known(chinwag::runtime::PeerReport {
+            replica_ts: GROUP.zero(),
+            digests: Vec::new(),
+            promises: Default::default(),
+            secret: None,
+        });
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }
     assert_eq!(bench.health.condition().word(), "ready");

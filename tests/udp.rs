@@ -201,8 +201,7 @@ fn session_file_is_exclusive() {
         opened.unwrap()
     };
 
-    let (first, seen) = open().unwrap();
-    assert_eq!(seen, group.zero());
+    let (first, _) = open().unwrap();
     assert!(matches!(open(), Err(SessionError::InUse)));
     drop(first);
     open_again();
@@ -213,6 +212,20 @@ fn session_file_is_exclusive() {
     let other = Codec::new(ClusterId::of("other", "kv", group), group);
     let foreign = || SessionFile::open(&path, other, &[]);
     wait_until("a foreign session is refused", || matches!(foreign(), Err(SessionError::Foreign)));
+}
+
+#[test]
+fn posted_update_with_an_edited_token_is_refused() {
+    let cluster = Cluster::start::<Counter>(2, 0);
+    let mut writer = cluster.client::<Counter>(PATIENCE);
+    writer.update(1).unwrap();
+    let token = writer.token().to_string();
+    let edited = format!("{}7f", &token[..token.len() - 2]);
+
+    let mut forger = cluster.client::<Counter>(PATIENCE);
+    forger.merge_token(&edited.parse().unwrap()).unwrap();
+
+    assert!(forger.post(1).is_err_and(|error| error.had_no_effect()));
 }
 
 #[test]

@@ -103,6 +103,7 @@ proptest! {
                 // The damaged datagram looked like a valid message of a peer. It reported updates that this
                 // replica never made, or its replacement.
                 Err(HostError::StateLost { .. } | HostError::Replaced) => host = self::host(),
+                Err(HostError::VotesLost { .. } | HostError::NumbersReused { .. }) => host = self::host(),
                 Err(error) => return Err(TestCaseError::fail(error.to_string())),
             }
         }

@@ -269,6 +269,7 @@ impl<S: Hashable> Names<S> {
                     | Refusal::LogFull
                     | Refusal::Restored
                     | Refusal::Encoding
+                    | Refusal::UnknownSession
                     | Refusal::OtherVersion { .. }
                     | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
                 }

@@ -2,7 +2,7 @@
 
 use crate::{node::Common, slips::Slip};
 use chinwag::{
-    Event, FrontEndId, FrontEndState, Message, Request, Service,
+    Event, FrontEndId, FrontEndState, Message, Request, Service, Timestamp,
     runtime::{ClientSetup, Route, Session},
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
@@ -16,13 +16,16 @@ pub struct Driver<S: Service> {
     /// A message to another client that waits for earlier results, and the requests after it.
     waiting: VecDeque<Request<S>>,
     told: Vec<(FrontEndId, Message<S>)>,
+    /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
+    was_told: bool,
 }
 
 impl<S: Service> Driver<S> {
     /// Creates a session that has seen nothing.
     pub fn new(setup: ClientSetup, common: &Common) -> Self {
+        let zero = setup.codec.group.zero();
         let (waiting, told) = (VecDeque::new(), Vec::new());
-        Self { session: open(setup, common), waiting, told }
+        Self { session: open(setup, zero, common), waiting, told, was_told: false }
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
@@ -31,8 +34,13 @@ impl<S: Service> Driver<S> {
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
         let token = self.session.token();
-        self.session = open(setup, common);
-        self.session.merge_token(&token).expect("the token is of this cluster");
+        let seen = self.session.state().ts.widened(setup.codec.group.writable.into());
+        if self.was_told {
+            self.session = open(setup, seen, common);
+        } else {
+            self.session = open(setup, Timestamp::zero(seen.len()), common);
+            self.session.merge_token(&token).expect("the token is of this cluster");
+        }
         left
     }
 
@@ -94,7 +102,9 @@ impl<S: Service> Driver<S> {
 
     /// Returns the results since the last call.
     pub fn take_events(&mut self) -> Vec<Event<S>> {
-        self.session.take_events()
+        let events = self.session.take_events();
+        self.was_told |= events.iter().any(|event| matches!(event, Event::Told { .. }));
+        events
     }
 
     /// Returns the datagrams to replicas.
@@ -108,8 +118,7 @@ impl<S: Service> Driver<S> {
     }
 }
 
-fn open<S: Service>(setup: ClientSetup, common: &Common) -> Session<S> {
-    let seen = setup.codec.group.zero();
+fn open<S: Service>(setup: ClientSetup, seen: Timestamp, common: &Common) -> Session<S> {
     let session = Session::new(setup, seen);
     match common.slip {
         Some(Slip::Rules(mutant)) => session.with_rules(mutant.rules),

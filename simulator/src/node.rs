@@ -261,6 +261,9 @@ impl<S: Service> Node<S> {
         group.members().for_each(|peer| host.set_peer(peer, address(peer)));
         // The time of the start is unique, so it identifies the process.
         host.identify((now ^ (now >> 16)) as u16);
+        let mut random = [1; 24];
+        random[..8].copy_from_slice(&(!now).to_le_bytes());
+        host.propose_secret(chinwag::ClusterSecret::new(random));
         if self.knows {
             host.set_earlier(vec![common.codec(false)]);
         }

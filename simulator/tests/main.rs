@@ -10,4 +10,5 @@ mod recovery;
 mod replacing;
 mod scenarios;
 mod simulation;
+mod tokens;
 mod votes;

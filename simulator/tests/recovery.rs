@@ -1,7 +1,11 @@
 //! Replicas that restart with their own disk, with an old copy of it, or with an empty one.
 
 use crate::support::blocking::Shared;
-use chinwag::{ReplicaId, Timestamp, runtime::GOSSIP_RECORDS_MAX, services::Counter};
+use chinwag::{
+    ReplicaId, Timestamp,
+    runtime::{Conflict, GOSSIP_RECORDS_MAX},
+    services::Counter,
+};
 use chinwag_simulator::{disk::SimDisk, random::Random};
 use std::time::Duration;
 
@@ -123,6 +127,150 @@ fn original_does_not_serve_after_its_copy_has() {
     cluster.pass(2 * ROUND);
 
     assert!(cluster.has_stopped(0));
+}
+
+fn write(cluster: &Cluster, replica: u16, updates: u64) {
+    let mut client = cluster.client_of(replica, 50 * ROUND);
+    for _ in 0..updates {
+        client.update(1).unwrap();
+    }
+}
+
+fn stopped<S: chinwag::Service>(cluster: &Shared<S>) -> [bool; 3] {
+    [0, 1, 2].map(|id| cluster.has_stopped(id))
+}
+
+/// The copy accepts fewer, as many and more updates than it forgot. Everybody restarts before they meet, and
+/// the forgotten records have left all logs.
+#[test]
+fn old_copy_stops_however_late_it_meets_peers() {
+    for updates in [0, 1, 3, 4, 200] {
+        let cluster = cluster();
+        write(&cluster, 0, 1);
+        let old = cluster.disk(0);
+        write(&cluster, 0, 3);
+        cluster.pass(10 * ROUND);
+        assert_eq!(cluster.host(1).state().replica.log().len(), 0);
+        cluster.isolate(&[0]);
+        cluster.restart_on(0, Some(old));
+        write(&cluster, 0, updates);
+        cluster.host(1).checkpoint().unwrap();
+        for id in [0, 1, 2, 0] {
+            cluster.restart(id);
+            cluster.pass(50 * ROUND);
+        }
+
+        cluster.set_network(|set| set.delay_ms = 400);
+        cluster.isolate(&[]);
+        cluster.pass(50 * ROUND);
+
+        assert_eq!(stopped(&cluster), [true, false, false], "{updates} updates");
+        assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [4, 4], "{updates} updates");
+    }
+}
+
+#[test]
+fn peers_refuse_an_old_copy_that_hears_nobody() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+
+    cluster.cut(1, 0);
+    cluster.cut(2, 0);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 5);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!(held(&cluster, 1).weight(), 2);
+    assert_eq!(cluster.host(1).status().conflicts, [(ReplicaId(0), Conflict::OldCopy)]);
+}
+
+#[test]
+fn newest_directory_is_accepted_after_an_old_copy() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    let newest = cluster.disk(0);
+    cluster.isolate(&[0]);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 5);
+    cluster.set_network(|set| set.delay_ms = 400);
+    cluster.isolate(&[]);
+    cluster.pass(50 * ROUND);
+
+    cluster.restart_on(0, Some(newest));
+    write(&cluster, 0, 1);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!([0, 1, 2].map(|id| held(&cluster, id).weight()), [3; 3]);
+}
+
+/// rm1 has the forgotten update, and rm2 has the updates of the copy.
+#[test]
+fn peers_with_different_histories_report_and_keep_running() {
+    let cluster = Cluster::new(3);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    let old = cluster.disk(0);
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[1]);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 3);
+    cluster.pass(30 * ROUND);
+
+    cluster.isolate(&[]);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+    assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [2, 4]);
+    for (id, peer) in [(1, 2), (2, 1)] {
+        let conflicts = cluster.host(id).status().conflicts;
+        assert!(conflicts.contains(&(ReplicaId(peer), Conflict::OtherHistory)), "{conflicts:?}");
+    }
+}
+
+#[test]
+fn old_copy_without_the_records_of_others_stops() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 1, 2);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[0]);
+    cluster.restart_on(0, Some(old));
+    cluster.restart(1);
+    cluster.pass(50 * ROUND);
+
+    cluster.isolate(&[]);
+    cluster.pass(10 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+}
+
+/// rm0 has voted for an ordered update, but has not yet confirmed its record.
+#[test]
+fn old_copy_without_its_vote_stops() {
+    use chinwag::services::{BankAccount, BankOp};
+    let cluster = Shared::<BankAccount>::new(3);
+    let mut client = cluster.client_of(1, 50 * ROUND);
+    client.update(BankOp::Deposit(2)).unwrap();
+    client.update(BankOp::Withdraw(1)).unwrap();
+    cluster.pass(10 * ROUND + ROUND / 4);
+    let old = cluster.disk(0);
+    cluster.isolate(&[2]);
+    client.update(BankOp::Withdraw(1)).unwrap();
+
+    cluster.restart_on(0, Some(old));
+    assert_eq!(cluster.host(1).state().known_by_peer[0].ordered(), 1);
+    cluster.pass(10 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
 }
 
 /// The peer lacks more records than fit into one gossip message, and a restart has reset the timestamp table.

@@ -6,7 +6,7 @@ use axum::{
 };
 use chinwag::{
     Refusal,
-    runtime::{ClientError, command::Syntax},
+    runtime::{ClientError, SessionError, command::Syntax},
 };
 use serde::Serialize;
 
@@ -27,6 +27,16 @@ impl Problem {
     /// An error of a request that has no effect.
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self { status: status.as_u16(), code, message: message.into(), may_take_effect: false }
+    }
+
+    /// Returns the error for a session or position that can never continue.
+    pub fn session_lost(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::GONE, "session_lost", message)
+    }
+
+    /// Adds the header or parameter that caused the error.
+    pub fn at(self, place: &str) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
     }
 
     /// Returns the error for an invalid request.
@@ -53,7 +63,7 @@ impl From<ClientError> for Problem {
                 Refusal::Overloaded => (unavailable, "overloaded"),
                 Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
                 Refusal::LogFull => (StatusCode::INSUFFICIENT_STORAGE, "log_full"),
-                Refusal::Restored => (StatusCode::GONE, "session_lost"),
+                Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
                 Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
                 Refusal::OtherVersion { .. } => (unavailable, "other_version"),
             },
@@ -70,6 +80,26 @@ impl From<ClientError> for Problem {
         };
         let may_take_effect = !error.had_no_effect();
         Self { may_take_effect, ..Self::new(status, code, error.to_string()) }
+    }
+}
+
+impl From<SessionError> for Problem {
+    fn from(error: SessionError) -> Self {
+        let why = error.to_string();
+        match error {
+            SessionError::Foreign => SessionError::NotIssued.into(),
+            SessionError::NotIssued | SessionError::Lost => Self::session_lost(why),
+            SessionError::Unverified => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            }
+            SessionError::NotAToken
+            | SessionError::NotAPosition
+            | SessionError::Malformed(_)
+            | SessionError::TooMany
+            | SessionError::InUse
+            | SessionError::Io(_)
+            | SessionError::NotASession(_) => Self::invalid(why),
+        }
     }
 }
 

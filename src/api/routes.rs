@@ -252,6 +252,9 @@ async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: Header
     let mut session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
     let statuses = session.statuses(STATUS_WITHIN).await;
+    if let Err(error @ chinwag::runtime::SessionError::NotIssued) = session.check_tokens() {
+        return Err(error.into());
+    }
     let state = |(replica, status): (usize, &Option<Status>)| match status {
         None => json!({ "replica": replica, "answers": false, "has_session": false }),
         Some(status) => {

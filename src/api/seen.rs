@@ -14,7 +14,10 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use chinwag::{Service, runtime::SessionToken};
+use chinwag::{
+    Service,
+    runtime::{SessionError, SessionToken},
+};
 use std::{
     hash::{BuildHasher, RandomState},
     sync::Arc,
@@ -51,15 +54,14 @@ impl Seen {
         if headers.contains_key(SESSION) {
             let tokens = all(SESSION).flat_map(|value| value.split(',')).map(str::trim);
             for token in tokens.filter(|token| !token.is_empty()) {
-                join(token)
-                    .map_err(|error| Problem::invalid(format!("Chinwag-Session: {error}")))?;
+                join(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
             }
         } else {
             let prefix = cookie_prefix(cluster);
             let mut names = Vec::new();
             for (name, token) in session_cookies(headers.get_all(COOKIE), &prefix) {
-                // The cookie can be older than the cluster. The response deletes it.
-                let _ = join(token);
+                // Every false cookie gets status 410, because only this response deletes it.
+                join(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
                 names.push(name.to_string());
             }
             cookies = Some((prefix, names));

@@ -98,6 +98,10 @@ pub async fn watch<S: Syntax>(
     };
     let query = watched.query::<S>()?;
     rights.check_read(S::prefix_of_query(&query))?;
+    // A gateway cannot check the start itself, and no replica knows which updates a replaced one has lost.
+    if local.is_none() || !api.config().replaced.is_empty() {
+        check_start(&mut *api.begin_slow(&rights).await?, &query, &since).await?;
+    }
     let source = match local {
         Some(local) => Source::Replica(
             local.subscriptions.subscribe(query.clone(), since.clone()).map_err(refused)?,
@@ -171,9 +175,27 @@ async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
         .await
 }
 
+/// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
+async fn check_start<S: Syntax>(
+    client: &mut AsyncClient<S>,
+    query: &S::Query,
+    since: &Since,
+) -> Result<(), Problem> {
+    match since {
+        Since::Now => {}
+        Since::Session(token) => client.merge_token(token)?,
+        Since::Position(position) => client.merge_token(position.session())?,
+    }
+    client.query(query.clone()).await?;
+    match client.subscribe(query, since.clone()) {
+        Err(SubscribeError::Token(error)) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 fn refused(error: SubscribeError) -> Problem {
     match error {
-        SubscribeError::Token(_) => Problem::invalid(format!("since: {error}")),
+        SubscribeError::Token(error) => error.into(),
         SubscribeError::QueryTooLarge | SubscribeError::Encoding(_) => {
             Problem::invalid(error.to_string())
         }

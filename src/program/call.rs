@@ -2,7 +2,7 @@
 
 use crate::{Failure, config_with, output::program_name, stop_flag, with};
 use chinwag::{
-    Order, Refusal, ReplicaId, Timestamp,
+    Order, Refusal, ReplicaId,
     runtime::{
         Acknowledged, ClientError, Config, MESSAGE_BYTES_MAX, NotificationKind, Route,
         SessionError, SessionFile, SessionToken, Since,
@@ -162,7 +162,8 @@ impl WithService for Call<'_> {
                 _ => self::query(&mut client, query, args.json),
             });
         }
-        if let Some(session) = session {
+        // A false token of `--token` must not enter the file.
+        if let Some(session) = session.filter(|_| client.check_tokens().is_ok()) {
             let saved = session.save(&client.token());
             saved.map_err(|error| {
                 Failure::new(
@@ -274,7 +275,8 @@ fn failed(error: &ClientError) -> Failure {
     let code = match error {
         ClientError::OutcomeUnknown { .. } => 3,
         ClientError::TooLarge(_) | ClientError::UnencodableRequest(_) => 2,
-        ClientError::DependencyUnavailable(_) | ClientError::Refused(Refusal::Restored) => 6,
+        ClientError::DependencyUnavailable(_)
+        | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
         _ => 1,
     };
     Failure::new(code, error)
@@ -286,15 +288,21 @@ fn session<S: Syntax>(
 ) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
     let fresh = udp::random_front_end().map_err(|error| Failure::new(1, error))?;
     let (seen, file) = match &args.session {
-        None => (config.group().zero(), None),
+        None => (None, None),
         Some(path) => {
             let patience = Duration::from_millis(args.timeout_ms);
             let (file, seen) = open_session(path, config, patience)?;
-            (seen, Some(file))
+            (Some(seen), Some(file))
         }
     };
     let give_up = Duration::from_millis(args.timeout_ms);
-    let mut client = udp::connect(config, (fresh, 0), seen, give_up).map_err(Failure::operator)?;
+    let mut client = udp::connect(config, (fresh, 0), config.group().zero(), give_up)
+        .map_err(Failure::operator)?;
+    if let Some(seen) = &seen {
+        client
+            .merge_token(seen)
+            .map_err(|error| Failure::operator(format!("--session: {error}")))?;
+    }
     if let Some(token) = &args.token {
         let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
         joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
@@ -314,7 +322,7 @@ fn open_session(
     path: &Path,
     config: &Config,
     patience: Duration,
-) -> Result<(SessionFile, Timestamp), Failure> {
+) -> Result<(SessionFile, SessionToken), Failure> {
     let start = Instant::now();
     loop {
         match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {

@@ -180,6 +180,8 @@ fn exit_code(error: &HostError) -> u8 {
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,
         HostError::OtherDirectory { accepted: false, .. }
         | HostError::Replaced
+        | HostError::NumbersReused { .. }
+        | HostError::VotesLost { .. }
         | HostError::StateLost { .. } => 5,
     }
 }

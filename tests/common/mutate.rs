@@ -88,7 +88,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("status-request", client, Packet::StatusRequest { round: 7 }),
         ("status", replica, Packet::Status(7, status(&ts))),
         ("recovering", replica, Packet::Joining { replica_ts: ts.clone() }),
-        ("known", replica, Packet::Known { replica_ts: ts, newest: Some(id) }),
+        ("known", replica, Packet::Known(report(ts, 7))),
         ("copy-request", replica, Packet::CopyRequest(wanted)),
         ("copy-part", replica, Packet::CopyPart(copy.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
@@ -188,4 +188,12 @@ pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
     if chance.below(8) == 0 && bytes.len() > 3 {
         bytes[2] = [0x01, 0x02, 0x31, 0x32, 0x33, 0x43, 0x23, 0xff][chance.below(8)];
     }
+}
+
+/// Returns a report of a peer in which all fields are set.
+fn report(replica_ts: Timestamp, number: u64) -> chinwag::runtime::PeerReport {
+    let key = chinwag::RecordKey { origin: ReplicaId(1), seq: number };
+    let promises = chinwag::runtime::Promises { barrier: number, ..Default::default() };
+    let secret = Some(chinwag::ClusterSecret::new([7; 24]));
+    chinwag::runtime::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
 }

@@ -1,12 +1,12 @@
 //! Strategies of proptest for every packet that a node can send.
 
 use chinwag::{
-    Ballot, FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender,
-    Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
+    Ballot, ClusterSecret, FrontEndId, Gossip, Group, LogRecord, Message, RecordKey, Refusal,
+    ReplicaId, RequestId, Sender, Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
     runtime::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, Poll, Proposal, Rejection, Status,
-        Topic, Transfer, TransferOffer, Wanted,
+        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, PeerReport, Poll, Promises,
+        Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -135,6 +135,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         Refusal::Overloaded,
         Refusal::DiskFull,
         Refusal::Restored,
+        Refusal::UnknownSession,
         Refusal::OtherVersion { client: TYPES, replica: TYPES },
     ];
     let message = prop_oneof![
@@ -192,8 +193,15 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
     );
     let start = prop_oneof![
         timestamp().prop_map(|replica_ts| Packet::Joining { replica_ts }),
-        (timestamp(), proptest::option::of(request_id()))
-            .prop_map(|(replica_ts, newest)| Packet::Known { replica_ts, newest }),
+        (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
+            let number = id.map_or(0, |id| id.serial.number);
+            Packet::Known(PeerReport {
+                replica_ts,
+                digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
+                promises: Promises { barrier: number, ..Promises::default() },
+                secret: id.map(|_| ClusterSecret::new([7; 24])),
+            })
+        }),
     ];
     let copy = prop_oneof![
         wanted().prop_map(Packet::CopyRequest),
@@ -252,7 +260,7 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
         any::<u32>().prop_map(|round| Packet::StatusRequest { round }),
         (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
             |(id, ts, (answer, query))| {
-                Packet::Poll(Poll { id, types: TYPES, ts, answer, query })
+                Packet::Poll(Poll { id, types: TYPES, ts, answer, proof: u128::MAX, query })
             }
         ),
         wanted().prop_map(Packet::BackupRequest),

@@ -169,6 +169,9 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));
         assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
+        client.subscribe(&StoreQuery::Get("k0".into()), chinwag::runtime::Since::Now).unwrap();
+        let next = client.next_notification(PATIENCE);
+        assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }
     let judgement = judge(&recorder.finish().unwrap(), &Question::ALL);
     assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);

@@ -9,16 +9,17 @@ impl<J: Judge> Cluster<J> {
     pub(super) fn stopped(&mut self, id: ReplicaId, error: &HostError) {
         self.tell(|| format!("rm{} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
+        let is_loss = matches!(
+            error,
+            HostError::StateLost { .. }
+                | HostError::OtherDirectory { .. }
+                | HostError::NumbersReused { .. }
+                | HostError::VotesLost { .. }
+        );
         match (error, node.suspect) {
-            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, _)
-                if self.has_foreign_disk =>
-            {
-                self.nodes[id.index()].host = None;
-            }
-            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, Some(suspect)) => {
-                self.refused(id, suspect);
-            }
-            (HostError::StateLost { .. } | HostError::OtherDirectory { .. }, None) => {
+            _ if is_loss && self.has_foreign_disk => self.nodes[id.index()].host = None,
+            (_, Some(suspect)) if is_loss => self.refused(id, suspect),
+            (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
             }
             (HostError::Replaced, _) if self.common.replaced == Some(id) => self.leave(id),

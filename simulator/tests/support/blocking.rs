@@ -195,7 +195,7 @@ impl<S: Service> Transport for Socket<S> {
             }
             Packet::Message(Message::Query { .. }) => Some(1),
             Packet::StatusRequest { .. } => Some(2),
-            Packet::Transfer(..) => None,
+            Packet::Transfer(..) | Packet::Poll(_) => None,
             other => panic!("a client sends {other:?}"),
         };
         if let Some(kind) = kind {

@@ -35,6 +35,44 @@ fn watcher_gets_each_change_and_resumes_at_another_replica() {
 }
 
 #[test]
+fn edited_and_foreign_tokens_and_positions_are_gone() {
+    let issue = |cluster: &Cluster| {
+        let token = cluster.ask(0, "PUT kv/door", &[], "open").session;
+        [token, events(cluster, 0, "key=door").next().unwrap().0]
+    };
+    let edit = |mut text: String| {
+        let digit = if text.pop() == Some('7') { "3" } else { "7" };
+        text + digit
+    };
+    let mut cluster = Cluster::start::<Store>(1, &open_to_all());
+    let gateway = chinwag_api::serve::<Store>(cluster.configs[0].clone(), &open_to_all(), None);
+    cluster.urls.push(gateway.unwrap());
+    let foreign = issue(&Cluster::start::<Store>(1, &open_to_all()));
+    let own = issue(&cluster);
+
+    for [token, position] in [own.clone().map(edit), foreign] {
+        for at in [0, 1] {
+            let cookie = format!("chinwag-api-1={token}");
+            for what in ["DELETE kv/door", "GET kv/door", "GET replicas", "GET watch?key=door"] {
+                for header in [("Chinwag-Session", token.as_str()), ("Cookie", &cookie)] {
+                    assert_eq!(
+                        cluster.ask(at, what, &[header], "").status,
+                        410,
+                        "{at} {what} {header:?}"
+                    );
+                }
+            }
+            let header = ("Last-Event-ID", position.as_str());
+            assert_eq!(cluster.ask(at, "GET watch?key=door", &[header], "").status, 410, "{at}");
+            assert_eq!(
+                cluster.ask(at, "GET kv/door", &[("Chinwag-Session", &own[0])], "").status,
+                200
+            );
+        }
+    }
+}
+
+#[test]
 fn gateway_sends_changes_and_resumes() {
     let mut cluster = Cluster::start::<Store>(2, &open_to_all());
     let gateway = chinwag_api::serve::<Store>(cluster.configs[0].clone(), &open_to_all(), None);

@@ -41,6 +41,7 @@ mod replaced;
 pub mod replacement;
 mod server;
 mod shares;
+mod signature;
 mod storage;
 mod subscription;
 mod toml_reader;

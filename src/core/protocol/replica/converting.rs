@@ -56,6 +56,7 @@ impl<S: Service> Replica<S> {
             finished: self.finished,
             discarded: self.discarded,
             restores: self.restores,
+            lineage: self.lineage,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
             decided: self.decided.into_iter().map(|(id, old)| (id, op(old))).collect(),
         }

@@ -28,7 +28,7 @@ pub struct Restore {
 
 impl Restore {
     /// Returns whether the restore lost updates that this timestamp contains.
-    fn lacks(&self, prev: &Timestamp) -> bool {
+    pub(crate) fn lacks(&self, prev: &Timestamp) -> bool {
         prev.entries().any(|(origin, seq)| seq > self.kept.get(origin) && seq < self.start)
     }
 
@@ -79,6 +79,8 @@ impl<S: Service> Replica<S> {
         } else {
             let kept = Timestamp::zero(entries);
             new.restores = vec![Restore { kept, ..restore }];
+            // Users of the new cluster must not be able to sign tokens of the old one.
+            new.lineage.secret = None;
         }
         if new.restores.len() > RESTORES_MAX {
             let oldest = new.restores.remove(0);
@@ -89,6 +91,11 @@ impl<S: Service> Replica<S> {
         // has recorded it.
         new.votes.accepted = None;
         new
+    }
+
+    /// Returns the restores that this cluster remembers, oldest first.
+    pub fn restores(&self) -> &[Restore] {
+        &self.restores
     }
 
     /// Returns the latest restore of this cluster.

@@ -11,7 +11,7 @@ impl<S: Service> Session<S> {
     /// Handles a datagram. Datagrams for other receivers are dropped.
     pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
         match self.setup.codec.decode::<S>(bytes) {
-            Ok((sender, packet)) => self.on_packet(now, sender, packet),
+            Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
             Err(_) => self.on_unreadable(bytes),
         }
     }
@@ -27,7 +27,19 @@ impl<S: Service> Session<S> {
         }
     }
 
-    pub(super) fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>) {
+    pub(super) fn on_packet(
+        &mut self,
+        now: Duration,
+        sender: Sender,
+        packet: Packet<S>,
+        bytes: &[u8],
+    ) {
+        // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
+        let may_be_refusal =
+            matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. });
+        if !self.note_secret(now, sender, bytes) && !may_be_refusal {
+            return;
+        }
         let message = match packet {
             Packet::Message(message) => message,
             Packet::Transfer(Direction::ToClient, transfer) => {
@@ -73,10 +85,27 @@ impl<S: Service> Session<S> {
             // The client would try the next replica at once, which is a busy loop if all replicas have
             // refused. Its timer repeats the request instead.
             Message::Refused { id, .. } if self.everyone_refused(id) => {}
+            Message::Refused { reason: Refusal::UnknownSession, .. } => {}
             Message::Refused { id, reason: Refusal::LogFull }
                 if self.look_for_room(now, id.serial.number) => {}
             message => self.step(now, Input::Message(sender, message)),
         }
+    }
+
+    /// Verifies the session with the secret in a reply. Returns whether the session may use the reply.
+    fn note_secret(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> bool {
+        let secret = self.setup.codec.evidence_in(reply).secret;
+        let (Some(secret), Sender::Replica(replica)) = (secret, sender) else { return true };
+        let was_verified = self.trust.is_verified();
+        let is_other = self.trust.secret().is_some_and(|known| known != secret);
+        let fits = self.trust.on_reply(secret, &self.state.ts);
+        if fits && is_other {
+            self.forget_statuses();
+        }
+        if !was_verified {
+            self.release_held(now, replica);
+        }
+        fits
     }
 
     fn everyone_refused(&self, id: RequestId) -> bool {

@@ -50,6 +50,7 @@ pub struct AsyncClient<S: Service> {
 pub struct Latest {
     seen: Timestamp,
     replica: Option<ReplicaId>,
+    secret: Option<crate::ClusterSecret>,
 }
 
 /// A socket whose calls never block.
@@ -189,15 +190,26 @@ impl<S: Service> AsyncClient<S> {
     /// Does the round trip of [`AsyncClient::catch_up`] for an update of this order, or with `None` for a
     /// query. Other sessions can adopt the result. Errors: no replica answered.
     pub async fn find_latest(&mut self, order: Option<Order>) -> Result<Latest, ClientError> {
-        self.take_mail();
+        // A status that has waited in the socket can be from a cluster that was deleted since.
+        (0..MAIL_MAX).all(|_| self.take());
         let mut start = self.core.prepare_query(self.clock.now());
         start.order = order;
         self.finish(start).await?;
-        Ok(Latest { seen: self.core.state.ts.clone(), replica: self.core.first_choice })
+        Ok(Latest {
+            seen: self.core.state.ts.clone(),
+            replica: self.core.first_choice,
+            secret: self.core.trust.secret(),
+        })
     }
 
     /// Catches up without a round trip, by the result of another session of the same cluster.
     pub fn adopt(&mut self, latest: &Latest) {
+        if latest
+            .secret
+            .is_some_and(|secret| !self.core.trust.on_reply(secret, &self.core.state.ts))
+        {
+            return;
+        }
         self.core.state.ts.merge(&latest.seen);
         self.core.first_choice = latest.replica;
     }
@@ -318,6 +330,7 @@ impl<S: Service> AsyncClient<S> {
 
     /// Returns the status of each replica, or `None` for those that do not answer in time.
     pub async fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
+        self.take_mail();
         let end = self.clock.now() + wait;
         let everyone = self.core.everyone();
         self.core.forget_statuses();

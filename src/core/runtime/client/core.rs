@@ -4,14 +4,17 @@ use super::{
     attempts::{Attempts, HEDGE_ONE_IN, HEDGES_AT_ONCE},
     polling::Subscriber,
     probes::Probes,
+    session::Claim,
+    trust::Trust,
 };
 use crate::{
     Effects, Event, FrontEnd, FrontEndState, Input, Message, Order, ReplicaId, Request, RequestId,
     Routing, Serial, Service, Timer, Timestamp, Update,
     encoding::check_request,
     runtime::{
-        COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Packet, Route, SessionError, SessionToken,
-        Status, client::nearest::Nearest, wire::long::check_length, wire::transfers::Transfers,
+        COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Codec, Packet, Route, SessionError,
+        SessionToken, Status, client::nearest::Nearest, wire::long::check_length,
+        wire::transfers::Transfers,
     },
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
@@ -57,6 +60,7 @@ pub const BACK_OFF_MAX: u32 = 16;
 pub struct Session<S: Service> {
     pub(super) setup: ClientSetup,
     pub(super) route: Route,
+    pub(super) trust: Trust,
     pub(super) front_end: FrontEnd,
     pub(super) state: FrontEndState<S>,
     pub(super) timers: BTreeMap<u64, Duration>,
@@ -95,6 +99,9 @@ pub struct Session<S: Service> {
 
 impl<S: Service> Session<S> {
     /// Creates a session that has seen `seen`: the zero timestamp, or the timestamp of an earlier session.
+    ///
+    /// Nothing verifies `seen`, and the token of the session is valid only after its first reply. Prefer
+    /// [`Session::merge_token`].
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
         setup.codec = setup.codec.of_service::<S>();
         let group = setup.codec.group;
@@ -105,6 +112,7 @@ impl<S: Service> Session<S> {
             state: front_end.start(seen),
             front_end,
             route: Route::Fastest,
+            trust: Trust::default(),
             timers: BTreeMap::new(),
             attempts: BTreeMap::new(),
             nearest: Nearest::new(group.replicas, setup.front_end),
@@ -156,7 +164,7 @@ impl<S: Service> Session<S> {
         check_request::<S, _>(&query).map_err(ClientError::UnencodableRequest)?;
         let (id, prev) = (self.id(COUNT_MAX), self.state.ts.clone());
         let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
-        let codec = self.setup.codec;
+        let codec = self.request_codec();
         let bytes = codec.encode_long(self.me(), &packet).map_err(ClientError::TooLarge)?;
         check_length(bytes.len(), codec.request_bytes_max()).map_err(ClientError::TooLarge)?;
         Ok(self.request(now, Request::Query(query)))
@@ -193,14 +201,32 @@ impl<S: Service> Session<S> {
 
     /// Returns a token of all that the session has seen. Another session continues from it.
     pub fn token(&self) -> SessionToken {
-        SessionToken::new(self.setup.codec.cluster, &self.state.ts)
+        self.trust.token(self.setup.codec.cluster, &self.state.ts)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
+    ///
+    /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
+    /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
-        let seen = token.open(self.setup.codec, &self.setup.earlier)?;
+        let claims = token.claims(self.setup.codec, &self.setup.earlier)?;
+        self.trust.admit(&claims, &self.state.ts)?;
+        let seen = Claim::merged(&claims, self.state.ts.len());
         self.front_end.on_tell(&mut self.state, seen, Vec::new(), &mut Effects::default());
         Ok(())
+    }
+
+    /// Checks that the replies so far have confirmed all tokens of this session.
+    pub fn check_tokens(&self) -> Result<(), SessionError> {
+        if self.trust.is_refuted() {
+            return Err(SessionError::NotIssued);
+        }
+        if self.trust.is_verified() { Ok(()) } else { Err(SessionError::Unverified) }
+    }
+
+    /// Returns the encoding of requests, which name the cluster of their dependencies.
+    pub(super) fn request_codec(&self) -> Codec {
+        Codec { identity: self.trust.identity(&self.state.ts), ..self.setup.codec }
     }
 
     /// Checks that the replicas can process an operation.

@@ -227,6 +227,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
              start it, or replace it with `chinwag replace`"
         }
+        Refusal::UnknownSession => {
+            "this cluster has not issued the session token or position: it was edited, or its cluster was \
+             deleted. Start a new session: on the command line, with another file for `--session`"
+        }
         Refusal::Restored => {
             "this session has seen updates that are lost, because the cluster was restored from an older \
              backup. Start a new session: on the command line, with another file for `--session`"

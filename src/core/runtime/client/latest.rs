@@ -6,7 +6,7 @@
 
 use super::{Session, core::ordered_fence};
 use crate::{
-    Order, ReplicaId, Service, Timestamp,
+    Order, Refusal, ReplicaId, Service, Timestamp,
     runtime::{ClientError, Route, Status},
 };
 use std::time::Duration;
@@ -80,6 +80,9 @@ impl<S: Service> Session<S> {
             self.state.ts.merge(&value_ts);
             (self.first_choice, start.done) = (Some(replica), true);
             return Ok(true);
+        }
+        if is_late && self.trust.is_refuted() && start.target.is_none() {
+            return Err(ClientError::Refused(Refusal::UnknownSession));
         }
         if let Some(error) = self.no_address() {
             return Err(error);

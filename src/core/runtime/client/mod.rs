@@ -26,6 +26,7 @@ mod session;
 mod setup;
 mod subscriber;
 mod transfers;
+mod trust;
 mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};
@@ -34,6 +35,7 @@ pub use attempts::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 #[cfg(feature = "tokio")]
 pub use restart::IdempotencyKey;
 pub use sending::{PROBE_EVERY, PROBES_AT_ONCE};
+pub(super) use session::Claim;
 
 use super::{
     Clock, Config, DATAGRAM_BYTES_MAX, Since, Status, SubscribeError, Transport,
@@ -148,13 +150,18 @@ macro_rules! session_methods {
 
         /// Continues after another session: from now on, this session sees everything that the other one has
         /// seen.
+        ///
+        /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
+        /// only with the next reply. All its requests then fail with
+        /// [`Refusal::UnknownSession`](crate::Refusal::UnknownSession), and none of them is sent.
         pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
             self.core.merge_token(token)
         }
 
         /// Queues an update for the poster. Returns the operation if its caller must wait for the reply.
         fn queue(&mut self, op: S::Op) -> Result<RequestId, S::Op> {
-            if S::order(&op) != Order::Causal {
+            // The poster believes the timestamps that it gets.
+            if S::order(&op) != Order::Causal || !self.core.trust.is_verified() {
                 return Err(op);
             }
             if let (None, Some(config)) = (&self.poster, &self.config) {
@@ -166,6 +173,11 @@ macro_rules! session_methods {
 
         fn check_process(&self) -> Result<(), ClientError> {
             if self.process.is_current() { Ok(()) } else { Err(ClientError::Forked) }
+        }
+
+        /// Checks that the replies so far have confirmed all tokens of this session. Sends nothing.
+        pub fn check_tokens(&self) -> Result<(), SessionError> {
+            self.core.check_tokens()
         }
     };
 }

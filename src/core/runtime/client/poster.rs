@@ -3,9 +3,9 @@
 //! The thread has a session and a socket of its own. Each update carries the timestamp of its client, and the
 //! client's next request waits for the thread and merges its timestamp. So both act as one session.
 
-use super::{Client, ClientError, Route, Session};
+use super::{Client, ClientError, Route, Session, trust::Trust};
 use crate::{
-    Refusal, ReplicaId, RequestId, Service, Timestamp,
+    ClusterSecret, Refusal, ReplicaId, RequestId, Service, Timestamp,
     runtime::{
         Clock, Config, Party,
         net::{process::Process, resolve::Lookups},
@@ -42,8 +42,8 @@ struct State<S: Service> {
     queue: VecDeque<Posted<S>>,
     /// The last refusal of the update in progress.
     refused: Option<Refusal>,
-    /// The timestamp of the acknowledged updates, until the client has merged it.
-    seen: Option<Timestamp>,
+    /// The timestamp of the acknowledged updates and their cluster, until the client has merged it.
+    seen: Option<(Timestamp, Option<ClusterSecret>)>,
     /// The first update that failed, and its error, until the client has reported it.
     failed: Option<(RequestId, ClientError)>,
     /// The number of updates that failed after this one.
@@ -58,6 +58,7 @@ struct Posted<S: Service> {
     id: RequestId,
     op: S::Op,
     seen: Timestamp,
+    secret: Option<ClusterSecret>,
     first_choice: Option<ReplicaId>,
 }
 
@@ -109,7 +110,8 @@ impl<S: Service> Poster<S> {
         self.next.serial.number += 1;
         let seen = session.state.ts.clone();
         let first_choice = session.first_choice.take();
-        self.shared.lock().queue.push_back(Posted { id, op, seen, first_choice });
+        let secret = session.trust.secret();
+        self.shared.lock().queue.push_back(Posted { id, op, seen, secret, first_choice });
         self.shared.changed.notify_all();
         id
     }
@@ -157,7 +159,9 @@ impl<S: Service> Poster<S> {
     /// Errors: more than `open_max` updates have no result, or an update has failed since the last call.
     pub fn collect(&self, session: &mut Session<S>, open_max: usize) -> Result<(), ClientError> {
         let mut state = self.shared.lock();
-        if let Some(seen) = state.seen.take() {
+        if let Some((seen, secret)) = state.seen.take()
+            && secret.is_none_or(|secret| session.trust.on_reply(secret, &session.state.ts))
+        {
             session.state.ts.merge(&seen);
         }
         if state.queue.len() > open_max {
@@ -203,7 +207,7 @@ impl<S: Service> Shared<S> {
             state.queue.pop_front();
             state.refused = None;
             match result {
-                Ok(()) => state.seen = Some(client.seen().clone()),
+                Ok(()) => state.seen = Some((client.seen().clone(), client.core.trust.secret())),
                 Err(_) if state.failed.is_some() => state.further_failures += 1,
                 Err(error) => state.failed = Some((id, error)),
             }
@@ -228,6 +232,9 @@ impl<S: Service> Shared<S> {
         posted: Posted<S>,
     ) -> Option<Result<(), ClientError>> {
         client.take_mail();
+        if posted.secret.is_some() && posted.seen.weight() > 0 {
+            client.core.trust = Trust::of(posted.secret);
+        }
         client.core.state.ts.merge(&posted.seen);
         client.core.first_choice = posted.first_choice;
         client.core.set_route(self.lock().route);

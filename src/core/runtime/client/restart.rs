@@ -1,6 +1,6 @@
 //! Lets one client serve many sessions, one after the other, and names the updates with an idempotency key.
 
-use super::Session;
+use super::{Session, trust::Trust};
 use crate::{FrontEndId, RequestId, Service, Timestamp};
 use sha2::{Digest, Sha256};
 
@@ -46,6 +46,7 @@ impl<S: Service> Session<S> {
         next.serial.incarnation += 1;
         self.subscriber = None;
         self.first_choice = None;
+        self.trust = Trust::of(self.trust.secret());
         self.state.ts = self.setup.codec.group.zero();
         self.rename(next);
     }

@@ -5,7 +5,7 @@ use super::{
     attempts::{Attempts, HEDGE_ONE_IN, HEDGES_AT_ONCE},
 };
 use crate::{
-    Destination, Message, ReplicaId, Sender, Service,
+    Destination, Message, Refusal, ReplicaId, Sender, Service,
     runtime::{COPIES_MAX, DATAGRAM_BYTES_MAX, Hedge, Packet, Route, Topic},
 };
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl<S: Service> Session<S> {
             Message::Query { id, .. } => (id.serial.number, self.setup.sending.query_copies),
             _ => return,
         };
-        let Ok(datagrams) = self.setup.codec.datagrams(self.me(), message) else { return };
+        let Ok(datagrams) = self.request_codec().datagrams(self.me(), message) else { return };
         let first_look = now + self.setup.retry_after.min(self.setup.give_up_after / 2);
         let attempts = Attempts::new(datagrams, now, first_look);
         self.attempts.entry(number).or_insert(attempts);
@@ -66,6 +66,10 @@ impl<S: Service> Session<S> {
     pub(super) fn send_to(&mut self, now: Duration, number: u64, replica: ReplicaId) {
         let Some(address) = self.setup.replicas[replica.index()] else { return };
         let Some(attempts) = self.attempts.get_mut(&number) else { return };
+        if !self.trust.is_verified() && attempts.asked.is_empty() {
+            attempts.round.push(replica);
+            return self.ask_for_secret();
+        }
         attempts.asks(replica, address, now);
         for bytes in attempts.datagrams.iter().cloned() {
             if bytes.len() <= DATAGRAM_BYTES_MAX {
@@ -76,6 +80,34 @@ impl<S: Service> Session<S> {
             }
         }
         self.continue_transfers(now);
+    }
+
+    /// Asks all replicas for their status, because each reply has the secret that verifies tokens.
+    pub(super) fn ask_for_secret(&mut self) {
+        self.everyone().into_iter().for_each(|replica| self.ask_status(replica));
+    }
+
+    /// Sends or refuses the requests that have waited for the secret, which `fastest` has sent.
+    pub(super) fn release_held(&mut self, now: Duration, fastest: ReplicaId) {
+        let is_free = self.route == Route::Fastest
+            && self.nearest.preferred.is_none()
+            && self.setup.codec.group.is_writable(fastest);
+        let mut due = Vec::new();
+        for (number, held) in self.attempts.iter_mut().filter(|(_, a)| a.asked.is_empty()) {
+            held.reason = self.trust.is_refuted().then_some(Refusal::UnknownSession);
+            if self.trust.is_verified() {
+                let mut chosen = std::mem::take(&mut held.round);
+                if is_free && !chosen.contains(&fastest) {
+                    chosen.pop();
+                    chosen.push(fastest);
+                }
+                due.extend(chosen.into_iter().map(|replica| (*number, replica)));
+                self.timers.insert(*number, now + self.setup.retry_after);
+            }
+        }
+        for (number, replica) in due {
+            self.send_to(now, number, replica);
+        }
     }
 
     /// Sends all requests in progress to a replica as well, because it has another address.
@@ -122,7 +154,7 @@ impl<S: Service> Session<S> {
     /// Returns whether answers may have arrived since the last request ended. Their age is unknown, so they
     /// must be handled before the next request begins.
     pub(super) fn may_have_mail(&self) -> bool {
-        self.probes.asked.iter().any(Option::is_some)
+        !self.trust.is_verified() || self.probes.asked.iter().any(Option::is_some)
     }
 
     /// Returns when to probe other replicas next.
@@ -148,6 +180,7 @@ impl<S: Service> Session<S> {
 
     /// Asks a replica for its status.
     pub(super) fn ask_status(&mut self, of: ReplicaId) {
+        self.trust.on_question();
         // The next answer cannot be matched to one request.
         self.probes.asked[of.index()] = None;
         let request = Packet::<S>::StatusRequest { round: self.status_round };

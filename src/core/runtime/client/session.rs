@@ -4,14 +4,15 @@
 //! session can continue after it. A [`SessionFile`] keeps a token for one process at a time. It has no client
 //! identifier, because a copy of the file would then use the identifiers of requests again.
 
-use crate::Timestamp;
 use crate::runtime::storage::disk::Locked;
 use crate::runtime::{
     ClusterId, Codec,
+    signature::{Signature, sign},
     storage::disk::{private_file, replace_file},
     toml_writer::to_toml,
-    wire::codec::Reader,
+    wire::codec::{Reader, Writer},
 };
+use crate::{ClusterSecret, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -23,54 +24,102 @@ use std::{
 
 /// Identifies a cluster and the updates that a client has seen there. Opaque; prints, parses and is
 /// serialised as one word.
+///
+/// A token is signed, so it is safe to accept one from an untrusted user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct SessionToken(Vec<u8>);
 
-/// The first byte of a token. The second kind also has the number of ordered updates.
-const TOKEN_KINDS: [u8; 2] = [1, 2];
+/// The first byte of each claim in a token. The second kind also has the number of ordered updates.
+const TOKEN_KINDS: [u8; 2] = [3, 4];
 const TOKEN_PREFIX: &str = "cw";
 
+/// A signed timestamp in a token. A token has several only if its session could not verify them yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct Claim {
+    identity: [u8; 8],
+    signature: Signature,
+    ts: Timestamp,
+}
+
+impl Claim {
+    /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
+    pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
+        let identity = secret.unwrap_or_default().identity;
+        Self { identity, signature: sign(secret, ts, None), ts: ts.clone() }
+    }
+
+    /// Checks that the cluster with this secret has issued the claim.
+    pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
+        if *self == Self::new(Some(secret), &self.ts) {
+            Ok(())
+        } else {
+            Err(SessionError::NotIssued)
+        }
+    }
+
+    /// Returns the updates in all claims, as a timestamp with this number of entries.
+    pub fn merged(claims: &[Self], entries: usize) -> Timestamp {
+        let mut ts = Timestamp::zero(entries);
+        claims.iter().for_each(|claim| ts.merge(&claim.ts));
+        ts
+    }
+
+    pub fn is_signed(&self) -> bool {
+        self.signature != 0 || self.identity != [0; 8]
+    }
+
+    pub fn identity(&self) -> [u8; 8] {
+        self.identity
+    }
+
+    pub fn signature(&self) -> Signature {
+        self.signature
+    }
+
+    pub fn ts(&self) -> &Timestamp {
+        &self.ts
+    }
+}
+
 impl SessionToken {
-    pub(in crate::runtime) fn new(cluster: ClusterId, ts: &Timestamp) -> Self {
-        let mut out = crate::runtime::wire::codec::Writer::default();
-        out.with_order(|out, ordered| {
-            let kind = TOKEN_KINDS[usize::from(ordered)];
-            out.raw(&[kind]).raw(&cluster.0.to_le_bytes()).timestamp(ts);
-        });
+    pub(in crate::runtime) fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
+        let mut out = Writer::default();
+        for Claim { identity, signature, ts } in claims {
+            out.with_order(|out, ordered| {
+                out.raw(&[TOKEN_KINDS[usize::from(ordered)]]).raw(&cluster.0.to_le_bytes());
+                out.raw(identity).raw(&signature.to_le_bytes()).timestamp(ts);
+            });
+        }
         Self(out.finish().expect("numbers can be encoded"))
     }
 
-    /// Returns the timestamp in the token if it belongs to this cluster, or to this cluster before a
-    /// replacement.
-    pub(in crate::runtime) fn open(
+    /// Returns the claims that must be verified, if the token names this cluster, or this cluster before a
+    /// replacement. The token of a session that never had a reply has none.
+    pub(in crate::runtime) fn claims(
         &self,
         codec: Codec,
         earlier: &[Codec],
-    ) -> Result<Timestamp, SessionError> {
-        let mut all = earlier.iter().rev().copied();
-        let opened = all.try_fold(self.open_as(codec), |opened, before| match opened {
-            Err(SessionError::Foreign) => Ok(self.open_as(before)),
-            opened => Err(opened),
-        });
-        let ts = opened.unwrap_or_else(|opened| opened)?;
-        Ok(ts.widened(codec.group.writable.into()))
-    }
-
-    fn open_as(&self, codec: Codec) -> Result<Timestamp, SessionError> {
-        let mut reader = Reader::new(&self.0, codec.group);
-        let read = |reader: &mut Reader<'_>| {
-            let ([kind], cluster) = (reader.array()?, reader.array()?);
-            Ok((kind, u64::from_le_bytes(cluster)))
-        };
-        let (kind, cluster) = read(&mut reader).map_err(SessionError::Malformed)?;
-        if !TOKEN_KINDS.contains(&kind) || cluster != codec.cluster.0 {
-            return Err(SessionError::Foreign);
+    ) -> Result<Vec<Claim>, SessionError> {
+        let mut claims = Vec::new();
+        let mut rest = &self.0[..];
+        while !rest.is_empty() {
+            let mut reader = Reader::new(rest, codec.group);
+            let [kind, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
+            let mut known = earlier.iter().chain([&codec]);
+            let issuer = known.find(|known| known.cluster.0.to_le_bytes() == cluster);
+            let issuer =
+                issuer.filter(|_| TOKEN_KINDS.contains(&kind)).ok_or(SessionError::Foreign)?;
+            let mut reader = Reader::new(reader.remainder(), issuer.group);
+            reader.with_order(kind == TOKEN_KINDS[1]);
+            let identity = reader.array().map_err(SessionError::Malformed)?;
+            let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
+            let ts = reader.timestamp().map_err(SessionError::Malformed)?;
+            claims.push(Claim { identity, signature, ts: ts.widened(codec.group.writable.into()) });
+            rest = reader.remainder();
         }
-        reader.with_order(kind == TOKEN_KINDS[1]);
-        let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-        reader.end().map_err(SessionError::Malformed)?;
-        Ok(ts)
+        claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
+        Ok(claims)
     }
 }
 
@@ -123,6 +172,14 @@ pub enum SessionError {
     Malformed(crate::runtime::DecodeError),
     /// The session belongs to another cluster.
     Foreign,
+    /// The token or position was edited, or belongs to another cluster with the same name.
+    NotIssued,
+    /// The token or position contains updates that the cluster lost when it was restored from a backup.
+    Lost,
+    /// The token or position cannot be verified yet, because no replica that knows the secret has answered.
+    Unverified,
+    /// The session has got too many tokens before its first contact with a replica.
+    TooMany,
     /// Another process is using the session file.
     InUse,
     /// The file cannot be read or written.
@@ -140,6 +197,21 @@ impl fmt::Display for SessionError {
             Self::Foreign => f.write_str(
                 "this session belongs to another cluster, perhaps one that was deleted. To start a new \
                  session, delete its file or name another one",
+            ),
+            Self::NotIssued => f.write_str(
+                "this cluster has not issued the token or position: it was edited, or its cluster was \
+                 deleted. Start again without it",
+            ),
+            Self::Lost => f.write_str(
+                "the token or position has updates that are lost, because the cluster was restored from an \
+                 older backup. Start again without it",
+            ),
+            Self::Unverified => f.write_str(
+                "the token or position cannot be verified, because replicas are starting or do not answer. \
+                 Try again",
+            ),
+            Self::TooMany => f.write_str(
+                "the session has too many tokens that no replica has verified. Make a request first",
             ),
             Self::InUse => f.write_str("another process is using this session"),
             Self::Io(error) => error.fmt(f),
@@ -169,24 +241,26 @@ pub struct SessionFile {
 impl SessionFile {
     /// Opens the session, or starts one if there is no such file.
     ///
-    /// Returns the updates that the session has seen. `earlier` are the encodings before each replacement,
+    /// Returns the session's token, for `merge_token`. `earlier` are the encodings before each replacement,
     /// whose sessions stay valid.
     pub fn open(
         path: &Path,
         codec: Codec,
         earlier: &[Codec],
-    ) -> Result<(Self, Timestamp), SessionError> {
+    ) -> Result<(Self, SessionToken), SessionError> {
         let mut beside = path.as_os_str().to_os_string();
         beside.push(".lock");
         let lock = lock(Path::new(&beside))?;
-        let ts = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => codec.group.zero(),
+        let token = match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                SessionToken::of(codec.cluster, &[Claim::new(None, &codec.group.zero())])
+            }
             Err(error) => return Err(SessionError::Io(error)),
             Ok(text) => read(&text, codec, earlier)?,
         };
         let session = Self { path: path.into(), _lock: lock };
-        session.save(&SessionToken::new(codec.cluster, &ts))?;
-        Ok((session, ts))
+        session.save(&token)?;
+        Ok((session, token))
     }
 
     /// Saves the updates that the session has seen.
@@ -196,10 +270,12 @@ impl SessionFile {
     }
 }
 
-fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<Timestamp, SessionError> {
+fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<SessionToken, SessionError> {
     let bad = |why: String| SessionError::NotASession(why.trim().into());
     let content: Content = crate::runtime::toml_reader::from_toml(text).map_err(bad)?;
-    content.token.parse::<SessionToken>()?.open(codec, earlier)
+    let token: SessionToken = content.token.parse()?;
+    token.claims(codec, earlier)?;
+    Ok(token)
 }
 
 fn lock(path: &Path) -> Result<Locked, SessionError> {

@@ -4,7 +4,7 @@
 use super::{Client, Session, polling::Subscriber};
 use crate::runtime::{
     ClientError, Clock, Notification, NotificationKind, POLL_HELD_FOR, POLL_QUERY_BYTES_MAX,
-    Packet, Poll, Route, Since, SubscribeError, Transport,
+    Packet, Poll, Route, SessionError, Since, SubscribeError, Transport,
     subscription::{PROGRESS_EVERY_MIN, PollError, PollResult},
 };
 use crate::{Refusal, ReplicaId, RequestId, Service, ServiceTypes, encoding};
@@ -61,18 +61,27 @@ impl<S: Service> Session<S> {
             return Err(SubscribeError::QueryTooLarge);
         }
         let start = match since {
-            Since::Now => Ok((self.state.ts.clone(), None)),
+            Since::Now => Ok((self.state.ts.clone(), None, 0)),
             Since::Session(token) => {
-                self.merge_token(&token).map(|()| (self.state.ts.clone(), None))
+                self.merge_token(&token).map(|()| (self.state.ts.clone(), None, 0))
             }
             Since::Position(position) => {
                 let place = position.open(self.setup.codec, &self.setup.earlier);
-                place.map(|place| (place.ts, Some(place.answer)))
+                let (place, proof) = place.map_err(SubscribeError::Token)?;
+                // A session that has seen nothing may know an outdated secret, so the replica decides.
+                let secret = self
+                    .trust
+                    .secret()
+                    .filter(|_| self.trust.is_verified() && self.state.ts.weight() > 0);
+                if secret.is_some() && !place.is_issued_with(secret, proof) {
+                    return Err(SubscribeError::Token(SessionError::NotIssued));
+                }
+                Ok((place.ts, Some(place.answer), proof))
             }
         };
-        let (ts, answer) = start.map_err(SubscribeError::Token)?;
+        let (ts, answer, proof) = start.map_err(SubscribeError::Token)?;
         let types = ServiceTypes { version: S::VERSION, fingerprint: self.setup.codec.types };
-        let poll = Poll { id: self.next_poll_id(), types, ts, answer, query };
+        let poll = Poll { id: self.next_poll_id(), types, ts, answer, proof, query };
         let told = poll.ts.weight();
         self.subscriber =
             Some(Subscriber { poll, asked: None, reply: None, failures: 0, refused: None, told });
@@ -109,13 +118,18 @@ impl<S: Service> Session<S> {
             Err(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });
             }
+            Err(PollError::Refused(reason)) if reason.ends_session() => {
+                return Err(ClientError::Refused(reason));
+            }
             Err(PollError::Refused(reason)) => {
                 subscriber.refused = Some(reason);
                 return Ok(None);
             }
         };
-        let Ok(place) = news.position.open(self.setup.codec, &[]) else { return Ok(None) };
-        self.merge_token(news.position.session()).expect("the position is valid");
+        let Ok((place, proof)) = news.position.open(self.setup.codec, &[]) else { return Ok(None) };
+        let merged = self.merge_token(news.position.session());
+        merged.map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
+        subscriber.poll.proof = proof;
         self.nearest.answered(replica, None);
         self.must_look_up = false;
         let Subscriber { poll, asked, failures, refused, told, .. } = subscriber;
@@ -135,6 +149,9 @@ impl<S: Service> Session<S> {
         now: Duration,
         subscriber: &mut Subscriber,
     ) -> ControlFlow<Next<S>, Duration> {
+        if self.trust.is_refuted() && !self.trust.is_verified() {
+            return ControlFlow::Break(Err(ClientError::Refused(Refusal::UnknownSession)));
+        }
         let patience = POLL_HELD_FOR + self.setup.retry_after.max(REPLY_WITHIN_MIN);
         if let Some((replica, at)) = subscriber.asked {
             if now < at + patience {
@@ -151,6 +168,10 @@ impl<S: Service> Session<S> {
             }
             subscriber.failures += 1;
         }
+        // A poll has no effect, so it need not wait for the verification of its dependencies.
+        if !self.trust.is_verified() {
+            self.ask_for_secret();
+        }
         let address = |replica: ReplicaId| self.setup.replicas[replica.index()];
         let replica = match self.route {
             Route::Only(only) => Some(only),
@@ -159,7 +180,8 @@ impl<S: Service> Session<S> {
                 self.nearest.among(members.filter(|replica| address(*replica).is_some()))
             }
         };
-        let bytes = self.setup.codec.encode(self.me(), &Packet::<S>::Poll(subscriber.poll.clone()));
+        let bytes =
+            self.request_codec().encode(self.me(), &Packet::<S>::Poll(subscriber.poll.clone()));
         self.outgoing.extend(replica.and_then(address).zip(bytes.ok()));
         subscriber.asked = Some((replica, now));
         ControlFlow::Continue(now + patience)

@@ -92,8 +92,8 @@ fn token_contains_the_seen_ordered_updates() {
     for ordered in [0, 3] {
         let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
         let token: SessionToken =
-            SessionToken::new(codec.cluster, &ts).to_string().parse().unwrap();
-        assert_eq!(token.open(codec, &[]).unwrap(), ts);
+            SessionToken::of(codec.cluster, &[Claim::new(None, &ts)]).to_string().parse().unwrap();
+        assert_eq!(token.claims(codec, &[]).unwrap(), [Claim::new(None, &ts)]);
     }
 }
 

@@ -19,7 +19,7 @@ impl<S: Service> Session<S> {
             Progress::Complete(bytes) => {
                 let decoded = self.setup.codec.decode_long(&bytes).ok();
                 if let Some((_, packet)) = decoded.filter(|(author, _)| *author == sender) {
-                    self.on_packet(now, sender, packet);
+                    self.on_packet(now, sender, packet, &bytes);
                 } else {
                     self.on_unreadable(&bytes);
                 }

@@ -85,7 +85,8 @@ impl<S: Service> Session<S> {
     fn is_hopeless(&self, now: Duration, number: u64) -> bool {
         let attempts = self.attempts.get(&number);
         let refused = attempts.is_some_and(|a| a.refused > 0);
-        let is_final = [Some(Refusal::Restored), Some(Refusal::KeyReused)];
+        let is_final =
+            [Some(Refusal::Restored), Some(Refusal::UnknownSession), Some(Refusal::KeyReused)];
         let lost = attempts.is_some_and(|a| is_final.contains(&a.reason));
         let group = self.setup.codec.group;
         if attempts.is_some_and(|a| a.has_wrong_types(group)) {
@@ -103,6 +104,9 @@ impl<S: Service> Session<S> {
         self.is_idle = true;
         if self.state.next <= ticket.number {
             self.state.outbox.pop_back();
+            if self.trust.is_refuted() {
+                return ClientError::Refused(Refusal::UnknownSession);
+            }
             return ClientError::EarlierUpdatePending;
         }
         match self.is_query(ticket.number) {
@@ -115,10 +119,10 @@ impl<S: Service> Session<S> {
         let group = self.setup.codec.group;
         let attempts = self.attempts.get_mut(&number);
         let refused = attempts.as_ref().and_then(|a| a.reason);
-        if refused == Some(Refusal::Restored) {
+        if let Some(reason) = refused.filter(|reason| reason.ends_session()) {
             // Every replica refuses this update permanently, so no copy of it can be stored.
             self.forget(number);
-            return ClientError::Refused(Refusal::Restored);
+            return ClientError::Refused(reason);
         }
         if let Some(attempts) = attempts.filter(|a| a.may_be_recorded(group)) {
             attempts.abandoned = true;
@@ -157,7 +161,7 @@ impl<S: Service> Session<S> {
         self.forget(number);
         match (self.too_large, missing, refused) {
             (Some(bytes), _, _) => ClientError::AnswerTooLarge { bytes },
-            (None, _, Some(Refusal::Restored)) => ClientError::Refused(Refusal::Restored),
+            (None, _, Some(reason)) if reason.ends_session() => ClientError::Refused(reason),
             (None, Some(missing), _) => ClientError::DependencyUnavailable(missing),
             (None, None, Some(reason)) => ClientError::Refused(reason),
             (None, None, None) => ClientError::TimedOut,

@@ -3,6 +3,7 @@
 use super::{
     CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Host, HostError, Output,
     admission::Room,
+    digests::Digests,
     poison,
     subscribers::{self, Subscribers},
 };
@@ -34,6 +35,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // The next batch is probably as long as this one.
         journal.clear();
         self.queued.journal = journal;
+        self.store_secret(now)?;
         self.queued.sends.reserve(sends.len());
         let mut datagrams = Vec::with_capacity(sends.len());
         // A peer must hear of the end of a transfer before the request for more records.
@@ -59,8 +61,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 message => self.release(now, to, &message, &mut datagrams),
             }
         }
+        // The gossip above can be older than the last discarded records.
+        self.digests.discard(self.state.replica.discarded());
         self.release_held(now, &mut datagrams);
-        let has_news = self.sync_at.is_none() && self.notify_subscribers(now)?;
+        let has_news = self.sync_at.is_none()
+            && self.restoring.is_none()
+            && !self.cannot_sign()
+            && self.notify_subscribers(now)?;
         self.release_poll_replies(now, &mut datagrams);
         self.is_joining = !self.may_take_updates(now);
         self.release_packets(now, &mut datagrams);
@@ -139,6 +146,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Accepts subscribers inside this process.
     pub(in crate::runtime) fn serve_subscribers(&mut self, desk: Arc<Desk<S>>) {
         self.subscribers.serve(desk);
+        self.subscribers.set_issuer(&self.state.replica);
     }
 
     /// Returns whether the answer to a query waits for the next commit.
@@ -224,7 +232,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         };
         let encoded = match (receiver, message) {
             (Sender::Replica(peer), Message::Gossip(gossip)) => {
-                codec.gossip(self.me(), gossip, Some(self.pacing.held_by(peer)))
+                let is_checked = !self.config.grace.is_zero();
+                let digests = |fragment: &_| {
+                    if is_checked { self.digests.of_gossip(fragment) } else { Vec::new() }
+                };
+                codec.gossip(self.me(), gossip, Some(self.pacing.held_by(peer)), digests)
             }
             _ => codec.datagrams(self.me(), message),
         };
@@ -315,6 +327,7 @@ pub(super) fn recover_with_feed<S: Service>(
             for change in &changes {
                 replica.commit_noting(node.rules(), change, &mut processed);
             }
+            Digests::default().add(replica, &changes);
             subscribers::add(feed, node.rules(), &processed);
         };
         poison::guard(&mut recovered, replay, |(replica, _)| replica)?;

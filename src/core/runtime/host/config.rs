@@ -25,7 +25,7 @@ pub struct HostConfig {
     /// How often each peer is considered for gossip.
     pub gossip_every: Duration,
     /// How long the replica refuses updates after a start, so that peers can report lost data. A replica
-    /// without data waits for all peers. Zero disables these questions.
+    /// without data waits for all peers. Zero disables these questions, and the digests in gossip.
     pub grace: Duration,
     /// The meaning of an acknowledgement.
     pub durability: Durability,

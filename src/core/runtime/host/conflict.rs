@@ -15,6 +15,12 @@ pub enum Conflict {
     RefusedDirectory,
     /// The peer hears another process that has a copy of this replica's data directory.
     RefusedProcess,
+    /// The peer has given the numbers of some of its updates to other updates.
+    OldCopy,
+    /// The peer has other updates of a third replica, or other ordered updates, under the same numbers.
+    OtherHistory,
+    /// The peer belongs to another cluster with the same name.
+    OtherCluster,
 }
 
 impl Conflict {
@@ -25,6 +31,9 @@ impl Conflict {
             Self::SecondProcess => "second_process",
             Self::RefusedDirectory => "refused_data_directory",
             Self::RefusedProcess => "refused_process",
+            Self::OldCopy => "old_copy",
+            Self::OtherHistory => "other_history",
+            Self::OtherCluster => "other_cluster",
         }
     }
 
@@ -45,6 +54,19 @@ impl Conflict {
             Self::RefusedProcess => format!(
                 "is refused by {peer:?}, because another process serves with a copy of this data directory. \
                  Updates that only this process holds reach no other replica. Stop the copy"
+            ),
+            Self::OldCopy => format!(
+                "refuses {peer:?}, which has accepted updates with an old copy of its data directory. Put \
+                 back its newest directory, or use `chinwag replace`"
+            ),
+            Self::OtherHistory => format!(
+                "exchanges no updates with {peer:?}, which has different data, because a replica has served \
+                 with an old copy of its data directory. Take a backup of both with `chinwag backup \
+                 --replica`, and restore the cluster from one of them"
+            ),
+            Self::OtherCluster => format!(
+                "refuses {peer:?}, which belongs to another cluster with the same name. Check `replicas`, \
+                 and that no data directory is left from a deleted cluster"
             ),
         }
     }

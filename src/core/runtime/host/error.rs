@@ -58,6 +58,17 @@ pub enum HostError {
         /// The number of these updates that this replica has now.
         remembered: u64,
     },
+    /// A peer has other updates of this replica under the same numbers: this replica, or a copy of it, has
+    /// accepted updates with an old copy of the data directory.
+    NumbersReused {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// A peer has received votes on ordered updates that this replica has forgotten.
+    VotesLost {
+        /// The peer.
+        peer: ReplicaId,
+    },
     /// Another process serves as this replica, usually with a copy of its data directory.
     SecondProcess {
         /// The peer that receives datagrams from both processes.
@@ -130,6 +141,17 @@ impl fmt::Display for HostError {
                 "state was lost: a peer knows that this replica had {known} updates of \
                  {origin:?}, but it has {remembered}. The data directory was wiped or is an old \
                  copy. Put back the newest copy; if there is none, use `chinwag replace`"
+            ),
+            Self::NumbersReused { peer } => write!(
+                f,
+                "state was lost: {peer:?} has other updates of this replica under the same numbers, because \
+                 an old copy of the data directory has served. Keep this directory: `chinwag dump` shows \
+                 its updates. Put back the newest copy; if there is none, use `chinwag replace`"
+            ),
+            Self::VotesLost { peer } => write!(
+                f,
+                "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \
+                 directory is an old copy. Put back the newest copy; if there is none, use `chinwag replace`"
             ),
             Self::SecondProcess { peer, other } => {
                 write!(f, "another process already serves as this replica")?;

@@ -4,9 +4,9 @@
 //! a conflict and continues, unless all of its peers have accepted a copy in its place. Neither side takes in
 //! the other's updates.
 
-use super::{Host, HostError};
+use super::{Host, HostError, divergence::Arrival};
 use crate::{
-    ReplicaId, Sender, Service,
+    Message, ReplicaId, Sender, Service,
     runtime::{
         ASK_EVERY, Conflict, DropReason, Mark, Observer, Packet, Rejection, Storage, StorageError,
         host::joining::known_of,
@@ -109,10 +109,41 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
+    /// Returns a reason to drop the datagram if the peer has another history than this replica.
+    pub(super) fn compare_histories(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        (from, bytes): (SocketAddr, &[u8]),
+        packet: &Packet<S>,
+    ) -> Result<Option<DropReason>, HostError> {
+        if self.restoring.is_some() {
+            return Ok(None);
+        }
+        let digests = &self.config.codec.evidence_in(bytes).digests;
+        let arrival = Arrival { peer, process: Mark::of(bytes), packet, digests };
+        let conflict = self.divergence.check(&self.state.replica, &self.digests, &arrival)?;
+        let Some(conflict) = conflict else { return Ok(None) };
+        // With this report, the peer finds the difference too.
+        match packet {
+            Packet::Message(Message::Gossip(gossip)) => self.report_to(peer, &gossip.ts),
+            Packet::Joining { replica_ts } => self.report_to(peer, replica_ts),
+            Packet::Known(_) => self.contacts.answered(peer, now),
+            _ => {}
+        }
+        Ok(Some(self.report(now, peer, from, conflict)))
+    }
+
+    /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
+    pub(super) fn cannot_sign(&self) -> bool {
+        self.founding.is_some() && self.state.replica.replica_ts().weight() > 0
+    }
+
     /// Whether this replica cannot handle messages of this sender yet.
     pub(super) fn ignores(&self, sender: Sender) -> bool {
         let is_peer = matches!(sender, Sender::Replica(_));
-        self.has_no_copy() || is_peer && self.joining.must_stay_empty()
+        let must_stay_empty = self.joining.must_stay_empty() || self.founding.is_some();
+        self.has_no_copy() || self.cannot_sign() || is_peer && must_stay_empty
     }
 
     /// Asks the process that was heard earlier whether it still runs, wherever it may be.

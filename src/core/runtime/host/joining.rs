@@ -6,9 +6,9 @@
 //!
 //! So a replica asks each peer after a start which updates the peer expects here. Until then it refuses
 //! updates: for a short time if it has data, and until all peers have answered if it has none.
+//! The wait only saves updates that would be lost. `divergence.rs` finds an old copy at any later time too.
 
-use crate::runtime::Packet;
-use crate::{Group, ManagerState, RecordKey, ReplicaId, Service, Timestamp};
+use crate::{Group, ManagerState, ReplicaId, Service, Timestamp};
 use std::time::Duration;
 
 /// How long to wait for an answer before asking again.
@@ -27,7 +27,9 @@ pub(in crate::runtime) struct Joining {
     /// Peers that have recorded another data directory for this replica, and the time of the first refusal.
     refused: Vec<ReplicaId>,
     refused_at: Duration,
-    peers: usize,
+    peers: Vec<ReplicaId>,
+    /// Whether the replica waits for the secret of its cluster. It asks all peers again until then.
+    lacks_secret: bool,
 }
 
 impl Joining {
@@ -43,7 +45,8 @@ impl Joining {
         let silent: Vec<_> = if grace.is_zero() { Vec::new() } else { peers.collect() };
         let remembers_nothing = state.replica.replica_ts().entries().all(|(_, count)| count == 0);
         Self {
-            peers: silent.len(),
+            peers: silent.clone(),
+            lacks_secret: false,
             silent,
             ask_at: now,
             takes_updates_from: now + grace,
@@ -76,7 +79,7 @@ impl Joining {
 
     /// Whether a peer has answered, and so accepts this data directory.
     pub fn is_accepted(&self) -> bool {
-        self.silent.len() < self.peers
+        self.silent.len() < self.peers.len()
     }
 
     /// Returns the peers to ask now.
@@ -85,12 +88,20 @@ impl Joining {
             return Vec::new();
         }
         self.ask_at = now + ASK_EVERY;
-        self.silent.clone()
+        if self.lacks_secret { self.peers.clone() } else { self.silent.clone() }
     }
 
     /// When to ask next.
     pub fn ask_at(&self) -> Option<Duration> {
-        (!self.silent.is_empty()).then_some(self.ask_at)
+        (self.lacks_secret || !self.silent.is_empty()).then_some(self.ask_at)
+    }
+
+    pub fn set_lacks_secret(&mut self, lacks_secret: bool) {
+        self.lacks_secret = lacks_secret;
+    }
+
+    pub fn has_answered(&self, peer: ReplicaId) -> bool {
+        !self.silent.contains(&peer)
     }
 
     pub fn answered(&mut self, peer: ReplicaId) {
@@ -110,19 +121,8 @@ impl Joining {
 
     pub fn may_take_updates(&self, now: Duration) -> bool {
         let in_time = now >= self.takes_updates_from && !self.remembers_nothing;
-        in_time || self.silent.is_empty()
+        !self.lacks_secret && (in_time || self.silent.is_empty())
     }
-}
-
-/// Answers a peer that starts.
-pub(in crate::runtime) fn answer<S: Service>(
-    state: &ManagerState<S>,
-    peer: ReplicaId,
-) -> Packet<S> {
-    let replica_ts = known_of(state, peer);
-    let count = replica_ts.entries().find(|(origin, _)| *origin == peer);
-    let record = count.and_then(|(origin, seq)| state.replica.record(RecordKey { origin, seq }));
-    Packet::Known { newest: record.map(|record| record.update.id), replica_ts }
 }
 
 /// Returns the updates that a peer must have, according to this replica.

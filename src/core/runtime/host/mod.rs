@@ -36,7 +36,10 @@ mod conflict;
 pub(in crate::runtime) mod contacts;
 pub(in crate::runtime) mod copy;
 mod data_problems;
+mod digests;
+mod divergence;
 mod error;
+mod founding;
 pub(in crate::runtime) mod front_ends;
 pub(in crate::runtime) mod held_replies;
 mod identity;
@@ -118,6 +121,10 @@ pub struct Host<S: Service, D, O = ()> {
     data_problems: data_problems::DataProblems,
     joining: Joining,
     is_joining: bool,
+    digests: digests::Digests,
+    divergence: divergence::Divergence,
+    /// `Some` while the replica waits for the secret of its cluster.
+    founding: Option<founding::Founding>,
     /// The unfinished copy of a replacement replica.
     copying: Option<Copying<S>>,
     /// The image that a new replica gets.
@@ -223,6 +230,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 return self.drop(why);
             }
             self.contacts.heard(peer, from, now);
+            if let Some(why) = self.compare_histories(now, peer, (from, bytes), &packet)? {
+                return self.drop(why);
+            }
             self.pacing.heard(peer);
         }
         match packet {
@@ -231,7 +241,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             {
                 self.before_start(sender, message)
             }
-            Packet::Message(Message::Sequencing(_)) if !self.may_vote() => {
+            Packet::Message(Message::Sequencing(_)) if !self.may_vote(sender) => {
                 self.drop(DropReason::Starting)
             }
             Packet::Message(_) if self.ignores(sender) => self.drop(DropReason::Starting),
@@ -239,6 +249,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.note_client(sender, from, bytes);
                 if let Some(why) = self.impossible(sender, &message) {
                     return self.drop(why);
+                }
+                if self.is_foreign(sender, bytes) {
+                    return self.refuse_foreign(&message);
                 }
                 self.observer.received(sender, &message);
                 if let Some(id) = self.builds_on_lost(&message) {
@@ -276,14 +289,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             Packet::Joining { replica_ts } => {
                 if let Sender::Replica(peer) = sender {
                     self.tell_votes(peer, &replica_ts);
-                    self.packets.push((peer, joining::answer(&self.state, peer)));
+                    self.report_to(peer, &replica_ts);
                 }
                 Ok(())
             }
-            Packet::Known { replica_ts, newest } => match sender {
+            Packet::Known(report) => match sender {
                 Sender::Replica(peer) => {
                     self.contacts.answered(peer, now);
-                    self.on_known(peer, &replica_ts, newest)
+                    self.on_known(peer, &report);
+                    Ok(())
                 }
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
@@ -315,7 +329,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
                 self.drop(DropReason::Undecodable(DecodeError::ServiceVersion))
             }
-            Packet::Poll(poll) => self.on_poll(now, from, &poll),
+            Packet::Poll(poll) => self.on_poll(now, (from, bytes), &poll),
             Packet::StatusRequest { round } => {
                 self.status_to.push((from, round));
                 Ok(())
@@ -386,6 +400,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let node = &self.config.node;
         let handled = |state: &mut _| node.handle(state, input, &mut fx);
         poison::guard(&mut self.state, handled, |state| &state.replica)?;
+        self.digests.add(&mut self.state.replica, &fx.journal);
         if let Some(input) = &seen {
             self.tell_of(StepInput::Handled(input), &fx);
         }

@@ -32,6 +32,27 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         too_much.then_some(DropReason::Impossible)
     }
 
+    /// Returns whether a request names the random identity of a cluster that this replica does not have.
+    pub(super) fn is_foreign(&self, sender: Sender, request: &[u8]) -> bool {
+        let codec = &self.config.codec;
+        let is_other = |identity| codec.secret.is_none_or(|own| own.identity != identity);
+        matches!(sender, Sender::FrontEnd(_))
+            && codec.evidence_in(request).identity.is_some_and(is_other)
+    }
+
+    /// Refuses the request of another cluster's session, unless the own identity is not known yet.
+    pub(super) fn refuse_foreign(&mut self, message: &Message<S>) -> Result<(), HostError> {
+        let id = match message {
+            _ if self.founding.is_some() => return self.drop(DropReason::Starting),
+            Message::Update(update) => update.id,
+            Message::Query { id, .. } => *id,
+            _ => return self.drop(DropReason::Useless),
+        };
+        let refused = Message::Refused { id, reason: Refusal::UnknownSession };
+        self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
+        self.drop(DropReason::MissingDependency)
+    }
+
     /// Returns the request if it depends on updates that a restore has lost, unless the request itself was in
     /// the backup.
     pub(super) fn builds_on_lost(&self, message: &Message<S>) -> Option<RequestId> {

@@ -23,7 +23,7 @@ use std::{
 pub const POLLS_MAX: usize = 12_000;
 
 /// Room for the header of a reply and the identifier of its poll, in bytes.
-const REPLY_OVERHEAD: usize = 64;
+const REPLY_OVERHEAD: usize = 88;
 
 /// An IP address can hold this multiple of the free places, which is seven eighths of all. A gateway has many
 /// subscribers at one address.
@@ -122,16 +122,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn on_poll(
         &mut self,
         now: Duration,
-        address: SocketAddr,
+        (address, bytes): (SocketAddr, &[u8]),
         poll: &Poll,
     ) -> Result<(), HostError> {
         let (id, client) = (poll.id, poll.id.front_end);
-        if self.ignores(Sender::FrontEnd(client)) {
+        let is_unknown = self.is_foreign(Sender::FrontEnd(client), bytes)
+            || !poll.is_issued_with(self.config.codec.secret);
+        if self.ignores(Sender::FrontEnd(client)) || is_unknown && self.founding.is_some() {
             return self.drop(DropReason::Starting);
         }
         let polls = &mut self.subscribers.polls;
         let mut refuse =
             |reason| polls.replies.push((address, id, encode_error(PollError::Refused(reason))));
+        if is_unknown || self.state.replica.has_lost(&poll.ts) {
+            refuse(if is_unknown { Refusal::UnknownSession } else { Refusal::Restored });
+            return self.drop(DropReason::MissingDependency);
+        }
         // A service migrates answers to an earlier version, but not the operations in a notification.
         let replica = ServiceTypes { version: S::VERSION, fingerprint: self.config.codec.types };
         if poll.types.version != replica.version || !poll.types.fits(replica) {

@@ -1,7 +1,7 @@
 //! The replacement of a replica: members send a copy, the new replica receives it, and the replaced one is
 //! informed.
 
-use super::{Host, HostError};
+use super::{Host, HostError, digests::Digests};
 use crate::{
     Effects, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Votes,
     runtime::{Codec, CopyPart, DropReason, Observer, Packet, Storage, StorageError, Wanted},
@@ -46,11 +46,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// Returns whether this replica holds the dependencies of its accepted proposal.
+    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
+    /// has confirmed that this replica has forgotten no earlier vote.
     ///
     /// A replacement replica can take over a vote that is newer than its copy. It waits for gossip then,
     /// because recording this proposal would leave a gap in its log.
-    pub(super) fn may_vote(&self) -> bool {
+    pub(super) fn may_vote(&self, sender: Sender) -> bool {
+        if matches!(sender, Sender::Replica(peer) if !self.joining.has_answered(peer)) {
+            return false;
+        }
         let (replica, rules) = (&self.state.replica, self.config.node.rules());
         let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
         first.is_none_or(|record| rules.may_vote(&record.update.prev, replica.replica_ts()))
@@ -132,7 +136,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 return Ok(());
             }
         };
-        replica.add_votes(copying.votes.values());
+        replica.add_votes(copying.votes.values().chain([self.state.replica.votes()]));
+        replica.lineage.secret = self.config.codec.secret;
         let mut fx = Effects::default();
         let blank = std::mem::replace(&mut self.state, self.config.node.start(replica, &mut fx));
         // The copy must be durable before the replica sends any further message.
@@ -147,6 +152,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         (self.copying, self.room.for_updates.is_full) = (None, false);
         let (rules, replica) = (self.config.node.rules(), &self.state.replica);
         self.subscribers.restart(rules, replica.value_ts());
+        self.subscribers.set_issuer(replica);
+        self.digests = Digests::of(replica);
         self.timers = fx.start_timers.into_iter().map(|timer| (timer, now)).collect();
         Ok(())
     }

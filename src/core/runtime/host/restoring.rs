@@ -5,7 +5,7 @@
 //! proposal wins, so that no number of an earlier restore from the same backup is used again. A replica
 //! accepts no requests and sends no gossip until all have stored the number.
 
-use super::{Host, HostError};
+use super::{Host, HostError, digests::Digests};
 use crate::{
     ReplicaId, Restore, Service,
     runtime::{ASK_EVERY, DropReason, Observer, Packet, Proposal, Storage, StorageError},
@@ -111,6 +111,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let mut fx = Default::default();
         self.state = self.config.node.start(self.state.replica.clone(), &mut fx);
         self.subscribers.restart(self.config.node.rules(), self.state.replica.value_ts());
+        self.subscribers.set_issuer(&self.state.replica);
+        self.digests = Digests::of(&self.state.replica);
         Ok(true)
     }
 }

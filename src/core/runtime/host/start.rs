@@ -1,12 +1,15 @@
 //! The start of a host: recovery, and the questions to its peers.
 
-use super::{Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_with_feed, pacing};
+use super::{
+    Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_with_feed, digests::Digests,
+    divergence::Divergence, founding::Founding, pacing,
+};
 use crate::{
-    Destination, Effects, Message, RecordKey, ReplicaId, RequestId, Service, Timestamp,
+    ClusterSecret, Destination, Effects, Message, ReplicaId, Service, Timestamp,
     runtime::{
-        HostError, MissingDependencies, Observer, Packet, Schema, Step, StepInput, Storage,
-        host::contacts::Contacts, host::copy::Copying, host::front_ends::FrontEnds,
-        host::held_replies::HeldReplies, host::joining::Joining,
+        HostError, MissingDependencies, Observer, Packet, PeerReport, Schema, Step, StepInput,
+        Storage, StorageError, host::contacts::Contacts, host::copy::Copying,
+        host::front_ends::FrontEnds, host::held_replies::HeldReplies, host::joining::Joining,
     },
 };
 use std::{
@@ -32,6 +35,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let journal_bytes = saved.batches.iter().map(Vec::len).sum();
         let (replica, feed) =
             recover_with_feed(&config.node, saved.image.as_deref(), &saved.batches)?;
+        config.codec.secret = replica.lineage.secret;
+        let digests = Digests::of(&replica);
         let mut fx = Effects::default();
         let state = config.node.start(replica, &mut fx);
         let members = usize::from(config.node.group.replicas);
@@ -58,6 +63,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             identities: super::identity::Identities::default(),
             data_problems: Default::default(),
             joining,
+            digests,
+            divergence: Divergence::new(me),
+            founding: None,
             is_joining: true,
             copying: None,
             given: None,
@@ -103,6 +111,40 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(host)
     }
 
+    /// Lets the replica get the secret of its cluster, unless it has stored one. `random` may become the
+    /// secret of a new cluster. Without a secret, session tokens cannot be verified.
+    pub fn propose_secret(&mut self, random: ClusterSecret) {
+        if self.config.codec.secret.is_none() {
+            self.founding =
+                Some(Founding::new(self.config.node.id, self.config.node.group, random));
+            self.joining.set_lacks_secret(true);
+        }
+    }
+
+    /// Stores the secret of the cluster as soon as it is known.
+    pub(super) fn store_secret(&mut self, now: Duration) -> Result<(), HostError> {
+        let Some(founding) = &mut self.founding else { return Ok(()) };
+        let Some(secret) = founding.due(now, self.joining.silent()) else { return Ok(()) };
+        self.state.replica.lineage.secret = Some(secret);
+        match self.checkpoint() {
+            Err(HostError::Storage(StorageError::NoSpace { .. })) => {
+                self.state.replica.lineage.secret = None;
+                self.room.for_updates.is_full = true;
+                return Ok(());
+            }
+            done => done?,
+        }
+        self.config.codec.secret = Some(secret);
+        self.founding = None;
+        self.joining.set_lacks_secret(false);
+        self.subscribers.set_issuer(&self.state.replica);
+        // Otherwise the peers would wait until their next question.
+        for peer in self.members() {
+            self.report_to(peer, &self.config.node.group.zero());
+        }
+        Ok(())
+    }
+
     /// Requests missing updates from all peers, so that the replica catches up sooner.
     fn pull_from_all(&mut self) {
         if self.has_no_copy() {
@@ -127,32 +169,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.ask_for_copy(now);
     }
 
-    /// Handles the report of a peer about the updates that this replica must have.
-    pub(super) fn on_known(
-        &mut self,
-        peer: ReplicaId,
-        known: &Timestamp,
-        newest: Option<RequestId>,
-    ) -> Result<(), HostError> {
-        let held = self.state.replica.replica_ts();
-        let beyond = known.entries().find(|(origin, count)| *count > held.get(*origin));
-        if let Some((origin, known)) = beyond {
-            let remembered = held.get(origin);
-            return Err(HostError::StateLost { origin, known, remembered });
-        }
-        // A copy of the directory has served meanwhile, and used the same number for another update.
-        let origin = self.config.node.id;
-        if let Some(newest) = newest
-            && let key = (RecordKey { origin, seq: known.get(origin) })
-            && let Some(own) = self.state.replica.record(key)
-            && own.update.id != newest
-        {
-            return Err(HostError::StateLost { origin, known: key.seq, remembered: key.seq - 1 });
+    /// Tells a peer that has the records in `held` which state it must have.
+    pub(super) fn report_to(&mut self, peer: ReplicaId, held: &Timestamp) {
+        self.packets.push((peer, self.divergence.report(&self.state, &self.digests, peer, held)));
+    }
+
+    /// Handles the report of a peer, which has shown no loss of state.
+    pub(super) fn on_known(&mut self, peer: ReplicaId, report: &PeerReport) {
+        if let Some(founding) = &mut self.founding {
+            founding.on_report(report.secret);
         }
         // If the votes of the peer were lost, the peer is asked again.
         if self.copying.as_ref().is_none_or(|copying| copying.votes.contains_key(&peer)) {
             self.joining.answered(peer);
         }
-        Ok(())
     }
 }

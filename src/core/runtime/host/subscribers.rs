@@ -70,6 +70,11 @@ impl<S: Service> Subscribers<S> {
         self.desk = Some(desk);
     }
 
+    /// Lets the desk check tokens and positions against the secret and the restores of this replica.
+    pub fn set_issuer(&self, replica: &crate::Replica<S>) {
+        self.desk.iter().for_each(|desk| desk.set_issuer(replica));
+    }
+
     /// Continues with another state of the replica, whose earlier updates are not known one by one.
     pub fn restart(&mut self, rules: &Rules, value_ts: &Timestamp) {
         (self.feed, self.unsynced) = (Feed::starting_at(rules, value_ts), Vec::new());

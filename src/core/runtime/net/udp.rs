@@ -107,12 +107,15 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     let codec = config.codec();
     let host = HostConfig { node, codec, gossip_every, grace, durability, ack_replicas };
     let mut host = Host::open(host, storage, observer, clock.now())?;
-    let run = getrandom::u32().map_err(|error| StorageError::Io {
+    let mut random = [0; 26];
+    getrandom::fill(&mut random).map_err(|error| StorageError::Io {
         doing: "generate a random number for this process",
         path: replica.data_dir.clone(),
         error: io::Error::other(error),
     })?;
-    host.identify(run as u16);
+    let [low, high, secret @ ..] = random;
+    host.identify(u16::from_le_bytes([low, high]));
+    host.propose_secret(crate::ClusterSecret::new(secret));
     host.set_missing_dependencies(replica.missing_dependencies);
     if let Some(records) = replica.log_records_max {
         host.set_log_records_max(records.get());

@@ -1,9 +1,9 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API.
 
-use super::{Notification, POLL_QUERY_BYTES_MAX, Since, poll::From};
+use super::{Notification, POLL_QUERY_BYTES_MAX, Since, issuer::Issuer, poll::From};
 use crate::encoding::{DataError, encode_checked};
 use crate::{
-    Service,
+    Replica, Service,
     runtime::{Codec, SessionError, udp::SocketWaker},
 };
 use std::{
@@ -103,6 +103,7 @@ impl std::error::Error for SubscribeError {}
 pub(in crate::runtime) struct Desk<S: Service> {
     codec: Codec,
     earlier: Vec<Codec>,
+    issuer: Mutex<Issuer>,
     waker: SocketWaker,
     /// `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<Newcomer<S>>>>,
@@ -132,12 +133,18 @@ impl<S: Service> Desk<S> {
         Self {
             codec,
             earlier,
+            issuer: Mutex::default(),
             waker,
             arrived,
             unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
             count: AtomicUsize::new(0),
             left: AtomicUsize::new(0),
         }
+    }
+
+    /// Checks further tokens and positions against the secret and the restores of this replica.
+    pub fn set_issuer(&self, replica: &Replica<S>) {
+        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
     }
 
     fn arrived(&self) -> MutexGuard<'_, Option<Vec<Newcomer<S>>>> {
@@ -216,12 +223,9 @@ impl<S: Service> Subscriptions<S> {
     ) -> Result<Subscription<S>, SubscribeError> {
         // The replica groups its subscribers by their encoded queries.
         encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
-        let Desk { codec, earlier, .. } = &*self.0;
-        let from = match since {
-            Since::Now => Ok(From::Session(codec.group.zero())),
-            Since::Session(token) => token.open(*codec, earlier).map(From::Session),
-            Since::Position(position) => position.open(*codec, earlier).map(From::Place),
-        };
+        let Desk { codec, earlier, issuer, .. } = &*self.0;
+        let from =
+            issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec, earlier);
         let from = from.map_err(SubscribeError::Token)?;
         if self.0.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
             self.0.count.fetch_sub(1, Ordering::Relaxed);

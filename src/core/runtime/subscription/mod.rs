@@ -1,6 +1,7 @@
 //! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
 //! replica. `host/subscribers.rs` decides what a subscriber gets.
 
+mod issuer;
 mod local;
 mod poll;
 mod position;

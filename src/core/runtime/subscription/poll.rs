@@ -5,7 +5,7 @@
 
 use super::Place;
 use crate::{
-    FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp,
+    ClusterSecret, FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp,
     runtime::wire::codec::{DecodeError, Reader, Writer},
 };
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,8 @@ pub struct Poll {
     pub ts: Timestamp,
     /// The digest of the answer in the position. `None` before the first notification.
     pub answer: Option<u64>,
+    /// The digest of the signatures in the position. Zero if there are none.
+    pub proof: u128,
     /// The encoded query.
     pub query: Vec<u8>,
 }
@@ -54,6 +56,14 @@ pub(in crate::runtime) enum PollError {
 }
 
 impl Poll {
+    /// Returns whether the cluster with this secret has issued the position, if the poll has one.
+    pub(in crate::runtime) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
+        match self.start() {
+            From::Session(_) => true,
+            From::Place(place) => place.is_issued_with(secret, self.proof),
+        }
+    }
+
     pub(in crate::runtime) fn start(&self) -> From {
         let ts = self.ts.clone();
         match self.answer {
@@ -63,8 +73,8 @@ impl Poll {
     }
 
     pub(in crate::runtime) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        let Self { id, types, ts, answer, query } = self;
-        out.serial(id.serial).put(types).timestamp(ts).put(answer).raw(query)
+        let Self { id, types, ts, answer, proof, query } = self;
+        out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
     }
 
     pub(in crate::runtime) fn read(
@@ -73,10 +83,11 @@ impl Poll {
     ) -> Result<Self, DecodeError> {
         let id = RequestId { front_end, serial: reader.serial()? };
         let (types, ts, answer) = (reader.take()?, reader.timestamp()?, reader.take()?);
+        let proof = reader.take()?;
         let query = reader.remainder();
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(DecodeError::TooLong);
         }
-        Ok(Self { id, types, ts, answer, query: query.to_vec() })
+        Ok(Self { id, types, ts, answer, proof, query: query.to_vec() })
     }
 }

@@ -1,8 +1,12 @@
 //! The position of a subscriber: which updates it has seen, and the answer that it got last.
 
 use crate::{
-    Service, Timestamp,
-    runtime::{Codec, SessionError, SessionToken},
+    ClusterSecret, Service, Timestamp,
+    runtime::{
+        Codec, SessionError, SessionToken,
+        client::Claim,
+        signature::{Signature, sign},
+    },
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -18,6 +22,7 @@ use std::{fmt, str::FromStr};
 pub struct Position {
     seen: SessionToken,
     answer: u64,
+    signature: Signature,
 }
 
 impl Position {
@@ -27,17 +32,34 @@ impl Position {
     }
 
     pub(in crate::runtime) fn new(codec: Codec, place: &Place) -> Self {
-        Self { seen: SessionToken::new(codec.cluster, &place.ts), answer: place.answer }
+        let seen = SessionToken::of(codec.cluster, &[Claim::new(codec.secret, &place.ts)]);
+        Self { seen, answer: place.answer, signature: place.sign(codec.secret) }
     }
 
-    /// Returns the place if the position belongs to this cluster, or to this cluster before a replacement.
+    /// Returns the unverified place, and the proof for [`Place::is_issued_with`].
     pub(in crate::runtime) fn open(
         &self,
         codec: Codec,
         earlier: &[Codec],
-    ) -> Result<Place, SessionError> {
-        Ok(Place { ts: self.seen.open(codec, earlier)?, answer: self.answer })
+    ) -> Result<(Place, u128), SessionError> {
+        let mut claims = self.seen.claims(codec, earlier)?;
+        let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.group.zero()));
+        if !claims.is_empty() {
+            return Err(SessionError::NotAPosition);
+        }
+        Ok((Place { ts: claim.ts().clone(), answer: self.answer }, proof(&claim, self.signature)))
     }
+}
+
+/// Condenses the signatures of a position, so that they fit into a poll.
+fn proof(claim: &Claim, signature: Signature) -> u128 {
+    if !claim.is_signed() && signature == 0 {
+        return 0;
+    }
+    let mut digest = Sha256::new_with_prefix(claim.identity());
+    digest.update(claim.signature().to_le_bytes());
+    digest.update(signature.to_le_bytes());
+    u128::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
 }
 
 /// The content of a position.
@@ -49,6 +71,20 @@ pub(in crate::runtime) struct Place {
     pub answer: u64,
 }
 
+impl Place {
+    /// Returns whether the cluster with this secret has issued a position with this place and this proof.
+    ///
+    /// The place before all updates needs no signature, because a new cluster has no secret at first.
+    pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: u128) -> bool {
+        given == 0 && self.ts.weight() == 0
+            || secret.is_some() && given == proof(&Claim::new(secret, &self.ts), self.sign(secret))
+    }
+
+    fn sign(&self, secret: Option<ClusterSecret>) -> Signature {
+        sign(secret, &self.ts, Some(self.answer))
+    }
+}
+
 /// Returns a short digest of an answer, the same at every replica.
 pub(in crate::runtime) fn digest<S: Service>(answer: &S::Answer) -> u64 {
     // An answer that cannot be encoded cannot be sent either.
@@ -57,10 +93,10 @@ pub(in crate::runtime) fn digest<S: Service>(answer: &S::Answer) -> u64 {
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }
 
-/// The session, a hyphen, and the digest of the answer.
+/// The session, a hyphen, the digest of the answer, and the signature.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:x}", self.seen, self.answer)
+        write!(f, "{}-{:016x}{:032x}", self.seen, self.answer, self.signature)
     }
 }
 
@@ -68,9 +104,12 @@ impl FromStr for Position {
     type Err = SessionError;
 
     fn from_str(text: &str) -> Result<Self, SessionError> {
-        let (seen, answer) = text.split_once('-').ok_or(SessionError::NotAPosition)?;
+        let (seen, rest) = text.split_once('-').ok_or(SessionError::NotAPosition)?;
+        let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotAPosition)?;
+        let signature =
+            u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotAPosition)?;
         let answer = u64::from_str_radix(answer, 16).map_err(|_| SessionError::NotAPosition)?;
-        Ok(Self { seen: seen.parse()?, answer })
+        Ok(Self { seen: seen.parse()?, answer, signature })
     }
 }
 

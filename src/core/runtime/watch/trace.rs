@@ -220,7 +220,10 @@ impl TraceState {
             queries: Digest::of(&queries),
         };
         if !unchanged.is_some_and(|last| last.has_the_replica_of(&summary)) {
-            summary.replica = Digest::of(replica);
+            // A replay has no lineage, and a recording must not depend on the secret.
+            let mut replica = replica.clone();
+            replica.lineage = Default::default();
+            summary.replica = Digest::of(&replica);
         }
         summary
     }

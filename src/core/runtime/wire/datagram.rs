@@ -1,6 +1,7 @@
 //! Encoding of datagrams. [`Codec::decode`] accepts only content that the protocol code can rely on.
 //!
-//! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | payload`. Each piece of the payload
+//! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
+//! `evidence.rs` has the optional fields before the payload. Each piece of the payload
 //! is `postcard`; see `codec.rs`. Kinds are never renumbered. `versions.rs` explains the version. On the
 //! network, datagrams are encrypted; see `net/seal/`. Datagrams to replicas end with the fingerprint of the
 //! sender's types, and those between replicas also with a [`Mark`](crate::runtime::Mark).
@@ -15,6 +16,7 @@ use crate::{
         wire::{
             codec::{DecodeError, Reader, Writer, record_bytes},
             earlier::earlier,
+            evidence::Evidence,
             long::check_length,
             packet::{
                 Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, MAGIC, Packet,
@@ -52,7 +54,7 @@ impl Codec {
         message: &Message<S>,
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
         match message {
-            Message::Gossip(gossip) => self.gossip(sender, gossip, None),
+            Message::Gossip(gossip) => self.gossip(sender, gossip, None, |_| Vec::new()),
             Message::QueryReply { id, ts, answer } => {
                 let refused = Message::<S>::Refused { id: *id, reason: Refusal::Encoding };
                 self.answer::<S>(sender, *id, ts, answer)
@@ -87,9 +89,23 @@ impl Codec {
         sender: Sender,
         packet: &Packet<S>,
     ) -> Result<Vec<u8>, EncodeError> {
+        self.encode_with(sender, packet, &self.evidence(payload::kind(packet)))
+    }
+
+    fn evidence(&self, kind: u8) -> Evidence {
+        let secret = self.secret.filter(|_| payload::has_secret(kind));
+        Evidence { identity: self.identity, secret, digests: Vec::new() }
+    }
+
+    fn encode_with<S: Service>(
+        &self,
+        sender: Sender,
+        packet: &Packet<S>,
+        evidence: &Evidence,
+    ) -> Result<Vec<u8>, EncodeError> {
         let mut out = Writer::default();
         out.with_order(|out, ordered| {
-            self.header(out, sender, (payload::kind(packet), ordered), S::VERSION);
+            self.header(out, sender, (payload::kind(packet), ordered), S::VERSION, evidence);
             payload::write(out, packet);
         });
         let direction = direction(payload::kind(packet));
@@ -109,14 +125,16 @@ impl Codec {
         sender: Sender,
         (kind, ordered): (u8, bool),
         service_version: u32,
+        evidence: &Evidence,
     ) {
         let version = version_byte(service_version);
         out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster.0.to_le_bytes());
-        let flags = if ordered { HAS_ORDER } else { 0 };
+        let flags = evidence.flags() | if ordered { HAS_ORDER } else { 0 };
         match sender {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
             Sender::FrontEnd(FrontEndId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
         };
+        evidence.write(out);
     }
 
     fn answer<S: Service>(
@@ -149,7 +167,8 @@ impl Codec {
         let version = self.written::<S>();
         let mut out = Writer::default();
         out.with_order(|out, ordered| {
-            self.header(out, sender, (payload::KIND_ANSWER, ordered), version);
+            let kind = payload::KIND_ANSWER;
+            self.header(out, sender, (kind, ordered), version, &self.evidence(kind));
             out.request_id(id).timestamp(ts);
         });
         if version == S::VERSION {
@@ -163,11 +182,13 @@ impl Codec {
     }
 
     /// Encodes gossip. A long message omits the records in `held`, which the receiver has reported.
+    /// `digests` returns the digests that accompany a fragment.
     pub(in crate::runtime) fn gossip<S: Service>(
         &self,
         sender: Sender,
         whole: &Gossip<S>,
         held: Option<&Timestamp>,
+        digests: impl Fn(&Gossip<S>) -> Vec<u64>,
     ) -> Result<Vec<Vec<u8>>, EncodeError> {
         let room = DATAGRAM_BYTES_MAX.saturating_sub(self.gossip_overhead(whole.table.len()));
         let beyond = |held: Option<&Timestamp>| {
@@ -189,26 +210,30 @@ impl Codec {
             longest.set(bytes.max(longest.get()));
             bytes.max(least)
         };
+        let encode = |gossip| {
+            let evidence = Evidence { digests: digests(&gossip), ..Evidence::default() };
+            self.encode_with(sender, &Packet::Message(Message::Gossip(gossip)), &evidence)
+        };
         let cut = gossip.fragments(room, size);
         if longest.get() > room {
-            return Ok(vec![self.long_gossip(sender, beyond(held))?]);
+            return Ok(vec![encode(Self::long_gossip(beyond(held)))?]);
         }
         // The last fragment is always sent, because it alone contains the complete timestamp and requests
         // the acknowledgement.
         let last = cut.len().saturating_sub(1);
         let kept = cut.into_iter().enumerate();
         let kept = kept.filter(|(i, _)| *i < GOSSIP_FRAGMENTS_MAX - 1 || *i == last);
-        kept.map(|(_, fragment)| self.encode(sender, &Packet::Message(Message::Gossip(fragment))))
-            .collect()
+        kept.map(|(_, fragment)| within(encode(fragment)?, DATAGRAM_BYTES_MAX)).collect()
     }
 
     fn timestamp_bytes_max(&self) -> usize {
         10 * (usize::from(self.group.writable) + 1)
     }
 
-    /// Header, flags, lengths, timestamp and table of a gossip message at their longest.
+    /// Header, flags, digests, lengths, timestamp and table of a gossip message at their longest.
     fn gossip_overhead(&self, rows: usize) -> usize {
-        12 + 11 + 2 + 5 + 3 + TYPES_BYTES + MARK_BYTES + self.timestamp_bytes_max() * (1 + rows)
+        let header = 12 + 11 + Evidence::digest_bytes_max(self.group.writable);
+        header + 2 + 5 + 3 + TYPES_BYTES + MARK_BYTES + self.timestamp_bytes_max() * (1 + rows)
     }
 
     /// Reads one datagram. Never panics, and allocates in proportion to the length of the input.
@@ -252,7 +277,7 @@ impl Codec {
         if u64::from_le_bytes(reader.array()?) != self.cluster.0 {
             return Err(DecodeError::Cluster);
         }
-        let sender = self.sender(&mut reader)?;
+        let (sender, _) = self.sender(&mut reader)?;
         let direction = direction(kind);
         if direction == Some(Direction::BetweenReplicas) {
             let _: [u8; MARK_BYTES] = reader.last()?;
@@ -278,10 +303,10 @@ impl Codec {
         Ok((sender, kind, reader))
     }
 
-    fn sender(&self, reader: &mut Reader<'_>) -> Result<Sender, DecodeError> {
+    fn sender(&self, reader: &mut Reader<'_>) -> Result<(Sender, Evidence), DecodeError> {
         let flags: u8 = reader.take()?;
         reader.with_order(flags & HAS_ORDER != 0);
-        match flags & !HAS_ORDER {
+        let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
             0 => {
                 let id: u16 = reader.take()?;
                 let known = id < self.group.replicas;
@@ -289,11 +314,21 @@ impl Codec {
             }
             FROM_CLIENT => Ok(Sender::FrontEnd(FrontEndId(reader.take()?))),
             _ => Err(DecodeError::Sender),
-        }
+        };
+        Ok((sender?, Evidence::read(reader, flags)?))
     }
 
     /// Reads only the sender of an encoded packet.
     pub(in crate::runtime) fn sender_of(&self, bytes: &[u8]) -> Result<Sender, DecodeError> {
+        self.head(bytes).map(|(sender, _)| sender)
+    }
+
+    /// Reads only the evidence of an encoded packet. A malformed packet has none.
+    pub(in crate::runtime) fn evidence_in(&self, bytes: &[u8]) -> Evidence {
+        self.head(bytes).map(|(_, evidence)| evidence).unwrap_or_default()
+    }
+
+    fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {
         self.sender(&mut Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default(), self.group))
     }
 }

@@ -1,10 +1,10 @@
 //! The size limits of messages, and the encoding of long gossip. `transfers.rs` carries long messages.
 
 use crate::runtime::{
-    Codec, EncodeError, Packet,
+    Codec, EncodeError,
     wire::codec::{record_bytes, update_bytes},
 };
-use crate::{Gossip, LogRecord, Message, Sender, Service, Update};
+use crate::{Gossip, LogRecord, Service, Update};
 use std::{ops::RangeInclusive, sync::Arc};
 
 /// The default of the setting `value_bytes_max`.
@@ -24,8 +24,8 @@ const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 /// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
 const ANSWER_VALUES: usize = 4;
 
-/// The header, the sender, the fingerprint and the number of ordered updates of a request, at their longest.
-const UPDATE_OVERHEAD: usize = 12 + 11 + 4 + 10;
+/// The header, sender, identity, fingerprint and number of ordered updates of a request, at their longest.
+const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 4 + 10;
 
 /// Bytes of records in one long gossip message, unless its first record is longer.
 const GOSSIP_BYTES_MAX: usize = 1 << 20;
@@ -52,21 +52,17 @@ impl Codec {
         check_length(update_bytes(update)? + UPDATE_OVERHEAD, self.request_bytes_max())
     }
 
-    /// Encodes the first records as one message, for gossip with a record that exceeds a datagram.
+    /// Keeps the first records for one message, for gossip with a record that exceeds a datagram.
     ///
     /// Short fragments would overtake the long one, and the receiver accepts no record after a gap.
-    pub(super) fn long_gossip<S: Service>(
-        &self,
-        sender: Sender,
-        mut gossip: Gossip<S>,
-    ) -> Result<Vec<u8>, EncodeError> {
+    pub(super) fn long_gossip<S: Service>(mut gossip: Gossip<S>) -> Gossip<S> {
         let mut bytes = 0;
         let fits = |record: &&Arc<LogRecord<S>>| {
             bytes += record_bytes(record, true).unwrap_or(0);
             bytes <= GOSSIP_BYTES_MAX
         };
         gossip.log.truncate(gossip.log.iter().take_while(fits).count().max(1));
-        self.encode_long(sender, &Packet::Message(Message::Gossip(gossip)))
+        gossip
     }
 }
 

@@ -7,6 +7,7 @@ mod compact;
 mod datagram;
 pub(in crate::runtime) mod earlier;
 pub(in crate::runtime) mod error;
+mod evidence;
 pub(in crate::runtime) mod long;
 mod packet;
 pub(in crate::runtime) mod payload;

@@ -1,7 +1,10 @@
 //! The kinds of packets. `datagram.rs` encodes and decodes them.
 
 use crate::runtime::{Poll, Rejection, Status, Transfer, Wanted};
-use crate::{GOSSIP_ANSWER_MAX, Message, RequestId, Service, ServiceTypes, Timestamp};
+use crate::{
+    Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Message, RecordKey, RequestId, Service, ServiceTypes,
+    Timestamp, View,
+};
 use crate::{Hashable, runtime::wire::pieces::CopyPart};
 use derive_where::derive_where;
 use std::net::SocketAddr;
@@ -108,13 +111,34 @@ pub enum Packet<S: Service> {
         /// The address of the process that is accepted, if it was heard.
         other: Option<SocketAddr>,
     },
-    /// The updates that the receiver must have, according to its peer.
-    Known {
-        /// The receiver has lost data if it lacks any of these updates.
-        replica_ts: Timestamp,
-        /// The request that made the receiver's latest record, if the peer still has the record.
-        newest: Option<RequestId>,
-    },
+    /// The state that the receiver must have, according to its peer.
+    Known(PeerReport),
+}
+
+/// The knowledge of a peer, with which a replica checks that it has not lost state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PeerReport {
+    /// The receiver has lost data if it lacks any of these updates.
+    pub replica_ts: Timestamp,
+    /// For each origin, the last record that both replicas have, and the digest of all records up to it.
+    pub digests: Vec<(RecordKey, u64)>,
+    /// The votes that the receiver has sent to the peer.
+    pub promises: Promises,
+    /// The secret of the peer's cluster, unless the cluster is just being created.
+    pub secret: Option<ClusterSecret>,
+}
+
+/// The highest promises of a replica in the vote on ordered updates.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
+)]
+pub struct Promises {
+    /// The view that the replica has joined.
+    pub view: Option<View>,
+    /// The proposal that the replica has accepted.
+    pub ballot: Option<Ballot>,
+    /// The position to which the replica has raised its barrier.
+    pub barrier: u64,
 }
 
 /// After which number a replica of a restored cluster wants to count updates.

@@ -2,7 +2,7 @@
 
 use crate::runtime::{
     COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX,
-    Packet, Poll, Proposal, Transfer, TransferOffer,
+    Packet, PeerReport, Poll, Proposal, Transfer, TransferOffer,
     wire::{
         codec::{DecodeError, Reader, Writer},
         compact,
@@ -60,6 +60,12 @@ pub(in crate::runtime) fn direction(kind: u8) -> Option<Direction> {
         0..=KIND_LAST => Some(Direction::ToClient),
         _ => None,
     }
+}
+
+/// Returns whether datagrams of this kind carry the secret of the cluster. Pieces have no room for it.
+pub(super) fn has_secret(kind: u8) -> bool {
+    direction(kind) == Some(Direction::ToClient)
+        && !matches!(kind, KIND_TRANSFER_TO_CLIENT | KIND_BACKUP_PART)
 }
 
 pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
@@ -203,9 +209,10 @@ pub(in crate::runtime) fn read<S: Service>(
             return Ok(Packet::Joining { replica_ts: reader.timestamp()? });
         }
         (KIND_KNOWN, Sender::Replica(_)) => {
-            let (replica_ts, has_newest) = (reader.timestamp()?, reader.take()?);
-            let newest = if has_newest { Some(reader.request_id()?) } else { None };
-            return Ok(Packet::Known { replica_ts, newest });
+            let replica_ts = reader.timestamp()?;
+            let digests = (0..reader.count()?).map(|_| reader.take()).collect::<Result<_, _>>()?;
+            let (promises, secret) = reader.take()?;
+            return Ok(Packet::Known(PeerReport { replica_ts, digests, promises, secret }));
         }
         (KIND_COPY_REQUEST, Sender::Replica(_)) => {
             return Ok(Packet::CopyRequest(reader.take()?));
@@ -290,12 +297,8 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::PollReply { id, result } => out.request_id(*id).raw(result),
         Packet::Status(round, status) => write_status(out.put(round), status),
         Packet::Joining { replica_ts } => out.timestamp(replica_ts),
-        Packet::Known { replica_ts, newest } => {
-            out.timestamp(replica_ts).put(&newest.is_some());
-            match newest {
-                Some(id) => out.request_id(*id),
-                None => out,
-            }
+        Packet::Known(PeerReport { replica_ts, digests, promises, secret }) => {
+            out.timestamp(replica_ts).put(digests).put(promises).put(secret)
         }
         Packet::CopyRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
         Packet::Restored(Proposal { backup, start, agreed, asks }) => {

@@ -1,7 +1,7 @@
 //! The settings with which a party encodes datagrams. `datagram.rs` has the encoding itself.
 
 use crate::{
-    Group,
+    ClusterSecret, Group,
     runtime::{ClusterId, Mark},
 };
 
@@ -25,4 +25,8 @@ pub struct Codec {
     pub(in crate::runtime) value_bytes_max: usize,
     /// The sender's data directory and process, at the end of datagrams between replicas.
     pub(in crate::runtime) mark: Mark,
+    /// The secret that a replica adds to its replies, and with which it signs positions.
+    pub(in crate::runtime) secret: Option<ClusterSecret>,
+    /// The random identity of the cluster, which a client adds to requests with dependencies.
+    pub(in crate::runtime) identity: Option<[u8; 8]>,
 }

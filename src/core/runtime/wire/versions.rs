@@ -20,7 +20,17 @@ impl Codec {
     pub const fn new(cluster: ClusterId, group: Group) -> Self {
         let (records_max, mark) = (usize::MAX, Mark { directory: 0, run: 0 });
         let value_bytes_max = VALUE_BYTES_DEFAULT;
-        Self { cluster, group, value_bytes_max, service_version: None, types: 0, records_max, mark }
+        Self {
+            cluster,
+            group,
+            value_bytes_max,
+            service_version: None,
+            types: 0,
+            records_max,
+            mark,
+            secret: None,
+            identity: None,
+        }
     }
 
     /// Marks datagrams with the types of this service, so that replicas with other types refuse them.
