@@ -68,6 +68,11 @@ impl Service for Todo {
         left.map(|(id, (text, done))| (id, text, done || ended(&id).is_some())).collect()
     }
 
+    // Replicas that migrate at different moments store the same items in different ways.
+    fn comparable(&self, _: &chinwag::Timestamp) -> Option<impl Serialize> {
+        Some(self.answer(&()))
+    }
+
     fn migrations() -> Migrations<Self> {
         Migrations::from::<v1::Todo>()
     }

@@ -7,6 +7,7 @@
 use crate::user_service::{UserOp, UserValue};
 use chinwag::{
     AppliedUpdate, Encoding, Order, Service, Timestamp,
+    encoding::ValueDigest,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
         Shown, Store, StoreOp, StoreQuery,
@@ -214,6 +215,22 @@ impl Service for Application {
         if let Value::User(value) = &mut self.value {
             value.settled(everywhere);
         }
+    }
+
+    /// Returns the applied operations, and the digest that a replica of the ready-made service would report.
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        let digest = match &self.value {
+            Value::Order => Ok(None),
+            Value::Count(value) => ValueDigest::of(value, applied),
+            Value::Set(value) => ValueDigest::of(value, applied),
+            Value::Registers(value) => ValueDigest::of(value, applied),
+            Value::Board(value) => ValueDigest::of(value, applied),
+            Value::Bank(value) => ValueDigest::of(value, applied),
+            // The properties compare the answers of these services.
+            Value::NaiveBank(_) | Value::User(_) => return None,
+        };
+        let tags: Tags = self.order.iter().copied().collect();
+        Some((tags, digest.expect("a ready-made service has a digest")))
     }
 
     fn fence() -> Option<Op> {

@@ -278,7 +278,8 @@ fn every_command_prints_its_result_as_json() {
         let found = objects(&one, &[words.as_slice(), &["--json"]].concat());
         assert_eq!(fields(&found[0]), expected, "{words:?}");
     }
-    assert!(objects(&one, &["doctor", "--json"]).is_empty(), "all is well");
+    let alone = json!({ "values": "not compared", "replicas": [0], "reason": "no other replica is available" });
+    assert_eq!(objects(&one, &["doctor", "--json"]), [alone], "all is well");
     let load = ["bench", "update", "--clients", "1", "--seconds", "0.1", "--json"];
     if cfg!(feature = "bench") {
         assert!(fields(&objects(&one, &load)[0]).contains(&"per_second"));
@@ -292,7 +293,8 @@ fn every_command_prints_its_result_as_json() {
     assert!(dumped.iter().any(|line| fields(line) == ["batch"]), "{dumped:?}");
     let (code, found, _) = one.says(&["doctor", "--json", "--timeout-ms", "50"]);
     assert_eq!(code, 1);
-    assert_eq!(fields(&serde_json::from_str(&found).unwrap()), ["of", "problem"]);
+    let problem = found.lines().next().unwrap();
+    assert_eq!(fields(&serde_json::from_str(problem).unwrap()), ["of", "problem"]);
 }
 
 #[test]

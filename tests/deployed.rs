@@ -9,6 +9,7 @@ mod processes;
 mod async_client;
 mod bench;
 mod cli;
+mod comparison;
 mod connections;
 mod dependency;
 mod directory;

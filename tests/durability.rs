@@ -169,3 +169,18 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
         assert!(matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. }))));
     }
 }
+
+#[test]
+fn digest_of_a_value_covers_only_durable_updates() {
+    let mut host = on_disk(Durability::Os);
+    let from = address(9);
+    host.handle(Duration::ZERO, Input::Datagram { from, bytes: &update(1) }).unwrap();
+    let applied = host.status().value_ts;
+    assert_ne!(durable(&mut host), applied);
+
+    let packet = Packet::<Counter>::ValueRequest { round: 0, at: Some(applied.clone()) };
+    let bytes = &codec().encode(Sender::FrontEnd(request(1).front_end), &packet).unwrap();
+    host.handle(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
+
+    assert_eq!(durable(&mut host), applied);
+}

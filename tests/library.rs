@@ -23,4 +23,5 @@ mod services;
 mod simulated_service;
 mod tidy;
 mod timestamps;
+mod value_digests;
 mod wire;

@@ -118,6 +118,12 @@ impl Service for Ledger {
         self.value.settled(everywhere);
     }
 
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        let mut ran = self.ran.clone();
+        ran.sort_unstable();
+        Some((ran, self.value.comparable(applied)?))
+    }
+
     fn order(entry: &Entry) -> Order {
         Application::order(&entry.op)
     }

@@ -91,6 +91,7 @@ fn go<J: Judge>(cluster: &mut Cluster<J>, calm_at: u64) -> Option<u64> {
     let again = cluster.now;
     heal(cluster, again)?;
     cluster.look(Moment::Any);
+    cluster.compare_values();
     Some(healed)
 }
 

@@ -1,12 +1,40 @@
 //! `chinwag members` and `chinwag doctor`.
 
-use crate::{Failure, config_with, output::named, status, status::StatusArgs};
+use crate::{
+    Failure,
+    comparison::{Comparison, Verdict},
+    config_with,
+    output::named,
+    status::{self, StatusArgs, StatusClient},
+};
 use chinwag::{
-    Group, ReplicaId,
+    Group, ReplicaId, Timestamp,
     runtime::{LostPeer, Obstacle, Status, kept_for, udp},
 };
+use clap::Args;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How long `doctor` waits at least for replicas that compute the digests of their values.
+const DIGEST_WITHIN: Duration = Duration::from_secs(20);
+
+/// The pause between two attempts to find replicas with equal value timestamps.
+const COMPARE_EVERY: Duration = Duration::from_millis(5);
+
+/// Options of `chinwag doctor`.
+#[derive(Args)]
+pub struct DoctorArgs {
+    #[command(flatten)]
+    status: StatusArgs,
+    /// How long to look for replicas with equal timestamps to compare their values, in milliseconds.
+    ///
+    /// A comparison pauses the replicas for a time that grows with their data. 0 compares nothing.
+    #[arg(long, default_value_t = 2_000)]
+    compare_ms: u32,
+}
 
 /// Prints the members of a cluster, without asking them.
 pub fn members(args: &StatusArgs) -> Result<(), Failure> {
@@ -32,7 +60,7 @@ pub fn members(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 /// Finds the problems of a cluster, and prints their remedies.
-pub fn doctor(args: &StatusArgs) -> Result<(), Failure> {
+pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
     let mut client = status::client(&config, wait)?;
@@ -64,11 +92,90 @@ pub fn doctor(args: &StatusArgs) -> Result<(), Failure> {
             false => println!("{who}: {}", named(problem)),
         }
     }
-    match problems.len() {
+    let verdicts = compare(&mut client, &asked, wait, Duration::from_millis((*compare_ms).into()));
+    for verdict in &verdicts {
+        print_verdict(verdict, json);
+    }
+    let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
+    match problems.len() + differences.count() {
         0 => Ok(()),
         1 => Err(Failure::new(1, "1 problem")),
         n => Err(Failure::new(1, format!("{n} problems"))),
     }
+}
+
+/// Compares the values of the replicas. No step begins after `within`.
+fn compare(
+    client: &mut StatusClient,
+    asked: &[Asked<'_>],
+    wait: Duration,
+    within: Duration,
+) -> Vec<Verdict> {
+    let members = asked.iter().map(|one| one.replica);
+    if within.is_zero() {
+        return vec![Verdict::NotCompared(members.collect(), "--compare-ms is 0".into())];
+    }
+    let mut comparison = Comparison::new(members);
+    let answering = asked.iter().filter(|one| one.status.is_some());
+    let mut candidates: Vec<_> = answering.map(|one| one.replica).collect();
+    let end = Instant::now() + within;
+    loop {
+        comparison.on_reports(&candidates, None, &client.value_reports(&candidates, None, wait));
+        if let Some((group, at)) = comparison.next() {
+            let reports = client.value_reports(&group, Some(&at), wait.max(DIGEST_WITHIN));
+            comparison.on_reports(&group, Some(&at), &reports);
+        }
+        if comparison.is_complete() || Instant::now() >= end {
+            return comparison.verdicts();
+        }
+        candidates = comparison.candidates();
+        thread::sleep(COMPARE_EVERY);
+    }
+}
+
+fn print_verdict(verdict: &Verdict, json: bool) {
+    let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let (text, object) = match verdict {
+        Verdict::Equal(ids) => (
+            format!("equal on {}", names(ids)),
+            json!({ "values": "equal", "replicas": numbers(ids) }),
+        ),
+        Verdict::NotCompared(ids, reason) => (
+            format!("not compared on {}: {reason}", names(ids)),
+            json!({ "values": "not compared", "replicas": numbers(ids), "reason": reason }),
+        ),
+        Verdict::Different(at, groups) => {
+            let problem = difference(at, groups);
+            let object = json!({
+                "values": "different", "replicas": numbers(&groups.concat()),
+                "groups": groups.iter().map(|group| numbers(group)).collect::<Vec<_>>(),
+                "of": "all", "problem": problem,
+            });
+            (problem, object)
+        }
+    };
+    if json {
+        println!("{object}");
+    } else {
+        println!("values: {}", named(&text));
+    }
+}
+
+/// Explains that these groups of replicas have different values.
+fn difference(at: &Timestamp, groups: &[Vec<ReplicaId>]) -> String {
+    let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
+    format!(
+        "different after the same updates {at:?}: one value on {}. Likely causes are updates that do not \
+         commute, a clock, chance or the order of a hash table in `apply`, a field with `serde(skip)`, or a \
+         wrong migration. Correct the service, stop the clients, save a replica with the right data with \
+         `chinwag backup --replica N`, and give all replicas this backup with `chinwag restore`. If the \
+         replicas only store the same answers in other ways, implement `Service::comparable` instead",
+        groups.join("; another on ")
+    )
+}
+
+fn names(replicas: &[ReplicaId]) -> String {
+    replicas.iter().map(|replica| format!("{replica:?}")).collect::<Vec<_>>().join(", ")
 }
 
 /// A replica that was asked for its status.

@@ -20,6 +20,7 @@ mod backup;
 mod bench;
 mod call;
 mod cluster;
+mod comparison;
 mod contents;
 mod directory;
 mod gateway;
@@ -141,7 +142,7 @@ enum Do {
     /// List the members of a cluster.
     Members(status::StatusArgs),
     /// Find the problems of a cluster, and print their remedies.
-    Doctor(status::StatusArgs),
+    Doctor(health::DoctorArgs),
     /// Change the configurations so that a new replica takes the place of a lost one.
     #[command(after_help = replace::STEPS)]
     Replace(replace::ReplaceArgs),

@@ -3,10 +3,12 @@
 
 use chinwag::{
     FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Serial,
-    Timestamp, Update,
+    ServiceTypes, Timestamp, Update,
+    encoding::ValueDigest,
     runtime::{
         COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, Level, LostPeer,
-        Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
+        NoDigest, Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer,
+        ValueReport, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -87,6 +89,8 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest { round: 7 }),
         ("status", replica, Packet::Status(7, status(&ts))),
+        ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
+        ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),
         ("recovering", replica, Packet::Joining { replica_ts: ts.clone() }),
         ("known", replica, Packet::Known(report(ts, 7))),
         ("copy-request", replica, Packet::CopyRequest(wanted)),
@@ -97,6 +101,11 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("replaced", replica, Packet::Replaced),
         ("rejected", replica, rejected),
     ]
+}
+
+fn value_report(ts: &Timestamp) -> ValueReport {
+    let digest = ValueDigest::of(&Store::default(), ts).unwrap().ok_or(NoDigest::OptedOut);
+    ValueReport { types: ServiceTypes::of::<Store>(), value_ts: ts.clone(), digest }
 }
 
 fn update(number: u64) -> Update<Store> {

@@ -5,8 +5,8 @@ use chinwag::{
     ReplicaId, RequestId, Sender, Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
     runtime::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, PeerReport, Poll, Promises,
-        Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
+        CopyPart, Direction, Level, LostPeer, NoDigest, Obstacle, Packet, PeerReport, Poll,
+        Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -212,6 +212,10 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
             Packet::Restored(Proposal { backup, start, agreed, asks })
         }),
+        (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, why)| {
+            let digest = Err(NoDigest::Failed(why));
+            Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
+        }),
         Just(Packet::Replaced),
         any::<Option<(u32, u16)>>().prop_map(|other| Packet::Rejected {
             why: Rejection::Checking,
@@ -263,6 +267,8 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
                 Packet::Poll(Poll { id, types: TYPES, ts, answer, proof: u128::MAX, query })
             }
         ),
+        (any::<u32>(), proptest::option::of(timestamp()))
+            .prop_map(|(round, at)| Packet::ValueRequest { round, at }),
         wanted().prop_map(Packet::BackupRequest),
         transfer().prop_map(|sent| Packet::Transfer(Direction::ToReplica, sent)),
     ]

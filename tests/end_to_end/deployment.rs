@@ -133,6 +133,18 @@ impl Deployment {
         replicas
     }
 
+    /// Returns the output of `chinwag doctor`, as soon as it has compared all replicas.
+    pub fn doctor(&self) -> String {
+        let mut said = String::new();
+        wait_until("doctor compares all replicas", || {
+            let output =
+                chinwag().arg("doctor").arg("--config").arg(self.client_config(0)).output();
+            said = String::from_utf8(output.unwrap().stdout).unwrap();
+            !said.contains("values: not compared")
+        });
+        said
+    }
+
     /// Returns the text that the servers have logged since the last call.
     pub fn new_logs(&mut self) -> String {
         let mut bytes = Vec::new();

@@ -79,6 +79,8 @@ fn all_clients_keep_their_guarantees_under_faults() {
     }
 
     assert_eq!(report.violated(), [], "the report has examples");
+    let said = deployment.doctor();
+    assert!(said.ends_with("values: equal on rm0, rm1, rm2\n"), "{said}");
 }
 
 /// Returns the time after which no further round begins.

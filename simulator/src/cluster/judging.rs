@@ -1,6 +1,7 @@
 //! The points in a run at which the judge checks it.
 
 use super::*;
+use chinwag::encoding::ValueDigest;
 
 impl<J: Judge> Cluster<J> {
     /// Shows the steps of a host to the judge. Returns how many datagrams could not be read.
@@ -27,6 +28,24 @@ impl<J: Judge> Cluster<J> {
         let broken = self.judge.broken(&self.callers, &self.vanished, &judged, moment);
         if let Some(what) = broken {
             self.fail(what);
+        }
+    }
+
+    /// Compares the digests of replicas with equal value timestamps, as `chinwag doctor` does.
+    pub fn compare_values(&mut self) {
+        let judged = self.nodes.iter().filter(|node| node.suspect.is_none() && !node.waits);
+        let hosts = judged.filter_map(|node| node.host.as_ref()).filter(|host| !host.has_no_copy());
+        let replicas = hosts.map(|host| &host.state().replica);
+        let digests: Vec<_> = replicas
+            .map(|replica| {
+                (replica.value_ts(), ValueDigest::of(replica.value(), replica.value_ts()))
+            })
+            .collect();
+        let is_alarm = digests.iter().any(|(ts, digest)| {
+            digest.is_err() || digests.iter().any(|other| other.0 == *ts && other.1 != *digest)
+        });
+        if is_alarm {
+            self.fail("replicas with equal value timestamps have equal digests");
         }
     }
 

@@ -11,10 +11,16 @@ mod cbor_writer;
 mod compact;
 mod difference;
 mod error;
+#[cfg(feature = "runtime")]
+mod sequence_order;
+#[cfg(feature = "runtime")]
+mod value_digest;
 
 #[cfg(feature = "runtime")]
 pub(crate) use compact::Append;
 pub use error::DataError;
+#[cfg(feature = "runtime")]
+pub use value_digest::{Likeness, ValueDigest};
 
 use crate::{Datum, Encoding, Service};
 use std::panic::{AssertUnwindSafe, catch_unwind};

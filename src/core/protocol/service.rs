@@ -190,6 +190,18 @@ pub trait Service: Datum + Default {
         let _ = everywhere;
     }
 
+    /// Returns the data that `doctor` compares between replicas that have applied the updates in `applied`.
+    ///
+    /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
+    /// Implement this method if correct replicas can store the same answers in different ways, for example
+    /// in a `Vec` that `answer` sorts. Return answers, such as `Some(self.answer(&()))`, or `None::<()>` to
+    /// opt out. A large value without `settled` can return `Some(self)`, which saves the copy.
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        let mut copy = self.clone();
+        copy.settled(applied);
+        Some(copy)
+    }
+
     /// Returns the order that an operation needs. It must depend on the operation only.
     fn order(op: &Self::Op) -> Order {
         let _ = op;

@@ -65,6 +65,8 @@ impl<S: Service> Session<S> {
                 return subscriber.on_reply(sender, id, result);
             }
             Packet::StatusRequest { .. }
+            | Packet::ValueRequest { .. }
+            | Packet::ValueReport(..)
             | Packet::Poll(_)
             | Packet::OtherVersion { .. }
             | Packet::Joining { .. }

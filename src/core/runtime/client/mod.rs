@@ -27,6 +27,7 @@ mod setup;
 mod subscriber;
 mod transfers;
 mod trust;
+mod value_reports;
 mod waiting;
 
 pub use self::core::{BACK_OFF_MAX, Session};

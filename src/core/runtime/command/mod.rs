@@ -183,6 +183,10 @@ impl<S: Service> Service for AsJson<S> {
         self.0.settled(everywhere);
     }
 
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        self.0.comparable(applied)
+    }
+
     fn shortened(answer: &S::Answer) -> Option<S::Answer> {
         S::shortened(answer)
     }

@@ -72,6 +72,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.is_joining = !self.may_take_updates(now);
         self.release_packets(now, &mut datagrams);
         self.release_transfers(now, &mut datagrams);
+        self.release_value_reports(now, &mut datagrams)?;
         datagrams.append(&mut self.notices);
         let is_long = self.journal_bytes > self.image_bytes.max(CHECKPOINT_BYTES_MIN);
         let is_due = is_long || self.may_free_space() || self.data_problems.has_image_failed();
@@ -91,6 +92,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let asks = [self.pull_at(), self.joining.ask_at(), self.copy_at()];
         let asks = asks.into_iter().chain([self.contacts.ask_at(), self.ask_restored_at()]);
         let asks = asks.chain([self.peer_transfers.wake_at(), self.client_transfers.wake_at()]);
+        let asks = asks.chain([self.comparisons.wake_at()]);
         let polls = self.subscribers.polls.wake_at(now).filter(|_| self.sync_at.is_none());
         let wakes = [timers, self.sync_at.flatten(), polls].into_iter().chain(asks);
         let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();

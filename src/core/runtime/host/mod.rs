@@ -30,6 +30,7 @@ mod admission;
 mod backup;
 mod clerk;
 mod commit;
+mod comparisons;
 mod condition;
 mod config;
 mod conflict;
@@ -62,6 +63,7 @@ mod transfers;
 mod waiting_requests;
 pub use admission::SPACE_RETRY_EVERY;
 pub(super) use commit::{recorded_by, recover};
+pub use comparisons::VALUE_DIGEST_REST_FACTOR;
 pub use condition::*;
 pub use config::*;
 pub use conflict::*;
@@ -112,6 +114,7 @@ pub struct Host<S: Service, D, O = ()> {
     spare: Effects<S>,
     /// The requests for a status since the last commit.
     status_to: Vec<(SocketAddr, u32)>,
+    comparisons: comparisons::Comparisons,
     /// Runtime packets to send with the next commit.
     packets: Vec<(ReplicaId, Packet<S>)>,
     contacts: Contacts,
@@ -334,11 +337,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.status_to.push((from, round));
                 Ok(())
             }
+            Packet::ValueRequest { round, at } => {
+                self.comparisons.on_request(from, round, at);
+                Ok(())
+            }
             Packet::Transfer(Direction::ToClient, _)
             | Packet::AnswerTooLarge { .. }
             | Packet::Declined { .. }
             | Packet::BackupPart(_)
             | Packet::Status(..)
+            | Packet::ValueReport(..)
             | Packet::PollReply { .. }
             | Packet::Rejected { .. } => self.drop(DropReason::Useless),
         }

@@ -57,6 +57,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             pacing,
             queued: Effects::default(),
             status_to: Vec::new(),
+            comparisons: Default::default(),
             packets: Vec::new(),
             contacts: Contacts::default(),
             lost: Vec::new(),

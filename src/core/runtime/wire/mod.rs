@@ -4,6 +4,7 @@
 
 pub(in crate::runtime) mod codec;
 mod compact;
+mod comparison;
 mod datagram;
 pub(in crate::runtime) mod earlier;
 pub(in crate::runtime) mod error;
@@ -25,6 +26,7 @@ pub(in crate::runtime) mod versions;
 
 pub use crate::ServiceTypes;
 pub use codec::COUNT_MAX;
+pub use comparison::{NoDigest, ValueReport};
 pub(in crate::runtime) use datagram::Unreadable;
 pub use error::{DecodeError, EncodeError};
 pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};

@@ -1,6 +1,6 @@
 //! The kinds of packets. `datagram.rs` encodes and decodes them.
 
-use crate::runtime::{Poll, Rejection, Status, Transfer, Wanted};
+use crate::runtime::{Poll, Rejection, Status, Transfer, ValueReport, Wanted};
 use crate::{
     Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Message, RecordKey, RequestId, Service, ServiceTypes,
     Timestamp, View,
@@ -87,6 +87,15 @@ pub enum Packet<S: Service> {
     },
     /// The status of a replica, after the `round` of its request.
     Status(u32, Status),
+    /// A client asks for the value timestamp of a replica, and for the digest of its value.
+    ValueRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+        /// The value timestamp for which the client wants the digest, if it wants one.
+        at: Option<Timestamp>,
+    },
+    /// The reply to a request for a digest, after the `round` of this request.
+    ValueReport(u32, ValueReport),
     /// A replica has started, and asks which of its updates the peer knows.
     Joining {
         /// The updates that the sender has.

@@ -5,7 +5,7 @@ use crate::runtime::{
     Packet, PeerReport, Poll, Proposal, Transfer, TransferOffer,
     wire::{
         codec::{DecodeError, Reader, Writer},
-        compact,
+        compact, comparison,
         packet::Direction,
         sequencing,
         status_payload::{read_status, write_status},
@@ -86,11 +86,11 @@ pub(in crate::runtime) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
         // This packet is never sent. It results from decoding a request of another version of the service.
         Packet::OtherVersion { .. } => KIND_QUERY,
-        Packet::StatusRequest { .. } => KIND_STATUS_REQUEST,
+        Packet::StatusRequest { .. } | Packet::ValueRequest { .. } => KIND_STATUS_REQUEST,
         Packet::Declined { .. } => KIND_DECLINED,
         Packet::Poll(_) => KIND_POLL,
         Packet::PollReply { .. } => KIND_POLL_REPLY,
-        Packet::Status(..) => KIND_STATUS,
+        Packet::Status(..) | Packet::ValueReport(..) => KIND_STATUS,
         Packet::Joining { .. } => KIND_JOINING,
         Packet::Known { .. } => KIND_KNOWN,
         Packet::CopyRequest(_) => KIND_COPY_REQUEST,
@@ -115,6 +115,8 @@ pub(in crate::runtime) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Poll(_) => "poll",
         Packet::PollReply { .. } => "poll reply",
         Packet::Status(..) => "status",
+        Packet::ValueRequest { .. } => "value request",
+        Packet::ValueReport(..) => "value report",
         Packet::Joining { .. } => "recovering",
         Packet::Known { .. } => "known",
         Packet::CopyRequest(_) => "copy request",
@@ -161,7 +163,12 @@ pub(in crate::runtime) fn read<S: Service>(
             Message::Tell { ts: reader.timestamp()?, body: reader.remainder().to_vec() }
         }
         (KIND_STATUS_REQUEST, Sender::FrontEnd(_)) => {
-            return Ok(Packet::StatusRequest { round: reader.take()? });
+            return Ok(match comparison::read_round(reader)? {
+                (round, false) => Packet::StatusRequest { round },
+                (round, true) => {
+                    Packet::ValueRequest { round, at: comparison::read_request(reader)? }
+                }
+            });
         }
         (KIND_UPDATE_REPLY, Sender::Replica(_)) => Message::UpdateReply {
             id: reader.request_id()?,
@@ -196,7 +203,10 @@ pub(in crate::runtime) fn read<S: Service>(
             return Ok(Packet::AnswerTooLarge { id, bytes });
         }
         (KIND_STATUS, Sender::Replica(_)) => {
-            return Ok(Packet::Status(reader.take()?, read_status(reader)?));
+            return Ok(match comparison::read_round(reader)? {
+                (round, false) => Packet::Status(round, read_status(reader)?),
+                (round, true) => Packet::ValueReport(round, comparison::read_report(reader)?),
+            });
         }
         (KIND_POLL, Sender::FrontEnd(client)) => {
             return Poll::read(reader, client).map(Packet::Poll);
@@ -296,6 +306,8 @@ pub(in crate::runtime) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>
         Packet::Poll(poll) => poll.write(out),
         Packet::PollReply { id, result } => out.request_id(*id).raw(result),
         Packet::Status(round, status) => write_status(out.put(round), status),
+        Packet::ValueRequest { round, at } => comparison::write_request(out, *round, at.as_ref()),
+        Packet::ValueReport(round, report) => comparison::write_report(out, *round, report),
         Packet::Joining { replica_ts } => out.timestamp(replica_ts),
         Packet::Known(PeerReport { replica_ts, digests, promises, secret }) => {
             out.timestamp(replica_ts).put(digests).put(promises).put(secret)

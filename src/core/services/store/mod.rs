@@ -94,6 +94,11 @@ impl Service for Store {
         }
     }
 
+    /// The store has no tombstones for `settled`, so it needs no copy.
+    fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
+        Some(self)
+    }
+
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
         match query {
             _ if matches!(op, StoreOp::Unexpected(_)) => Some(false),

@@ -1,0 +1,45 @@
+//! Tells from the name of a type whether the order of its elements has a meaning.
+//!
+//! Serde presents a `HashSet` exactly like a `Vec`, so only the name tells them apart. The compiler does not
+//! promise these names, but an unexpected one only results in [`SequenceOrder::Unknown`].
+
+/// The meaning of the order in which a collection presents its elements or entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SequenceOrder {
+    /// The order is a part of the data, as in a `Vec`.
+    Significant,
+    /// Equal collections can have different orders, as two `HashSet`s do.
+    Arbitrary,
+    /// The type is not known, or can be used in both ways, as an `IndexSet` can.
+    Unknown,
+}
+
+/// Types that present the elements of their first parameter.
+const WRAPPERS: [&str; 4] = ["Arc", "Box", "Cow", "Rc"];
+
+const LISTS: [&str; 7] =
+    ["ArrayVec", "LinkedList", "SmallVec", "Timestamp", "Vec", "VecDeque", "Vector"];
+
+impl SequenceOrder {
+    /// Classifies a collection, or an iterator over it, by its [`type_name`](std::any::type_name).
+    pub fn of(type_name: &str) -> Self {
+        let type_name = type_name.trim_start_matches('&').trim_start_matches("'_, ");
+        let (path, parameters) = type_name.split_once('<').unwrap_or((type_name, ""));
+        let path = path.split([',', '>']).next().unwrap_or(path);
+        let name = path.rsplit("::").next().unwrap_or(path);
+        if path.starts_with('[') || LISTS.contains(&name) || path == "serde_json::value::Value" {
+            return Self::Significant;
+        }
+        if WRAPPERS.contains(&name) || path.starts_with("core::iter::adapters::") {
+            return Self::of(parameters);
+        }
+        // Sorted collections belong here, so that a program can replace a `HashMap` by a `BTreeMap`.
+        let is_standard = path.starts_with("std::collections::hash::")
+            || path.starts_with("alloc::collections::btree::")
+            || path.starts_with("alloc::collections::binary_heap::");
+        if is_standard || name.ends_with("HashSet") || name.ends_with("HashMap") {
+            return Self::Arbitrary;
+        }
+        Self::Unknown
+    }
+}
