@@ -278,7 +278,8 @@ fn every_command_prints_its_result_as_json() {
         let found = objects(&one, &[words.as_slice(), &["--json"]].concat());
         assert_eq!(fields(&found[0]), expected, "{words:?}");
     }
-    let alone = json!({ "values": "not compared", "replicas": [0], "reason": "no other replica is available" });
+    let reason = "no other replica is available";
+    let alone = json!({ "values": "not compared", "replicas": [0], "reason": reason });
     assert_eq!(objects(&one, &["doctor", "--json"]), [alone], "all is well");
     let load = ["bench", "update", "--clients", "1", "--seconds", "0.1", "--json"];
     if cfg!(feature = "bench") {

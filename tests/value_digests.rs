@@ -5,10 +5,7 @@ use crate::hosts;
 use chinwag::{
     AppliedUpdate, Datum, FrontEndId, Group, Sender, Service, Timestamp,
     encoding::{DEPTH_MAX, Likeness, ValueDigest},
-    runtime::{
-        Counters, Host, Input, MemoryStorage, NoDigest, Packet,
-        VALUE_DIGEST_REST_FACTOR,
-    },
+    runtime::{Counters, Host, Input, MemoryStorage, NoDigest, Packet, VALUE_DIGEST_REST_FACTOR},
 };
 use proptest::{collection::vec, prelude::*};
 use serde::{Deserialize, Serialize, Serializer};

@@ -20,6 +20,9 @@ const WRAPPERS: [&str; 4] = ["Arc", "Box", "Cow", "Rc"];
 const LISTS: [&str; 7] =
     ["ArrayVec", "LinkedList", "SmallVec", "Timestamp", "Vec", "VecDeque", "Vector"];
 
+/// Sorted collections belong here, so that a program can replace a `HashMap` by a `BTreeMap`.
+const SETS: [&str; 3] = ["BTreeMap", "BTreeSet", "BinaryHeap"];
+
 impl SequenceOrder {
     /// Classifies a collection, or an iterator over it, by its [`type_name`](std::any::type_name).
     pub fn of(type_name: &str) -> Self {
@@ -33,11 +36,10 @@ impl SequenceOrder {
         if WRAPPERS.contains(&name) || path.starts_with("core::iter::adapters::") {
             return Self::of(parameters);
         }
-        // Sorted collections belong here, so that a program can replace a `HashMap` by a `BTreeMap`.
-        let is_standard = path.starts_with("std::collections::hash::")
-            || path.starts_with("alloc::collections::btree::")
-            || path.starts_with("alloc::collections::binary_heap::");
-        if is_standard || name.ends_with("HashSet") || name.ends_with("HashMap") {
+        // A `LinkedHashMap` remembers the order of its insertions.
+        let is_hashed =
+            (name.ends_with("HashSet") || name.ends_with("HashMap")) && !name.contains("Linked");
+        if is_hashed || SETS.contains(&name) || path.starts_with("std::collections::hash::") {
             return Self::Arbitrary;
         }
         Self::Unknown

@@ -288,7 +288,7 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_f64(self, value: f64) -> Written {
-        // Processors differ in the bits of a NaN, and `max` can return either zero. Adding 0.0 drops its sign.
+        // Processors differ in the bits of a NaN, and `max` can return 0.0 or -0.0. Their sum is 0.0.
         let bits = if value.is_nan() { u64::MAX } else { (value + 0.0).to_bits() };
         self.put(Tag::Float, &bits.to_le_bytes());
         Ok(())
