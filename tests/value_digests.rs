@@ -100,12 +100,12 @@ fn unordered(numbers: &[u16]) -> Unordered {
 }
 
 /// Few and short items, so that equal and nearly equal values occur.
-type Small = (Vec<Vec<u8>>, Option<Option<()>>, BTreeMap<String, String>, BTreeSet<Vec<bool>>);
+type Small = (Vec<Vec<Vec<()>>>, Option<Option<()>>, BTreeMap<String, String>, BTreeSet<Vec<bool>>);
 
 fn small() -> impl Strategy<Value = Small> {
     let map = proptest::collection::btree_map("a?", "a?", 0..2);
     let set = proptest::collection::btree_set(vec(Just(true), 0..2), 0..2);
-    (vec(vec(0..1_u8, 0..3), 0..3), any::<Option<Option<()>>>(), map, set)
+    (vec(vec(vec(Just(()), 0..2), 0..2), 0..3), any::<Option<Option<()>>>(), map, set)
 }
 
 proptest! {
