@@ -2,11 +2,12 @@
 //! blocking client.
 #![cfg(feature = "tokio")]
 
+use crate::hosts;
 use chinwag::{
     FrontEndId, ReplicaId, ReplicaManager,
     runtime::{
         AsyncClient, ClientConfig, ClientError, Config, Counters, Durability, Host, HostConfig,
-        IdempotencyKey, Input, MemoryStorage, MissingUpdates, Route, SessionToken,
+        IdempotencyKey, Input, MissingUpdates, Route, SessionToken,
     },
     services::Counter,
 };
@@ -64,7 +65,7 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
         durability: Durability::Fsync,
         ack_replicas: 1,
     };
-    let (storage, counters) = (MemoryStorage::default(), Counters::default());
+    let (storage, counters) = (hosts::founded::<Counter>(site.config.group()), Counters::default());
     let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
     socket.set_nonblocking(true).unwrap();
     let start = Instant::now();

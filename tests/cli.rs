@@ -1,13 +1,18 @@
 //! Commands, messages and exit codes of the program, for people and for scripts.
 #![cfg(feature = "program")]
 
-use chinwag::runtime::udp::free_addresses;
+use chinwag::{
+    runtime::{Config, Packet, udp::free_addresses},
+    services::Counter,
+};
 use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
+    net::{SocketAddr, UdpSocket},
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
+    thread,
 };
 
 /// A cluster of one replica, with its files.
@@ -43,6 +48,31 @@ impl One {
             let _ = replica.kill();
             let _ = replica.wait();
         }
+    }
+
+    /// Returns a configuration for a path to the counter's replica that loses every update.
+    fn behind_loss_of_updates(&self) -> String {
+        let config = Config::read(&self.config()).unwrap();
+        let replica: SocketAddr = config.replicas[0].parse().unwrap();
+        let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (path, address) = (self.path("lossy.toml"), relay.local_addr().unwrap());
+        fs::write(&path, format!("cluster = 'cli'\nservice = 'counter'\nreplicas = ['{address}']"))
+            .unwrap();
+        thread::spawn(move || {
+            let (mut buffer, mut client) = ([0; 2_000], replica);
+            while let Ok((length, from)) = relay.recv_from(&mut buffer) {
+                let bytes = &buffer[..length];
+                if from == replica {
+                    relay.send_to(bytes, client).unwrap();
+                } else if let Ok((_, Packet::StatusRequest { .. })) =
+                    config.codec().of_service::<Counter>().decode::<Counter>(bytes)
+                {
+                    client = from;
+                    relay.send_to(bytes, replica).unwrap();
+                }
+            }
+        });
+        path
     }
 
     fn config(&self) -> PathBuf {
@@ -176,11 +206,15 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let mut one = One::serving("counter");
     let session = one.path("ann");
     assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
-    one.stop();
+    let lossy = one.behind_loss_of_updates();
 
-    let again = ["update", "add", "1", "--timeout-ms", "100", "--session", &session];
-    let (code, _, said) = one.says(&again);
+    let again = ["update", "add", "1", "--timeout-ms", "3000", "--session", &session];
+    let (code, _, said) = one.says(&[&again[..], &["--config", &lossy]].concat());
     assert_eq!(code, 3, "an update without a reply may or may not take effect: {said}");
+    one.stop();
+    let (code, _, said) =
+        one.says(&["update", "add", "1", "--timeout-ms", "100", "--session", &session]);
+    assert_eq!(code, 1, "no replica has verified the session, so no update was sent: {said}");
     let (code, _, said) = one.says(&["update", "add", "1", "--timeout-ms", "100"]);
     assert_eq!(code, 1, "no replica was there, so no update was sent: {said}");
     let (code, _, said) = one.says(&["query", "value", "--timeout-ms", "100"]);

@@ -1,6 +1,9 @@
 //! Tests of running replicas: processes, sockets and disks.
 #![cfg(feature = "program")]
 
+#[path = "common/hosts.rs"]
+#[expect(dead_code, reason = "the tests of the library use the rest")]
+mod hosts;
 #[path = "common/openmetrics.rs"]
 mod openmetrics;
 #[path = "common/processes.rs"]

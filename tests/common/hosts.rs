@@ -2,8 +2,8 @@
 #![cfg(feature = "runtime")]
 
 use chinwag::{
-    FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Service,
-    Timestamp, Update,
+    ClusterSecret, FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender,
+    Serial, Service, Timestamp, Update,
     runtime::{
         ClusterId, Codec, Counters, Durability, Host, HostConfig, MemoryStorage, Packet, Storage,
     },
@@ -44,6 +44,14 @@ pub fn open<S: Service, D: Storage>(
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
     group.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
     host
+}
+
+/// Returns the storage of an empty replica that has the secret of its cluster, which verifies tokens.
+pub fn founded<S: Service>(group: Group) -> MemoryStorage {
+    let mut first = open::<S, _>(config(0, group), MemoryStorage::default(), Duration::ZERO);
+    first.propose_secret(ClusterSecret::new([7; 24]));
+    first.commit(Duration::ZERO).unwrap();
+    first.into_storage()
 }
 
 /// The first request of the client with this number.
