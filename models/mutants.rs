@@ -107,6 +107,9 @@ pub const BUGS: &[Bug] = bugs! {
     "reflects all that came with it", "the message was processed",
         { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => dies("chain", "timestamps are causally closed");
 
+    "holds back only the failed record",
+        { passes_failed: |_, ts, failed| ts == failed } => test;
+
     // ---- queries ----
     "answers too early", "stale is better than late",
         { may_answer: |_, _, _| true } => dies("pair", "a read reflects everything its session has seen");

@@ -155,6 +155,9 @@ pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static 
         }
     }
     operations.iter().try_for_each(|op| comes_back::<S>("operation", op))?;
+    for op in &operations {
+        S::validate(op).map_err(|why| format!("`validate` refuses the operation {op:?}: {why}"))?;
+    }
     queries.iter().try_for_each(|query| comes_back::<S>("query", query))?;
     comes_back::<S>("value", &S::default())?;
     let mut all = SUBJECTS.write().unwrap_or_else(PoisonError::into_inner);

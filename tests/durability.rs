@@ -1,8 +1,6 @@
 //! The meaning of an acknowledgement at each durability level, and full and failing disks.
 #![cfg(feature = "runtime")]
 
-#[path = "durability/poison.rs"]
-mod poison;
 #[path = "durability/socket.rs"]
 mod socket;
 #[path = "durability/space.rs"]

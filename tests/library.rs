@@ -14,6 +14,7 @@ mod journal;
 mod lies;
 mod migration;
 mod pacing;
+mod panics;
 mod polls;
 mod protocol;
 mod scenarios;

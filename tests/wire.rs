@@ -134,7 +134,7 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
         let id = RequestId { front_end: FrontEndId(7), serial };
         let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op };
         let origin = ReplicaId(0);
-        Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), update })
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
     lengths.iter().enumerate().map(record).collect()
 }
@@ -227,7 +227,7 @@ fn offer_allocates_little_and_has_a_limit() {
 fn client_cannot_send_gossip_inside_a_transfer() {
     let update = record_of_lengths(&[1_500])[0].update.clone();
     let (origin, ts) = (ReplicaId(1), Timestamp::from_iter([0, 1, 0]));
-    let log = vec![Arc::new(LogRecord { origin, ts: ts.clone(), update: update.clone() })];
+    let log = vec![Arc::new(LogRecord::new(origin, ts.clone(), update.clone()))];
     let gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
     let records_after = |sender, message| {
         let (mut host, whole) = (host(), codec().datagrams(sender, &message).unwrap().remove(0));

@@ -106,6 +106,11 @@ class Scripted(BaseHTTPRequestHandler):
         self.wfile.write(f"HTTP/1.1 {status} X\r\nChinwag-Session: {token}\r\n".encode())
         self.wfile.write(f"Content-Length: {len(body)}\r\n\r\n{body}".encode())
 
+    def do_GET(self):
+        self.close_connection = True
+        problem = json.dumps({"status": 500, "code": "service_failed", "message": ""})
+        self.wfile.write(f"HTTP/1.1 200 OK\r\n\r\nevent: failed\ndata: {problem}\n\n".encode())
+
 
 server = ThreadingHTTPServer(("127.0.0.1", 0), Scripted)
 threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -120,6 +125,9 @@ assert tokens == ["", "a", "a"] and "c" in client.session, tokens
 # A lost session is reported once.
 script = [(410, "session_lost", "")]
 assert failure(client.delete, "k") == (410, "session_lost", False) and client.session == ""
+
+# A watch does not continue after a panic of the service.
+assert failure(next, client.watch(key="k")) == (500, "service_failed", False)
 
 # The connection of an interrupted request is not used again.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -173,11 +173,15 @@ export class Client {
         if (!response.ok) throw await inTime(this.#failure(response, sent, false));
         const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
         const decoder = new TextDecoder();
+        let hasFailed = false;
         for (let text = "", part; !(part = await inTime(reader.read())).done; ) {
           const lines = (text + decoder.decode(part.value, { stream: true })).split("\n");
           text = /** @type {string} */ (lines.pop());
-          for (const line of lines.filter((line) => line.startsWith("data: "))) {
+          for (const line of lines) {
+            hasFailed ||= line.startsWith("event: failed");
+            if (!line.startsWith("data: ")) continue;
             const notification = JSON.parse(line.slice(6));
+            if (hasFailed) throw new ChinwagError(notification.status, notification.code, notification.message, false);
             selection.set("since", notification.position);
             this.#seen.delete(token);
             this.#seen.add((token = notification.position.split("-")[0]));

@@ -54,6 +54,10 @@ globalThis.fetch = async (...request) => {
 await client.update({ add: { key: "js/once", amount: 1 } });
 assert.deepEqual(await client.get("js/once"), [{ counter: "1" }]);
 
+// A watch does not continue after a panic of the service.
+globalThis.fetch = async () => new Response('event: failed\ndata: {"status":500,"code":"service_failed"}\n\n');
+await assert.rejects(client.watch({ key: "js/once" }).next(), { code: "service_failed" });
+
 // A lost session is reported once.
 globalThis.fetch = async () => Response.json({ code: "session_lost", may_take_effect: false }, { status: 410 });
 await assert.rejects(client.get("js/once"), { code: "session_lost" });

@@ -310,7 +310,7 @@ impl Client {
                 }
                 next.last = Some(Seen { ts, answer });
             }
-            Event::Told { .. } | Event::StateLost { .. } => {}
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
         }
     }
 

@@ -164,7 +164,7 @@ impl ClientStep<'_> {
         let ended = self.before.in_flight.keys().filter(|n| !self.after.in_flight.contains_key(n));
         let told = self.fx.events.iter().filter_map(|event| match event {
             Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
-            Event::Told { .. } | Event::StateLost { .. } => None,
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
         });
         told.eq(answered) && ended.copied().eq(answered.map(|id| id.serial.number))
     }

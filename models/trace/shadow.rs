@@ -160,7 +160,12 @@ impl Shadow {
             Message::Gossip(Gossip { log, ts, complete, asks, table, .. }) => {
                 let record = |r: &Arc<LogRecord<_>>| {
                     let update = self.update(&r.update);
-                    Arc::new(LogRecord { origin: r.origin, ts: r.ts.clone(), update })
+                    Arc::new(LogRecord {
+                        origin: r.origin,
+                        ts: r.ts.clone(),
+                        update,
+                        is_void: r.is_void,
+                    })
                 };
                 let log = log.iter().map(record).collect();
                 let (ts, table) = (ts.clone(), table.clone());

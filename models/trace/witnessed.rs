@@ -21,6 +21,10 @@ impl<S: Service> Service for Witnessed<S> {
     type Query = S::Query;
     type Answer = S::Answer;
 
+    fn validate(op: &S::Op) -> Result<(), String> {
+        S::validate(op)
+    }
+
     fn apply(&mut self, update: AppliedUpdate<'_, S::Op>) {
         self.order.push(update.id);
         self.value.apply(update);

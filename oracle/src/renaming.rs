@@ -271,6 +271,10 @@ impl<S: Hashable> Names<S> {
                     | Refusal::Encoding
                     | Refusal::UnknownSession
                     | Refusal::OtherVersion { .. }
+                    | Refusal::Invalid
+                    | Refusal::ServiceFailed
+                    | Refusal::DecisionFailed
+                    | Refusal::DependencyFailed
                     | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
                 }
             }

@@ -5,7 +5,7 @@ use crate::{
     slips::{ClientSlip, HostSlip, Slip},
 };
 use chinwag::{
-    Destination, Group, Message, ReplicaId, ReplicaManager, Sender, Service,
+    Destination, Event, Group, Message, ReplicaId, ReplicaManager, Sender, Service,
     runtime::{
         ClusterId, Codec, DropReason, Durability, FileStorage, Host, HostConfig, HostError,
         Identity, Observer, Recorder, Schema, StorageError, TraceHeader, replacement,
@@ -54,6 +54,13 @@ impl<S: Service> Observer<S> for Watch<S> {
     fn dropped(&mut self, why: DropReason) {
         if let DropReason::Undecodable(_) = why {
             self.0.borrow_mut().unreadable += 1;
+        }
+    }
+
+    /// A deployed replica survives a panic of its service, but a run must report it.
+    fn event(&mut self, event: &Event<S>) {
+        if let Event::Panicked(panic) = event {
+            panic!("{panic}");
         }
     }
 

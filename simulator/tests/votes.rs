@@ -414,7 +414,7 @@ fn missing_dependencies_delay_nothing_else() {
     let id = RequestId { front_end: FrontEndId(3), serial: Default::default() };
     let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
-    let record = Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update });
+    let record = Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update));
     let proposal = Arc::new(Proposal { ballot, records: vec![record] });
     let mut fx = Effects::default();
     let propose = Message::Sequencing(Sequencing::Propose(proposal));

@@ -58,6 +58,11 @@ impl From<ClientError> for Problem {
             }
             ClientError::Refused(reason) => match reason {
                 Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
+                Refusal::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
+                Refusal::ServiceFailed | Refusal::DecisionFailed => {
+                    (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+                }
+                Refusal::DependencyFailed => (unavailable, "dependency_failed"),
                 Refusal::ReadOnly => (unavailable, "read_only"),
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),
@@ -67,6 +72,7 @@ impl From<ClientError> for Problem {
                 Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
                 Refusal::OtherVersion { .. } => (unavailable, "other_version"),
             },
+            ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
             // The server neither posts nor forks.
             ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
@@ -76,6 +82,10 @@ impl From<ClientError> for Problem {
                 (StatusCode::GATEWAY_TIMEOUT, "timeout")
             }
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
+            // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
+            ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+            }
             ClientError::OutcomeUnknown { .. } => (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown"),
         };
         let may_take_effect = !error.had_no_effect();

@@ -26,7 +26,10 @@ use chinwag::{
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::time::timeout;
 
 /// How long a client can take to send the body of a request.
@@ -106,12 +109,15 @@ async fn change<S: Syntax>(
     source: Option<&[u8]>,
 ) -> Result {
     rights.check_update::<S>(&op)?;
+    chinwag::protocol::validate::<S>(&op).map_err(ClientError::Invalid)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;
+    api.serve_penalty(rights).await?;
     let (mut session, seen) = begin(api, rights, headers, is_ordered).await?;
     if seen.is_nothing() {
         api.catch_up(&mut session, Some(S::order(&op))).await?;
     }
+    let sent = Instant::now();
     let result = match key {
         None => session.update(op).await,
         Some(key) if seen.is_in_header() => session.update_with_key(&key, op).await,
@@ -120,6 +126,7 @@ async fn change<S: Syntax>(
             return Ok(seen.after(&session).mark(problem.into_response()));
         }
     };
+    api.note_update(rights, sent, result.as_ref().err());
     let done = match result {
         // The decision tells the client about the data, as an answer does.
         Err(error @ ClientError::Declined(_)) => {

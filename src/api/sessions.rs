@@ -5,21 +5,21 @@
 
 use crate::{
     access::Rights,
-    budget::{Budget, Lease},
+    budget::{Budget, Client, Lease},
     credentials::Credentials,
     problem::Problem,
 };
 use axum::{extract::State, http::StatusCode};
 use chinwag::{
-    Order, ReplicaId, Service, Timestamp,
-    runtime::{AsyncClient, ClientError, Config, Latest, VALUE_BYTES_DEFAULT, udp},
+    Order, Refusal, ReplicaId, Service, Timestamp,
+    runtime::{AsyncClient, ClientError, Config, Latest, Penalties, VALUE_BYTES_DEFAULT, udp},
 };
 use std::{
     ops::{Deref, DerefMut},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub type Api<S> = State<Arc<Sessions<S>>>;
 
@@ -31,6 +31,10 @@ const MEMORY_VALUES: usize = 128;
 
 /// How long a request waits for the cluster, and before that for its turn.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// After an update has made the service panic, its client waits for this multiple of the request's duration.
+/// The penalty of a replica is shorter, so it hardly ever hits the next user of the session.
+const PENALTY_FACTOR: u32 = 10;
 
 /// The sessions of one server.
 pub struct Sessions<S: Service> {
@@ -44,6 +48,9 @@ pub struct Sessions<S: Service> {
     served: Mutex<Timestamp>,
     /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
     rounds: [tokio::sync::Mutex<Option<Round>>; 4],
+    /// The times count from `started`.
+    penalties: Mutex<Penalties<Client>>,
+    started: Instant,
 }
 
 /// A request to all replicas for their timestamps.
@@ -78,6 +85,8 @@ impl<S: Service> Sessions<S> {
             idle: Mutex::default(),
             turns,
             rounds: Default::default(),
+            penalties: Mutex::default(),
+            started: Instant::now(),
         }
     }
 
@@ -109,6 +118,42 @@ impl<S: Service> Sessions<S> {
     /// Notes that the cluster has answered a request of this session.
     pub fn note_served(&self, session: &Session<S>) {
         self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(session.seen());
+    }
+
+    /// Notes the end of an update that was sent at this time. If it made the service panic, a replica had to
+    /// reload its value, and the client gets a penalty.
+    pub fn note_update(&self, rights: &Rights, sent: Instant, error: Option<&ClientError>) {
+        if let Some(
+            ClientError::Refused(Refusal::ServiceFailed)
+            | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
+        ) = error
+        {
+            let penalty = sent.elapsed() * PENALTY_FACTOR;
+            let mut penalties = self.penalties.lock().unwrap_or_else(PoisonError::into_inner);
+            penalties.add(self.started.elapsed(), rights.client().clone(), penalty);
+        }
+    }
+
+    /// Waits until a client may send updates again. Errors: this would take longer than a request may.
+    pub async fn serve_penalty(&self, rights: &Rights) -> Result<(), Problem> {
+        let end = Instant::now() + ANSWER_WITHIN;
+        loop {
+            let wait = {
+                let penalties = self.penalties.lock().unwrap_or_else(PoisonError::into_inner);
+                penalties.wait(self.started.elapsed(), rights.client())
+            };
+            if wait.is_zero() {
+                return Ok(());
+            }
+            if Instant::now() + wait > end {
+                let why = format!(
+                    "updates of this client made the service panic. Try again in {} s",
+                    wait.as_secs() + 1
+                );
+                return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why));
+            }
+            sleep(wait).await;
+        }
     }
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.

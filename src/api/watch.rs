@@ -17,9 +17,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag::{
+    Refusal,
     runtime::{
-        AsyncClient, Notification, SeenUpdate, Since, SubscribeError, Subscription, Subscriptions,
-        command::Syntax, udp,
+        AsyncClient, ClientError, Notification, SeenUpdate, Since, SubscribeError, Subscription,
+        Subscriptions, command::Syntax, udp,
     },
     services::{Page, StoreQuery},
 };
@@ -122,7 +123,7 @@ pub async fn watch<S: Syntax>(
         let mut watcher = watcher?;
         Some(match watcher.next().await {
             Ok(event) => (event, Some(watcher)),
-            Err(why) => (format!(": {}\n\n", why.replace(['\r', '\n'], " ")).into(), None),
+            Err(end) => (end.text().into(), None),
         })
     });
     Ok((HEADERS, Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>)))
@@ -205,6 +206,32 @@ fn refused(error: SubscribeError) -> Problem {
     }
 }
 
+/// The reason to end a response.
+enum End {
+    /// The client can continue at its position, here or at another server.
+    Interrupted(String),
+    /// The service has panicked on the query, so the client must not try again.
+    Failed,
+}
+
+impl End {
+    fn text(&self) -> String {
+        match self {
+            Self::Interrupted(why) => format!(": {}\n\n", why.replace(['\r', '\n'], " ")),
+            Self::Failed => {
+                let problem = Problem::from(ClientError::Refused(Refusal::ServiceFailed));
+                format!("event: failed\ndata: {}\n\n", serde_json::json!(problem))
+            }
+        }
+    }
+}
+
+impl From<String> for End {
+    fn from(why: String) -> Self {
+        Self::Interrupted(why)
+    }
+}
+
 /// The subscription of one connection.
 struct Watcher<S: Syntax> {
     source: Source<S>,
@@ -217,7 +244,7 @@ struct Watcher<S: Syntax> {
 
 impl<S: Syntax> Watcher<S> {
     /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
-    async fn next(&mut self) -> Result<Bytes, String> {
+    async fn next(&mut self) -> Result<Bytes, End> {
         let mut reserved: Option<Lease> = None;
         loop {
             let Ok(next) = timeout(KEEP_ALIVE_EVERY, self.receive()).await else {
@@ -244,20 +271,24 @@ impl<S: Syntax> Watcher<S> {
     }
 
     /// Returns the next event with its position. Dropping the future loses no event.
-    async fn receive(&mut self) -> Result<(Bytes, Since), String> {
+    async fn receive(&mut self) -> Result<(Bytes, Since), End> {
         let next = match &mut self.source {
-            Source::Replica(subscription, _) => subscription.next().await,
-            Source::Cluster(client) => {
-                client.next_notification().await.map_err(|error| error.to_string())?.map(Arc::new)
-            }
+            Source::Replica(subscription, _) => match subscription.next().await {
+                None if subscription.has_failed() => return Err(End::Failed),
+                next => next,
+            },
+            Source::Cluster(client) => match client.next_notification().await {
+                Err(ClientError::Refused(Refusal::ServiceFailed)) => return Err(End::Failed),
+                next => next.map_err(|error| error.to_string())?.map(Arc::new),
+            },
         };
-        let next = self.readable(next.ok_or("the replica has stopped")?);
+        let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
         let after = Since::Position(next.position.clone());
         let event = match &self.source {
             Source::Replica(_, local) => local.event(next),
             Source::Cluster(_) => event(&next),
         };
-        Ok((event.ok_or("the notification cannot be written as JSON")?, after))
+        Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }
 
     /// Removes the updates of keys that the client may not read. A service without `concerns` reports all

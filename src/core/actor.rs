@@ -223,6 +223,7 @@ impl<S: Hashable> Party<S> {
         match (self, &mut next) {
             (Party::Manager(manager), PartyState::Manager { state, disk }) => {
                 manager.handle(state, input, &mut fx);
+                fx.assert_no_panic();
                 fx.journal.iter().for_each(|change| disk.commit(manager.rules(), change));
                 if !fx.journal.is_empty() {
                     o.save(Saved::Replica(disk.clone()));
@@ -232,7 +233,10 @@ impl<S: Hashable> Party<S> {
                 front_end.handle(state, input, &mut fx);
                 answers.extend(fx.events.drain(..).filter_map(|event| match event {
                     Event::Answered { id, answer, ts } => Some(Answered { id, answer, ts }),
-                    Event::Stamped { .. } | Event::Told { .. } | Event::StateLost { .. } => None,
+                    Event::Stamped { .. }
+                    | Event::Told { .. }
+                    | Event::StateLost { .. }
+                    | Event::Panicked(_) => None,
                 }));
             }
             _ => unreachable!("a party's state has the party's kind"),

@@ -274,7 +274,10 @@ fn watch<S: Syntax>(
 fn failed(error: &ClientError) -> Failure {
     let code = match error {
         ClientError::OutcomeUnknown { .. } => 3,
-        ClientError::TooLarge(_) | ClientError::UnencodableRequest(_) => 2,
+        ClientError::TooLarge(_)
+        | ClientError::UnencodableRequest(_)
+        | ClientError::Invalid(_)
+        | ClientError::Refused(Refusal::Invalid) => 2,
         ClientError::DependencyUnavailable(_)
         | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
         _ => 1,

@@ -3,7 +3,7 @@
 use crate::{Failure, config_with, output::named, status, status::StatusArgs};
 use chinwag::{
     Group, ReplicaId,
-    runtime::{LostPeer, Obstacle, Status, kept_for, udp},
+    runtime::{LostPeer, Obstacle, PanicReport, Status, kept_for, udp},
 };
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -50,6 +50,14 @@ pub fn doctor(args: &StatusArgs) -> Result<(), Failure> {
         if !json && found.is_empty() {
             println!("{:?} is healthy, and answers in {:.1?}", one.replica, one.took);
         }
+        if let Some(note) = one.note() {
+            let who = format!("{:?}", one.replica);
+            if json {
+                println!("{}", json!({ "of": who, "note": note }));
+            } else {
+                println!("{who}: note: {note}");
+            }
+        }
         problems.extend(found.into_iter().map(|problem| (Some(one.replica), problem)));
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
@@ -80,6 +88,12 @@ struct Asked<'a> {
 }
 
 impl Asked<'_> {
+    /// Returns the last panic that has failed a request. It is no problem of the replica.
+    fn note(&self) -> Option<String> {
+        let report = self.status.as_ref()?.panic.as_ref()?;
+        matches!(report, PanicReport::Request(_)).then(|| report.to_string())
+    }
+
     fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
         let Some(status) = &self.status else { return vec![self.silence(all, wait)] };
         let mut found = Vec::new();
@@ -91,6 +105,9 @@ impl Asked<'_> {
             ));
         }
         found.extend(status.data_problem.clone());
+        let lasting =
+            status.panic.iter().filter(|report| !matches!(report, PanicReport::Request(_)));
+        found.extend(lasting.map(PanicReport::to_string));
         // If all peers answer, recovering takes only a moment and is no problem.
         if status.recovering && all.iter().any(|one| one.status.is_none()) {
             found.push(
@@ -121,7 +138,8 @@ impl Asked<'_> {
             }
         }));
         found.extend(status.conflicts.iter().map(|(peer, conflict)| conflict.explain(*peer)));
-        if status.pending > 0 || status.waiting > 0 {
+        let is_explained = matches!(status.panic, Some(PanicReport::Blocked { .. }));
+        if !is_explained && (status.pending > 0 || status.waiting > 0) {
             let Status { pending, waiting, .. } = status;
             found.push(format!(
                 "{pending} updates and {waiting} queries wait for updates that have not arrived; \

@@ -233,6 +233,7 @@ fn run<P: Services>() -> ExitCode {
     if let Some(code) = check::<P>(&cli.command) {
         return code;
     }
+    let _log = logs::FinishOnDrop;
     let done = match cli.command {
         Do::Serve { replica, logs } => logs.start().and_then(|()| serve::serve::<P>(&replica)),
         Do::Gateway { gateway, logs } => logs.start().and_then(|()| gateway::run::<P>(&gateway)),
@@ -263,7 +264,7 @@ fn run<P: Services>() -> ExitCode {
             unreachable!("`check` runs these")
         }
     };
-    let code = match done.and_then(|()| output::check()) {
+    match done.and_then(|()| output::check()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure { code, why }) => {
             match logs::are_on() {
@@ -272,9 +273,7 @@ fn run<P: Services>() -> ExitCode {
             }
             ExitCode::from(code)
         }
-    };
-    logs::finish();
-    code
+    }
 }
 
 /// Runs a command for checking the service. Returns nothing for any other command.

@@ -6,13 +6,18 @@ use sd_notify::NotifyState;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, IsTerminal},
-    sync::OnceLock,
+    panic::PanicHookInfo,
+    sync::{Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
 };
 use tracing_subscriber::{
     Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
+
+/// The shortest time between two panics in the log.
+const PANIC_LOGGED_EVERY: Duration = Duration::from_secs(1);
 
 /// How the log looks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -53,21 +58,42 @@ impl LogArgs {
                 registry.with(layer.json().flatten_event(true).with_filter(filter)).init();
             }
         }
-        std::panic::set_hook(Box::new(|panic| {
-            let backtrace = Backtrace::capture();
-            match backtrace.status() {
-                BacktraceStatus::Captured => tracing::error!("{panic}\n{backtrace}"),
-                _ => tracing::error!("{panic}"),
-            }
-            finish();
-        }));
+        std::panic::set_hook(Box::new(log_panic));
         Ok(())
+    }
+}
+
+/// Logs a panic without waiting for the log. A client can make the service panic with each request, so
+/// further panics within [`PANIC_LOGGED_EVERY`] are left out.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut logged_at = LOGGED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    if logged_at.is_some_and(|at| at.elapsed() < PANIC_LOGGED_EVERY) {
+        return;
+    }
+    let backtrace = Backtrace::capture();
+    match backtrace.status() {
+        BacktraceStatus::Captured => tracing::error!("{panic}\n{backtrace}"),
+        _ => tracing::error!("{panic}"),
+    }
+    *logged_at = Some(Instant::now());
+    if cfg!(panic = "abort") {
+        finish();
     }
 }
 
 /// Waits until the log is written, if that is possible soon.
 pub fn finish() {
     WRITER.get().map(LogWriter::finish);
+}
+
+/// Calls [`finish`] when it is dropped, so that the log is also written after a fatal panic.
+pub struct FinishOnDrop;
+
+impl Drop for FinishOnDrop {
+    fn drop(&mut self) {
+        finish();
+    }
 }
 
 /// Is there a log?

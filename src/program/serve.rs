@@ -174,7 +174,7 @@ fn exit_code(error: &HostError) -> u8 {
         | HostError::OtherVersion { .. }
         | HostError::ChangedTypes { .. }
         | HostError::OpaqueType(_) => 2,
-        HostError::Unwritable(_) | HostError::Panicked { .. } => 4,
+        HostError::Unwritable(_) | HostError::Panicked { .. } | HostError::ServiceFailed(_) => 4,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,

@@ -292,6 +292,7 @@ mod tests {
             queries: 0,
             lag,
             data_problem: None,
+            panic: None,
             service_version: 1,
             lost: Vec::new(),
             conflicts: Vec::new(),

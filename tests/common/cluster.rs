@@ -319,7 +319,7 @@ impl Cluster {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),
                 Event::Told { body } => told.push(String::from_utf8_lossy(body).into()),
-                Event::Stamped { .. } | Event::StateLost { .. } => {}
+                Event::Stamped { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
             }
         }
         self.ghost.client_stepped(client, &before, state, &fx);

@@ -118,7 +118,7 @@ impl Ghost {
                     assert!(lacks.is_empty(), "the answer to {id:?} lacks {lacks:?}");
                     self.seen[client].extend(got);
                 }
-                Event::Told { .. } | Event::StateLost { .. } => {}
+                Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
             }
         }
     }

@@ -110,7 +110,7 @@ fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
         let (update, origin) = (update(seq), ReplicaId(0));
-        Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), update })
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
     let table = if with_table { vec![ts.clone(); 4] } else { Vec::new() };
     Gossip {
@@ -145,6 +145,7 @@ fn status(ts: &Timestamp) -> Status {
         queries: 2,
         lag: vec![0, 3],
         data_problem: None,
+        panic: None,
         service_version: 2,
         lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: Obstacle::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],

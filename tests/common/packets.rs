@@ -2,11 +2,12 @@
 
 use chinwag::{
     Ballot, ClusterSecret, FrontEndId, Gossip, Group, LogRecord, Message, RecordKey, Refusal,
-    ReplicaId, RequestId, Sender, Sequencing, Serial, ServiceTypes, Timestamp, Update, View,
+    ReplicaId, RequestId, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Timestamp,
+    Update, View,
     runtime::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, PeerReport, Poll, Promises,
-        Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
+        CopyPart, Direction, Level, LostPeer, Obstacle, Packet, PanicReport, PeerReport, Poll,
+        Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, Wanted,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -65,7 +66,7 @@ pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
         let origin = if origin == 3 { ReplicaId::SEQUENCER } else { ReplicaId(origin) };
         let before = update.prev.get(origin) % seq;
         update.prev.set(origin, before);
-        Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), update })
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     })
 }
 
@@ -99,7 +100,12 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
             let records = (held..).zip(updates).map(|(before, mut update)| {
                 update.prev = sequenced(&update.prev, before);
                 let ts = sequenced(&update.prev, before + 1);
-                Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update })
+                Arc::new(LogRecord {
+                    origin: ReplicaId::SEQUENCER,
+                    ts,
+                    is_void: update.id.serial.number % 2 == 1,
+                    update,
+                })
             });
             Arc::new(chinwag::Proposal { ballot, records: records.collect() })
         })
@@ -181,6 +187,10 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                     queries: waiting,
                     lag: vec![log as u32; (pending % 64) as usize],
                     data_problem: (log % 2 == 0).then(|| "a problem".into()),
+                    panic: (log % 3 == 0).then(|| {
+                        let (method, input) = ("apply".into(), "Add(1)".into());
+                        PanicReport::Request(ServicePanic { method, input, message: "no".into() })
+                    }),
                     service_version: log as u32,
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                     conflicts: vec![

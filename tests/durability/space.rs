@@ -59,7 +59,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
 
     let (id, prev) = (request(9_999), GROUP.zero());
     let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: 1 };
-    let record = LogRecord { origin: ReplicaId(1), ts: prev.with(ReplicaId(1), 1), update };
+    let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
     send(&mut host, MS, &gossip(1, [0, 1], vec![Arc::new(record)])).unwrap();
 
     assert_eq!(durable(&mut host), Timestamp::from_iter([refused - 1, 1]));

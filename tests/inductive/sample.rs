@@ -129,7 +129,7 @@ fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
 fn record(g: &mut Gen, entries: usize, origin: ReplicaId, seq: u64) -> Arc<LogRecord<Ran>> {
     let mut update = update(g, entries);
     update.prev.set(origin, update.prev.get(origin).min(seq - 1));
-    Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), update })
+    Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
 }
 
 /// A record for each count beyond `from`, in ascending order.

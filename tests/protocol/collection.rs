@@ -281,7 +281,7 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         let id = RequestId { front_end: FrontEndId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
         let update = Update { id, acknowledged, prev: prev.clone(), op: format!("{number}") };
-        Arc::new(LogRecord { origin: rm(origin), ts: prev.with(rm(origin), seq), update })
+        Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
     };
     let mut replica = Replica::<Transcript>::empty(2);
     let mut log = |replica_ts, records| {

@@ -146,7 +146,7 @@ fn acknowledged_identifiers_are_always_removed() {
     let record = |seq, number: u64, acknowledged| {
         let (acknowledged, op) = (id(acknowledged).serial, number.to_string());
         let update = Update { id: id(number), acknowledged, prev: ts([0]), op };
-        Arc::new(LogRecord { origin: rm(0), ts: ts([seq]), update })
+        Arc::new(LogRecord::new(rm(0), ts([seq]), update))
     };
     let mut replica = Replica::<Transcript>::empty(1);
     let records = vec![record(1, 1, 0), record(2, 0, 2)];

@@ -18,7 +18,7 @@ fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Tr
 }
 
 fn record(origin: u16, at: [u64; 2], update: Update<Transcript>) -> Arc<LogRecord<Transcript>> {
-    Arc::new(LogRecord { origin: rm(origin), ts: at.into_iter().collect(), update })
+    Arc::new(LogRecord::new(rm(origin), at.into_iter().collect(), update))
 }
 
 fn gossip(log: Vec<Arc<LogRecord<Transcript>>>) -> Gossip<Transcript> {

@@ -11,10 +11,7 @@ use chinwag::{
 };
 use chinwag_models::mutants;
 use serde::{Deserialize, Serialize};
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 // ---- members of the group ----
 
@@ -105,7 +102,7 @@ fn record(
     prev: Timestamp,
     front_end: u64,
 ) -> Arc<LogRecord<Transcript>> {
-    LogRecord { origin: rm(origin), ts, update: update(front_end, prev) }.into()
+    LogRecord::new(rm(origin), ts, update(front_end, prev)).into()
 }
 
 /// Returns a record whose timestamp equals its dependencies, with one new update.
@@ -307,40 +304,6 @@ fn impossible_replica_is_rejected() {
     // Identifiers, blocked records and clients of removed records change nothing.
     let full = after([own(), collected(), logged(ts([2, 0]), [made(0, 2, ts([1, 0]), 2)])]);
     assert!(full.is_sound(2));
-}
-
-/// The replica names the update that made the service panic. Without a panic, it names none.
-#[test]
-fn panicking_operation_is_found_in_the_replica() {
-    #[derive(
-        Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-    )]
-    struct Fragile;
-    impl Service for Fragile {
-        type Op = bool;
-        type Query = ();
-        type Answer = ();
-        fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
-            assert!(*update.op, "it breaks");
-        }
-        fn answer(&self, (): &()) {}
-    }
-    let of = |seq: u64, prev: Timestamp, op| {
-        let update = Update { id: key(seq), acknowledged: key(seq).serial, prev: prev.clone(), op };
-        Arc::new(LogRecord { origin: rm(0), ts: prev.with(rm(0), seq), update })
-    };
-    let mut replica = Replica::<Fragile>::empty(2);
-    let good = Change::Log {
-        replica_ts: ts([2, 0]),
-        records: vec![of(1, ts([0, 0]), true), of(2, ts([0, 3]), true)],
-    };
-    replica.commit(&STANDARD, &good);
-    assert_eq!(replica.pending_count(), 1);
-    assert!(replica.interrupted().is_none(), "one has run, and one waits");
-
-    let bad = Change::Log { replica_ts: ts([3, 0]), records: vec![of(3, ts([1, 0]), false)] };
-    catch_unwind(AssertUnwindSafe(|| replica.commit(&STANDARD, &bad))).unwrap_err();
-    assert_eq!(replica.interrupted().map(|record| record.key().seq), Some(3));
 }
 
 // ---- reasons to ignore gossip from before a replacement ----

@@ -192,9 +192,13 @@ class Client:
                 response = connection.getresponse()
                 if response.status != 200:
                     raise self._failed(_failure(url, response, response.read(), False), sent)
+                has_failed = False
                 for line in response:
+                    has_failed = has_failed or line.startswith(b"event: failed")
                     if line.startswith(b"data: "):
                         notification = json.loads(line[6:])
+                        if has_failed:
+                            raise Error(notification["status"], notification["code"], notification["message"], False)
                         selection["since"] = notification["position"]
                         earlier = token
                         token = notification["position"].partition("-")[0]

@@ -64,7 +64,7 @@ impl BySumsCaller {
                 self.history[place] = Happening::Read(Some(answer));
             }
             Event::Told { body } => self.seen.merge(&Tags::of(&body)),
-            Event::StateLost { .. } => {}
+            Event::StateLost { .. } | Event::Panicked(_) => {}
         }
     }
 

@@ -4,6 +4,7 @@ mod access;
 mod common;
 mod credentials;
 mod limits;
+mod panics;
 mod service;
 mod store;
 mod watch;

@@ -158,6 +158,7 @@ impl<S: Service> World<S> {
     fn update(&mut self, session: usize, at: usize, also: Option<usize>, choice: u16) {
         let asking = &mut self.sessions[session];
         let mut operations = (self.operations)(&asking.shown);
+        operations.retain(|op| S::validate(op).is_ok());
         if operations.is_empty() {
             return;
         }

@@ -1,7 +1,8 @@
 //! Effects of a handler: changes to store, messages to send, timers and events.
 
 use super::{
-    Change, FrontEndId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service, Timestamp,
+    Change, FrontEndId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
+    ServicePanic, Timestamp,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -82,6 +83,8 @@ pub enum Event<S: Service> {
         /// The number of updates that this replica has.
         remembered: u64,
     },
+    /// A method of the service has panicked, and the replica continues.
+    Panicked(ServicePanic),
 }
 
 /// The effects of a handler.
@@ -118,6 +121,20 @@ impl<S: Service> Default for Effects<S> {
 }
 
 impl<S: Service> Effects<S> {
+    /// Checks that the service has not panicked. A model checker calls this after each step, because a
+    /// handler only refuses the request.
+    ///
+    /// # Panics
+    ///
+    /// If the events contain [`Event::Panicked`].
+    pub fn assert_no_panic(&self) {
+        for event in &self.events {
+            if let Event::Panicked(panic) = event {
+                panic!("{panic}");
+            }
+        }
+    }
+
     pub(super) fn send_to_front_end(&mut self, id: RequestId, message: Message<S>) {
         self.sends.push((Destination::FrontEnd(id.front_end), message));
     }

@@ -19,6 +19,7 @@ mod group;
 mod limits;
 mod message;
 mod node;
+mod panics;
 mod pending;
 mod phase;
 mod record;
@@ -37,6 +38,11 @@ pub use group::*;
 pub use limits::*;
 pub use message::*;
 pub use node::*;
+#[cfg(feature = "runtime")]
+pub(crate) use panics::panic_message;
+#[doc(hidden)]
+pub use panics::validate;
+pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
 pub use phase::*;
 pub use record::*;
 pub use replica::*;

@@ -46,9 +46,17 @@ pub struct LogRecord<S: Service> {
     pub ts: Timestamp,
     /// The request itself.
     pub update: Update<S>,
+    /// Whether the record only fills the position of an ordered update, because [`Service::decide`] panicked.
+    /// Its operation is never applied.
+    pub is_void: bool,
 }
 
 impl<S: Service> LogRecord<S> {
+    /// Creates a record whose operation is applied.
+    pub fn new(origin: ReplicaId, ts: Timestamp, update: Update<S>) -> Self {
+        Self { origin, ts, update, is_void: false }
+    }
+
     /// Returns the identity of the record.
     pub fn key(&self) -> RecordKey {
         RecordKey { origin: self.origin, seq: self.ts.get(self.origin) }
@@ -92,7 +100,7 @@ pub(super) fn records_cmp<S: Hashable>(
     b: &[Arc<LogRecord<S>>],
 ) -> Ordering {
     let pairs = a.iter().zip(b).map(|(x, y)| {
-        let origins = x.origin.cmp(&y.origin);
+        let origins = (x.origin, x.is_void).cmp(&(y.origin, y.is_void));
         origins.then_with(|| x.ts.total_cmp(&y.ts)).then_with(|| update_cmp(&x.update, &y.update))
     });
     pairs.fold(a.len().cmp(&b.len()), Ordering::then)
@@ -115,6 +123,7 @@ impl<S: Service> fmt::Debug for Update<S> {
 /// `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
 impl<S: Service> fmt::Debug for LogRecord<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?} {:?}", self.key(), self.ts, self.update)
+        let void = if self.is_void { " (void)" } else { "" };
+        write!(f, "{:?} {:?} {:?}{void}", self.key(), self.ts, self.update)
     }
 }

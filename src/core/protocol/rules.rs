@@ -160,6 +160,14 @@ rules! {
         value_ts.merge(ts)
     }
 
+    /// A record is held back if the value timestamp would cover a failed record afterwards, because queries
+    /// would then take the failed record for applied.
+    fn passes_failed(value_ts: &Timestamp, ts: &Timestamp, failed: &Timestamp) -> bool {
+        let mut after = value_ts.clone();
+        after.merge(ts);
+        after.covers(failed)
+    }
+
     // ---- queries ----
 
     /// A query is answered only if the value reflects all of its dependencies.

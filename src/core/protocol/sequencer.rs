@@ -98,7 +98,8 @@ impl<S: Service> LogRecord<S> {
 
     /// Returns the record for another service, with this operation.
     pub fn with_op<T: Service>(&self, op: T::Op) -> LogRecord<T> {
-        LogRecord { origin: self.origin, ts: self.ts.clone(), update: self.update.with_op(op) }
+        let update = self.update.with_op(op);
+        LogRecord { origin: self.origin, ts: self.ts.clone(), update, is_void: self.is_void }
     }
 }
 

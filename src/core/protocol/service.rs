@@ -127,6 +127,11 @@ impl fmt::Display for ServiceTypes {
 /// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
 /// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another
 /// [`Order`].
+///
+/// # Panics
+///
+/// A panic in a method stops no replica, unless the program is built with `panic = "abort"`. It fails the
+/// request, except for a panic in [`Service::apply`] on an update that is already stored.
 pub trait Service: Datum + Default {
     /// The name of the service in configurations, data directories and messages, for example `todo`.
     ///
@@ -159,7 +164,19 @@ pub trait Service: Datum + Default {
     /// The result of a query.
     type Answer: Datum;
 
+    /// Refuses an operation that is invalid for every value, with a reason for the client.
+    ///
+    /// The client calls this method before it sends an update, and a replica before it records one. Stored
+    /// updates are not validated again, so a later program can have a stricter rule.
+    fn validate(op: &Self::Op) -> Result<(), String> {
+        let _ = op;
+        Ok(())
+    }
+
     /// Applies one update. It cannot fail and returns nothing, because updates do not read.
+    ///
+    /// After a panic, the replica reloads its value from disk. It refuses the update if nobody has stored it
+    /// yet. Otherwise the update and its successors stay blocked there until a corrected program starts.
     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
 
     /// Receives a further timestamp of an update that was applied before. The operation must not be applied
@@ -202,8 +219,7 @@ pub trait Service: Datum + Default {
     /// forced operations with earlier places are reflected in the value or listed in `so_far`. Causal updates
     /// that this replica has not seen may be missing.
     ///
-    /// The method must not panic. A panic stops the leader, and then each replica that takes over while the
-    /// client repeats its request.
+    /// After a panic, the update takes its place without any effect, and its client gets an error.
     fn decide(&self, so_far: &[Self::Op], op: &Self::Op) -> Self::Op {
         let _ = so_far;
         op.clone()
@@ -342,5 +358,7 @@ pub(crate) fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
     if S::fence().as_ref() == Some(decided) {
         return Some("a replica that takes updates does not answer".into());
     }
-    S::refusal(decided)
+    // After a panic, the update counts as applied, because a refusal promises that it has no effect.
+    let reason = super::ServicePanic::catch("refusal", decided, || S::refusal(decided));
+    reason.unwrap_or_default()
 }

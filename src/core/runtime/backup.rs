@@ -259,7 +259,9 @@ impl Backup {
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.group);
         let entries = identity.group.writable.into();
-        let new = saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let new = super::host::guard(restore)?;
+        let new = new.map_err(|interruption| HostError::ServiceFailed(interruption.panic))?;
         let image = image::encode(&new)?;
         FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
     }

@@ -2,7 +2,8 @@
 //! `wire/earlier.rs` finds the conversions for one version.
 
 use crate::{
-    Group, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service, encoding,
+    Group, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service, ServicePanic,
+    encoding::{self, DataError},
     runtime::{
         HostError, Schema,
         host::recover,
@@ -70,14 +71,14 @@ impl<S: Service> Earlier<S> {
             schema,
             op: Arc::new(move |bytes, origin| {
                 let (old, rest) = op(bytes, origin)?;
-                let new = S::migrate_op(old);
+                let new = migrate("migrate_op", || S::migrate_op(old))?;
                 // The journal and the peers get the new operation.
                 encoding::encode_checked::<S, _>(&new)?;
                 Ok((new, rest))
             }),
             query: Arc::new(move |bytes, origin| {
                 let (old, rest) = query(bytes, origin)?;
-                Ok((old.and_then(S::migrate_query), rest))
+                Ok((migrate("migrate_query", || old.and_then(S::migrate_query))?, rest))
             }),
             answer: Arc::new(move |new| answer(&S::migrate_answer(new.clone())?)),
             replica: Arc::new(move |node, image, batches| {
@@ -85,6 +86,11 @@ impl<S: Service> Earlier<S> {
             }),
         }
     }
+}
+
+/// Migrates a request. A panic makes it unreadable, because any client can send unexpected input.
+fn migrate<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, DataError> {
+    ServicePanic::catch(method, &format_args!("an earlier version"), call).map_err(DataError::new)
 }
 
 /// Recovers a replica from an image and its later batches, written by any supported version of the service.

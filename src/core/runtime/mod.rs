@@ -37,6 +37,7 @@ mod image;
 mod interval;
 mod migrating;
 mod net;
+mod penalties;
 mod replaced;
 pub mod replacement;
 mod server;
@@ -56,6 +57,8 @@ pub use config::*;
 pub use host::*;
 pub use interval::*;
 pub use net::*;
+#[doc(hidden)]
+pub use penalties::Penalties;
 pub use server::*;
 #[doc(hidden)]
 pub use shares::Shares;

@@ -59,7 +59,7 @@ impl<S: Service> Target for Sessions<S> {
         front_end.handle(state, Input::Message(sender, message), &mut fx);
         let done = fx.events.iter().any(|event| match event {
             Event::Stamped { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
-            Event::Told { .. } | Event::StateLost { .. } => false,
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => false,
         });
         done.then_some(client)
     }

@@ -58,7 +58,8 @@ impl<S: Service> Replica<S> {
             restores: self.restores,
             lineage: self.lineage,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
-            decided: self.decided.into_iter().map(|(id, old)| (id, op(old))).collect(),
+            decided: self.decided.into_iter().map(|(id, old)| (id, old.map(&op))).collect(),
+            failures: Vec::new(),
         }
     }
 

@@ -59,6 +59,7 @@ impl<S: Service> Replica<S> {
     ) -> Self {
         let (backup, start) = restore;
         let mut new = self.clone();
+        new.failures.retain(|failure| failure.record.is_none());
         // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
         // applied without these dependencies, in causal order.
         let rank = |record: &super::LogRecord<S>| (rules.rank)(&record.update.prev, record.key());

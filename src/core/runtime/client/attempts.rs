@@ -99,11 +99,15 @@ impl Attempts {
         self.round.push(replica);
     }
 
-    /// Returns whether the request fails because of the types of the service.
-    pub fn has_wrong_types(&self, group: Group) -> bool {
+    /// Returns whether the request fails because of the service, so that no repetition can succeed.
+    pub fn fails_in_service(&self, group: Group) -> bool {
         let has_refused = |replica| self.asked.get(&replica).is_some_and(|asked| asked.refused > 0);
         match self.reason {
             Some(Refusal::Encoding) => true,
+            Some(reason) if reason.is_of_service() => true,
+            Some(Refusal::DependencyFailed) => {
+                group.members().filter(|replica| group.is_writable(*replica)).all(has_refused)
+            }
             // One replica with changed types must not stop the clients of the others.
             Some(Refusal::OtherVersion { client, replica })
                 if client.version == replica.version =>

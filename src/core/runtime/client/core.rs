@@ -11,6 +11,7 @@ use crate::{
     Effects, Event, FrontEnd, FrontEndState, Input, Message, Order, ReplicaId, Request, RequestId,
     Routing, Serial, Service, Timer, Timestamp, Update,
     encoding::check_request,
+    protocol::validate,
     runtime::{
         COPIES_MAX, COUNT_MAX, ClientError, ClientSetup, Codec, Packet, Route, SessionError,
         SessionToken, Status, client::nearest::Nearest, wire::long::check_length,
@@ -231,6 +232,7 @@ impl<S: Service> Session<S> {
 
     /// Checks that the replicas can process an operation.
     pub(super) fn check_op(&self, op: &S::Op) -> Result<(), ClientError> {
+        validate::<S>(op).map_err(ClientError::Invalid)?;
         // Without a fence, one absent replica would block all later updates.
         if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
             return Err(ClientError::NoFence);

@@ -54,6 +54,9 @@ pub enum ClientError {
     TooLarge(EncodeError),
     /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
     UnencodableRequest(DataError),
+    /// Nothing was sent: [`Service::validate`](crate::Service::validate) refuses the operation, for this
+    /// reason.
+    Invalid(String),
     /// The answer does not fit the types of this program.
     UnreadableAnswer(DataError),
     /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
@@ -98,7 +101,8 @@ pub enum ClientError {
     /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
     /// retries for as long as it is used; the update takes effect at most once.
     ///
-    /// This includes a refused update, if another copy of it got no reply.
+    /// This includes a refused update, if another copy of it got no reply. The session does not retry after
+    /// [`Refusal::ServiceFailed`] and [`Refusal::Invalid`], so its later updates can overtake this one.
     OutcomeUnknown {
         /// The update.
         id: RequestId,
@@ -131,6 +135,7 @@ impl fmt::Display for ClientError {
             Self::UnencodableRequest(error) => {
                 write!(f, "not sent: the request cannot be encoded and decoded again: {error}")
             }
+            Self::Invalid(reason) => write!(f, "not sent: the operation is invalid: {reason}"),
             Self::UnreadableAnswer(error) => write!(
                 f,
                 "the answer cannot be decoded: {error}. Check that the replicas have the same types"
@@ -213,6 +218,17 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
              types as this client, and that the answer is not nested too deeply"
         }
+        Refusal::Invalid => {
+            "the service of the replica finds the operation invalid. A client with the same program as the \
+             replica shows the reason"
+        }
+        Refusal::ServiceFailed | Refusal::DecisionFailed => {
+            "the service panicked on this request. `chinwag doctor` and the log of the replica show the panic"
+        }
+        Refusal::DependencyFailed => {
+            "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
+             shows that update"
+        }
         Refusal::ReadOnly => "a read-only replica takes no updates",
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica lost data, or \
@@ -220,7 +236,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Overloaded => {
             "the request would have to wait, but too many are waiting at the replica, or it has \
-             `missing_dependencies = \"reject\"`. Try again"
+             `missing_dependencies = \"reject\"`; or updates of this client made the service panic. Try again"
         }
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {

@@ -7,7 +7,7 @@
 use super::{Session, core::ordered_fence};
 use crate::{
     Order, Refusal, ReplicaId, Service, Timestamp,
-    runtime::{ClientError, Route, Status},
+    runtime::{ClientError, PanicReport, Route, Status},
 };
 use std::time::Duration;
 
@@ -150,10 +150,14 @@ impl<S: Service> Session<S> {
             let value_ts = &status.value_ts;
             // Any other replica would forward an ordered update to the leader.
             let is_direct = is_ordered && status.leads;
-            let rank = (!status.full, if is_late { value_ts.weight() } else { 0 }, is_direct);
+            let weight = if is_late { value_ts.weight() } else { 0 };
+            let rank = (!status.full, value_ts.covers(target), weight, is_direct);
             // A replica that is recovering drops updates.
             let is_able = !(is_update && status.recovering);
-            let is_enough = is_able && (is_late || value_ts.covers(target));
+            // After a panic of its service, a replica never applies all that it has received.
+            let is_blocked = matches!(status.panic, Some(PanicReport::Blocked { .. }));
+            let reached = if is_blocked { &status.replica_ts } else { value_ts };
+            let is_enough = is_able && (is_late || reached.covers(target));
             is_enough.then_some((replica, rank))
         };
         let found: Vec<_> = group.members().filter(may_serve).filter_map(answer).collect();

@@ -21,7 +21,9 @@ impl<S: Service> Session<S> {
             if let Some(asked) = attempts.asked.get_mut(&replica) {
                 asked.refused += 1;
             }
-            self.nearest.silent(replica);
+            if !reason.is_of_service() {
+                self.nearest.silent(replica);
+            }
         }
     }
 

@@ -112,8 +112,8 @@ impl<S: Service> Session<S> {
         };
         let news: Notification<S> = match result {
             Ok(()) => encoding::decode::<S, _>(rest).map_err(ClientError::UnreadableAnswer)?,
-            Err(PollError::Refused(Refusal::Encoding)) => {
-                return Err(ClientError::Refused(Refusal::Encoding));
+            Err(PollError::Refused(reason @ (Refusal::Encoding | Refusal::ServiceFailed))) => {
+                return Err(ClientError::Refused(reason));
             }
             Err(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });

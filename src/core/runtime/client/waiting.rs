@@ -89,7 +89,7 @@ impl<S: Service> Session<S> {
             [Some(Refusal::Restored), Some(Refusal::UnknownSession), Some(Refusal::KeyReused)];
         let lost = attempts.is_some_and(|a| is_final.contains(&a.reason));
         let group = self.setup.codec.group;
-        if attempts.is_some_and(|a| a.has_wrong_types(group)) {
+        if attempts.is_some_and(|a| a.fails_in_service(group)) {
             return true;
         }
         let no_room = attempts
@@ -119,14 +119,20 @@ impl<S: Service> Session<S> {
         let group = self.setup.codec.group;
         let attempts = self.attempts.get_mut(&number);
         let refused = attempts.as_ref().and_then(|a| a.reason);
-        if let Some(reason) = refused.filter(|reason| reason.ends_session()) {
-            // Every replica refuses this update permanently, so no copy of it can be stored.
+        let is_final =
+            |reason: &Refusal| reason.ends_session() || *reason == Refusal::DecisionFailed;
+        if let Some(reason) = refused.filter(is_final) {
+            // Every replica refuses this update permanently, so no copy of it can take effect.
             self.forget(number);
             return ClientError::Refused(reason);
         }
         if let Some(attempts) = attempts.filter(|a| a.may_be_recorded(group)) {
             attempts.abandoned = true;
             let missing = self.missing(number);
+            // Repetitions would fail forever, and block all later requests of the session.
+            if refused.is_some_and(Refusal::is_of_service) {
+                self.forget(number);
+            }
             return ClientError::OutcomeUnknown { id: self.id(number), refused, missing };
         }
         let missing = self.missing(number);
@@ -221,6 +227,6 @@ impl<S: Service> Session<S> {
 fn request_of<S: Service>(event: &Event<S>) -> Option<RequestId> {
     match event {
         Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
-        Event::Told { .. } | Event::StateLost { .. } => None,
+        Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
     }
 }

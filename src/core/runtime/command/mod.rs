@@ -143,6 +143,10 @@ impl<S: Service> Service for AsJson<S> {
         S::name()
     }
 
+    fn validate(op: &S::Op) -> Result<(), String> {
+        S::validate(op)
+    }
+
     fn apply(&mut self, update: AppliedUpdate<'_, S::Op>) {
         self.0.apply(update);
     }

@@ -4,7 +4,7 @@ use crate::runtime::{
     Codec, Notification, NotificationKind, Position, SeenUpdate,
     subscription::{From, Place, digest},
 };
-use crate::{Feed, Rules, Service, Timestamp, Unseen};
+use crate::{Feed, Rules, Service, ServicePanic, Timestamp, Unseen};
 use std::{rc::Rc, sync::Arc};
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
@@ -31,6 +31,8 @@ pub(super) struct Clerk<'a, S: Service> {
     work: usize,
     /// The updates after the last position that was asked for, because most subscribers have the same one.
     after: Option<(Timestamp, Rc<After<S>>)>,
+    /// The panics of the service so far.
+    pub panics: Vec<ServicePanic>,
 }
 
 /// The changes after a position.
@@ -55,11 +57,13 @@ pub(super) enum Due<S: Service> {
     Nothing(Place),
     /// This notification.
     News(News<S>, Place),
+    /// The subscription ends, because the service has panicked on its query.
+    Failed,
 }
 
 impl<'a, S: Service> Clerk<'a, S> {
     pub fn new(feed: &'a Feed<S>, rules: &'a Rules, codec: Codec, value: &'a S) -> Self {
-        Self { feed, rules, codec, value, answers: 0, work: 0, after: None }
+        Self { feed, rules, codec, value, answers: 0, work: 0, after: None, panics: Vec::new() }
     }
 
     /// Returns whether the replica must handle requests before it writes further notifications.
@@ -69,6 +73,17 @@ impl<'a, S: Service> Clerk<'a, S> {
 
     /// Returns the notification for a subscriber.
     pub fn due(&mut self, query: &S::Query, from: &From) -> Due<S> {
+        // The service only reads its value here, mostly in `answer`.
+        ServicePanic::catch("answer", query, || self.find_due(query, from)).unwrap_or_else(
+            |panic| {
+                self.answers += 1;
+                self.panics.push(panic);
+                Due::Failed
+            },
+        )
+    }
+
+    fn find_due(&mut self, query: &S::Query, from: &From) -> Due<S> {
         let place = match from {
             From::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;

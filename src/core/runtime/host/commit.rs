@@ -1,16 +1,13 @@
 //! Writes the journal, and then releases datagrams.
 
 use super::{
-    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Host, HostError, Output,
-    admission::Room,
-    digests::Digests,
-    poison,
-    subscribers::{self, Subscribers},
+    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Host, HostError, Output, admission::Room,
+    digests::Digests, panics::guard, subscribers,
 };
 use crate::encoding::DataError;
 use crate::{
-    Change, Destination, Effects, Feed, Message, Replica, ReplicaId, ReplicaManager, Sender,
-    Service, Timestamp,
+    Change, Destination, Effects, Feed, Interruption, Message, Replica, ReplicaId, ReplicaManager,
+    Sender, Service, Timestamp,
     runtime::{
         Condition, DropReason, Observer, Packet, Storage, StorageError, Topic, encode_changes,
         host::held_replies::is_held_by, image, storage::journal::read_batch, subscription::Desk,
@@ -23,6 +20,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
+        self.panics.on_commit(now);
         let Effects { mut journal, processed, mut sends, .. } = std::mem::take(&mut self.queued);
         self.subscribers.note(processed);
         self.ask_for_missing(now, &mut sends);
@@ -67,7 +65,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let has_news = self.sync_at.is_none()
             && self.restoring.is_none()
             && !self.cannot_sign()
-            && self.notify_subscribers(now)?;
+            && self.notify_subscribers(now);
         self.release_poll_replies(now, &mut datagrams);
         self.is_joining = !self.may_take_updates(now);
         self.release_packets(now, &mut datagrams);
@@ -132,15 +130,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    fn notify_subscribers(&mut self, now: Duration) -> Result<bool, HostError> {
+    fn notify_subscribers(&mut self, now: Duration) -> bool {
         let (rules, codec) = (self.config.node.rules(), self.config.codec);
-        let mut has_more = false;
-        let notify = |(subscribers, replica): &mut (&mut Subscribers<S>, &Replica<S>)| {
-            has_more = subscribers.publish(now, rules, codec, replica.value());
-        };
-        let both = &mut (&mut self.subscribers, &self.state.replica);
-        poison::guard(both, notify, |(_, replica)| replica)?;
-        Ok(has_more)
+        let has_more = self.subscribers.publish(now, rules, codec, self.state.replica.value());
+        for panic in self.subscribers.take_panics() {
+            self.note_panic(panic);
+        }
+        has_more
     }
 
     /// Accepts subscribers inside this process.
@@ -178,8 +174,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 continue;
             }
             let to = Destination::FrontEnd(id.front_end);
-            let decided = self.state.replica.decided(id).cloned();
-            self.release(now, to, &Message::UpdateReply { id, ts, decided }, datagrams);
+            let reply = Message::reply_to_update(&self.state.replica, id, ts);
+            self.release(now, to, &reply, datagrams);
         }
     }
 
@@ -304,33 +300,51 @@ pub(in crate::runtime) fn recover<S: Service>(
     image: Option<&[u8]>,
     batches: &[impl AsRef<[u8]>],
 ) -> Result<Replica<S>, HostError> {
-    recover_with_feed(node, image, batches).map(|(replica, _)| replica)
+    replay(node, image, batches, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
-/// Recovers a replica from an image and the batches after it. Also returns the updates in these batches.
-pub(super) fn recover_with_feed<S: Service>(
+/// Recovers a replica from an image, the batches after it, and further changes. Also returns the updates in
+/// these batches and changes.
+///
+/// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
+pub(super) fn replay<S: Service>(
     node: &ReplicaManager,
     image: Option<&[u8]>,
     batches: &[impl AsRef<[u8]>],
+    further: &[Change<S>],
+    mut failures: Vec<Interruption>,
 ) -> Result<(Replica<S>, Feed<S>), HostError> {
-    let replica = match image {
-        None => Replica::empty(node.group.writable.into()),
-        Some(image) => image::decode(image)
-            .map_err(|why| HostError::Unreadable { what: "image", why: why.to_string() })?,
-    };
-    let feed = Feed::starting_at(node.rules(), replica.value_ts());
-    let mut recovered = (replica, feed);
-    for batch in batches {
-        let changes = read_batch(node.group, S::VERSION, batch.as_ref())?;
-        let replay = |(replica, feed): &mut (Replica<S>, Feed<S>)| {
-            let mut processed = Vec::new();
-            for change in &changes {
-                replica.commit_noting(node.rules(), change, &mut processed);
-            }
-            Digests::default().add(replica, &changes);
-            subscribers::add(feed, node.rules(), &processed);
+    let rules = node.rules();
+    let attempt = |failures| {
+        let mut replica = match image {
+            None => Replica::empty(node.group.writable.into()),
+            Some(image) => image::decode(image)
+                .map_err(|why| HostError::Unreadable { what: "image", why: why.to_string() })?,
         };
-        poison::guard(&mut recovered, replay, |(replica, _)| replica)?;
+        replica.resume(rules, failures);
+        let mut feed = Feed::starting_at(rules, replica.value_ts());
+        let mut commit = |changes: &[Change<S>]| {
+            let mut processed = Vec::new();
+            for change in changes {
+                replica.commit_noting(rules, change, &mut processed);
+            }
+            Digests::default().add(&mut replica, changes);
+            subscribers::add(&mut feed, rules, &processed);
+        };
+        for batch in batches {
+            commit(&read_batch(node.group, S::VERSION, batch.as_ref())?);
+        }
+        commit(further);
+        Ok((replica, feed))
+    };
+    loop {
+        match guard(|| attempt(failures.clone()))? {
+            Ok(recovered) => return recovered,
+            Err(interruption) => {
+                let is_new = failures.iter().all(|known| known.record != interruption.record);
+                assert!(is_new, "a replica does not repeat a failed call");
+                failures.push(interruption);
+            }
+        }
     }
-    Ok(recovered)
 }

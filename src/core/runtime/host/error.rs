@@ -2,7 +2,7 @@
 
 use crate::encoding::DataError;
 use crate::runtime::StorageError;
-use crate::{RecordKey, ReplicaId, RequestId};
+use crate::{ReplicaId, ServicePanic};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -85,17 +85,14 @@ pub enum HostError {
         /// Other peers accept this data directory.
         accepted: bool,
     },
-    /// The service panicked. The input is not acknowledged, and no change of this batch is durable.
+    /// Code outside the service panicked. No change of this batch is durable.
     Panicked {
-        /// The update that was being applied, and its record; none if a query was being answered.
-        applying: Option<(RequestId, RecordKey)>,
-        /// The message of the panic, at most [`PANIC_TEXT_MAX`] bytes.
+        /// The message of the panic, at most [`PANIC_TEXT_MAX`](crate::PANIC_TEXT_MAX) bytes.
         why: String,
     },
+    /// A restore applies all stored updates, and the service panicked on one of them.
+    ServiceFailed(ServicePanic),
 }
-
-/// Maximum length of a panic message in an error, in bytes. The message may quote the operation.
-pub const PANIC_TEXT_MAX: usize = 200;
 
 impl fmt::Display for HostError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -174,16 +171,13 @@ impl fmt::Display for HostError {
                  the old directory was lost, put back its newest copy, or give its place to a new replica \
                  with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` instead"
             ),
-            Self::Panicked { applying: None, why } => {
-                write!(f, "the service panicked outside `apply`: {why:?}. Fix the service")
-            }
-            Self::Panicked { applying: Some((id, record)), why } => write!(
+            Self::Panicked { why } => write!(
                 f,
-                "the service panicked in `apply`, for update {id:?}, which {:?} recorded as its \
-                 number {}: {why:?}. The update was not applied, and it stops every replica that \
-                 tries: fix the service, then restart with the same data directories",
-                record.origin, record.seq
+                "the replica panicked: {why:?}. Start it again: it continues from its journal"
             ),
+            Self::ServiceFailed(panic) => {
+                write!(f, "{panic}. Nothing was changed. Correct the service, and try again")
+            }
         }
     }
 }

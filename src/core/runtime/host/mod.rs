@@ -47,9 +47,9 @@ pub(in crate::runtime) mod joining;
 pub(in crate::runtime) mod lag;
 pub(in crate::runtime) mod memory;
 mod pacing;
+mod panics;
 mod peer_identity;
 mod plausibility;
-mod poison;
 mod polls;
 mod pulls;
 mod replacement;
@@ -74,6 +74,7 @@ pub use joining::ASK_EVERY;
 pub use lag::kept_for;
 pub use memory::{LOG_RECORDS_MIN, MEMORY_LOOK_EVERY, MEMORY_PERCENT_MAX};
 pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_EVERY};
+pub(super) use panics::guard;
 pub use peer_identity::{CHECK_FOR, MARK_BYTES, Mark};
 pub use plausibility::WAITING_UPDATES_MAX;
 pub use polls::POLLS_MAX;
@@ -119,6 +120,7 @@ pub struct Host<S: Service, D, O = ()> {
     lost: Vec<LostPeer>,
     identities: identity::Identities,
     data_problems: data_problems::DataProblems,
+    panics: panics::Panics,
     joining: Joining,
     is_joining: bool,
     digests: digests::Digests,
@@ -259,7 +261,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
                     return self.drop(DropReason::MissingDependency);
                 }
-                if let Some(reason) = self.refusal(&message) {
+                if let Some(reason) = self.refusal(now, from, &message) {
                     return self.refuse(&message, reason);
                 }
                 if let Err(id) =
@@ -396,10 +398,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             NodeInput::Message(_, Message::Query { id, .. }) => Some(*id),
             _ => None,
         };
+        let update = match &input {
+            NodeInput::Message(_, Message::Update(update)) => Some(update.id),
+            _ => None,
+        };
         let seen = self.observer.wants_steps().then(|| input.clone());
-        let node = &self.config.node;
-        let handled = |state: &mut _| node.handle(state, input, &mut fx);
-        poison::guard(&mut self.state, handled, |state| &state.replica)?;
+        if let Err(interruption) =
+            guard(|| self.config.node.handle(&mut self.state, input, &mut fx))?
+        {
+            return self.on_interruption(now, interruption, update);
+        }
         self.digests.add(&mut self.state.replica, &fx.journal);
         if let Some(input) = &seen {
             self.tell_of(StepInput::Handled(input), &fx);
@@ -414,6 +422,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.timers.remove(&timer);
         }
         for event in &std::mem::take(&mut fx.events) {
+            if let Event::Panicked(panic) = event {
+                self.note_panic(panic.clone());
+                continue;
+            }
             self.observer.event(event);
             // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
             // replica.

@@ -3,10 +3,10 @@
 
 use super::{Host, HostError, QUERY_PATIENCE};
 use crate::{
-    Destination, Effects, Message, Refusal, RequestId, Sender, Service,
+    Destination, Effects, Message, Refusal, RequestId, Sender, Service, ServicePanic,
     runtime::{DropReason, MissingDependencies, Observer, StepInput, Storage},
 };
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
 /// refused.
@@ -65,8 +65,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Returns the reason to refuse this message, if any: missing dependencies or a full log.
-    pub(super) fn refusal(&self, message: &Message<S>) -> Option<Refusal> {
+    pub(super) fn refusal(
+        &self,
+        now: Duration,
+        from: SocketAddr,
+        message: &Message<S>,
+    ) -> Option<Refusal> {
         let Message::Update(update) = message else { return None };
+        // The host needs the order before the handler validates the operation.
+        if ServicePanic::catch("order", &update.op, || S::order(&update.op)).is_err() {
+            return Some(Refusal::Invalid);
+        }
+        if self.panics.refuses(now, from) && !self.is_duplicate(update.id) {
+            return Some(Refusal::Overloaded);
+        }
         let (replica, me) = (&self.state.replica, self.config.node.id);
         // The protocol refuses these by itself, and says why.
         let read_only = !self.config.node.group.is_writable(me);

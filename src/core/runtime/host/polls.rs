@@ -83,7 +83,7 @@ impl<S: Service> Polls<S> {
         {
             let held = self.held.get_mut(&client).expect("a queued poll is held");
             held.is_queued = false;
-            let news = match clerk.due(&held.query, &held.from) {
+            let reply = match clerk.due(&held.query, &held.from) {
                 Due::Wait if now < held.until => continue,
                 Due::Nothing(place) if now < held.until => {
                     held.from = From::Place(place);
@@ -91,12 +91,11 @@ impl<S: Service> Polls<S> {
                 }
                 // This replica is behind the subscriber, which turns to another one if it gets no reply.
                 Due::Wait => None,
-                Due::Nothing(place) => Some(clerk.progress(&place)),
-                Due::News(news, _) => Some(news),
+                Due::Nothing(place) => Some(encode(&clerk.progress(&place).notification, limit)),
+                Due::News(news, _) => Some(encode(&news.notification, limit)),
+                Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
             };
-            self.replies.extend(
-                news.map(|news| (held.address, held.id, encode(&news.notification, limit))),
-            );
+            self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
             self.shares.release(&(held.address.ip(), held.address.port()), 1);
             self.held.remove(&client);
         }

@@ -1,7 +1,7 @@
 //! The start of a host: recovery, and the questions to its peers.
 
 use super::{
-    Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::recover_with_feed, digests::Digests,
+    Host, HostConfig, QUERY_PATIENCE, admission::Room, commit::replay, digests::Digests,
     divergence::Divergence, founding::Founding, pacing,
 };
 use crate::{
@@ -34,7 +34,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let image_bytes = saved.image.as_ref().map_or(0, Vec::len);
         let journal_bytes = saved.batches.iter().map(Vec::len).sum();
         let (replica, feed) =
-            recover_with_feed(&config.node, saved.image.as_deref(), &saved.batches)?;
+            replay(&config.node, saved.image.as_deref(), &saved.batches, &[], Vec::new())?;
         config.codec.secret = replica.lineage.secret;
         let digests = Digests::of(&replica);
         let mut fx = Effects::default();
@@ -62,6 +62,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             lost: Vec::new(),
             identities: super::identity::Identities::default(),
             data_problems: Default::default(),
+            panics: Default::default(),
             joining,
             digests,
             divergence: Divergence::new(me),
@@ -94,6 +95,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         };
         let group = host.config.node.group;
         host.observer.started(group);
+        for failure in host.state.replica.failures().to_vec() {
+            host.note_panic(failure.panic);
+        }
         host.copying = host.copies().then(|| Copying::new(now));
         host.start_restored(now)?;
         host.pull_from_all();
@@ -146,7 +150,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Requests missing updates from all peers, so that the replica catches up sooner.
-    fn pull_from_all(&mut self) {
+    pub(super) fn pull_from_all(&mut self) {
         if self.has_no_copy() {
             return;
         }

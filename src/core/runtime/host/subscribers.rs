@@ -13,7 +13,7 @@ use crate::runtime::{
     Codec,
     subscription::{Desk, From, Mailbox, Newcomer, PROGRESS_EVERY_MIN, Place},
 };
-use crate::{Feed, ProcessedRecord, Rules, Service, Timestamp};
+use crate::{Feed, ProcessedRecord, Rules, Service, ServicePanic, Timestamp};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -41,6 +41,8 @@ pub(super) struct Subscribers<S: Service> {
     others: VecDeque<Newcomer<S>>,
     /// The subscribers in other processes.
     pub polls: Polls<S>,
+    /// The panics that have ended subscriptions since [`Subscribers::take_panics`].
+    panics: Vec<ServicePanic>,
 }
 
 struct Group<S: Service> {
@@ -62,7 +64,17 @@ impl<S: Service> Subscribers<S> {
     pub fn new(feed: Feed<S>) -> Self {
         let (round, unsynced, others) = (feed.reached().clone(), Vec::new(), VecDeque::new());
         let (groups, polls) = (BTreeMap::new(), Polls::new());
-        Self { feed, unsynced, applied: 0, desk: None, groups, round, others, polls }
+        Self {
+            feed,
+            unsynced,
+            applied: 0,
+            desk: None,
+            groups,
+            round,
+            others,
+            polls,
+            panics: Vec::new(),
+        }
     }
 
     /// Accepts the subscribers of this desk from now on.
@@ -96,13 +108,15 @@ impl<S: Service> Subscribers<S> {
         let processed = std::mem::take(&mut self.unsynced);
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
         add(&mut self.feed, rules, &processed);
-        self.polls.reply(now, &mut Clerk::new(&self.feed, rules, codec, value));
+        let mut clerk = Clerk::new(&self.feed, rules, codec, value);
+        self.polls.reply(now, &mut clerk);
+        self.panics.append(&mut clerk.panics);
         let Some(desk) = self.desk.clone() else { return false };
         self.others.extend(desk.take());
         if desk.must_sweep() {
             self.sweep();
         }
-        let Self { feed, groups, round, others, applied, .. } = self;
+        let Self { feed, groups, round, others, applied, panics, .. } = self;
         let mut clerk = Clerk::new(feed, rules, codec, value);
         for _ in 0..2 {
             groups.retain(|_, group| {
@@ -116,12 +130,14 @@ impl<S: Service> Subscribers<S> {
             }
             round.clone_from(feed.reached());
         }
-        let is_unfinished = clerk.must_pause();
+        let mut is_unfinished = clerk.must_pause();
+        panics.append(&mut clerk.panics);
         // New subscribers have their own allowance of work, because busy groups would starve them.
         let mut clerk = Clerk::new(feed, rules, codec, value);
         for _ in 0..others.len() {
             if clerk.must_pause() {
-                return true;
+                is_unfinished = true;
+                break;
             }
             let Some(other) = others.pop_front().filter(|other| !other.mailbox.is_closed()) else {
                 continue;
@@ -129,6 +145,10 @@ impl<S: Service> Subscribers<S> {
             let place = match clerk.due(&other.query, &other.from) {
                 Due::Wait => {
                     others.push_back(other);
+                    continue;
+                }
+                Due::Failed => {
+                    other.mailbox.fail();
                     continue;
                 }
                 Due::Nothing(place) => place,
@@ -149,7 +169,13 @@ impl<S: Service> Subscribers<S> {
             }
             group.mailboxes.push(other.mailbox);
         }
+        panics.append(&mut clerk.panics);
         is_unfinished
+    }
+
+    /// Returns the panics of the service since the last call.
+    pub fn take_panics(&mut self) -> Vec<ServicePanic> {
+        std::mem::take(&mut self.panics)
     }
 
     /// Removes the subscribers that have left.
@@ -168,6 +194,12 @@ impl<S: Service> Group<S> {
         let from = From::Place(self.place.clone());
         let news = match clerk.due(&self.query, &from) {
             Due::Wait => return,
+            Due::Failed => {
+                for mailbox in self.mailboxes.drain(..) {
+                    mailbox.fail();
+                }
+                return;
+            }
             Due::Nothing(place) => {
                 self.place = place;
                 let every = PROGRESS_EVERY_MIN.max(clerk.feed.len() as u64 / 4);
@@ -251,11 +283,8 @@ mod tests {
             let id = RequestId { front_end: FrontEndId(0), serial };
             let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
             let update = Update { id, acknowledged: serial, prev: self.codec.group.zero(), op };
-            let record = Arc::new(LogRecord {
-                origin: ReplicaId(0),
-                ts: Timestamp::from_iter([number]),
-                update,
-            });
+            let record =
+                Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
             self.subscribers.note(vec![ProcessedRecord { record, is_first: true }]);
             self.publish();
         }

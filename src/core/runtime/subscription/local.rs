@@ -237,10 +237,15 @@ impl<S: Service> Subscriptions<S> {
 }
 
 impl<S: Service> Subscription<S> {
-    /// Waits for the next notification. Returns `None` when the replica has stopped. Works with every
-    /// asynchronous runtime.
+    /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
+    /// [has failed](Subscription::has_failed). Works with every asynchronous runtime.
     pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
         poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns whether the subscription has ended because the service panicked on its query.
+    pub fn has_failed(&self) -> bool {
+        self.mailbox.lock().has_failed
     }
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
@@ -312,11 +317,17 @@ struct Inner<S: Service> {
     waker: Option<Waker>,
     /// The subscriber or the replica is gone.
     is_closed: bool,
+    has_failed: bool,
 }
 
 impl<S: Service> Default for Mailbox<S> {
     fn default() -> Self {
-        Self(Mutex::new(Inner { entries: VecDeque::new(), waker: None, is_closed: false }))
+        Self(Mutex::new(Inner {
+            entries: VecDeque::new(),
+            waker: None,
+            is_closed: false,
+            has_failed: false,
+        }))
     }
 }
 
@@ -345,6 +356,12 @@ impl<S: Service> Mailbox<S> {
         drop(inner);
         waker.into_iter().for_each(Waker::wake);
         has_room
+    }
+
+    /// Tells the subscriber that the service has panicked on its query.
+    pub fn fail(&self) {
+        self.lock().has_failed = true;
+        self.close();
     }
 
     /// Tells the subscriber that the replica has stopped.

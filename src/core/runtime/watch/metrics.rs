@@ -77,6 +77,7 @@ pub struct Metrics {
     pub(in crate::runtime) batch_bytes: Histogram,
     pub(in crate::runtime) checkpoint_bytes: Gauge,
     pub(in crate::runtime) torn_bytes: Counter,
+    pub(in crate::runtime) panics: Counter,
     pub(in crate::runtime) disk: Disk,
     gauges: Gauges,
     system_drops: SystemDrops,
@@ -87,6 +88,7 @@ struct Gauges {
     waiting: Gauge,
     log: Gauge,
     pending: Gauge,
+    failed: Gauge,
     executed: Gauge,
     condition: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
@@ -124,6 +126,8 @@ impl Default for Metrics {
         let torn_bytes = Counter::default();
         let help = "Bytes of an incomplete last batch, discarded at the start";
         r.register("torn_bytes", help, torn_bytes.clone());
+        let panics = Counter::default();
+        r.register("service_panics", "Panics in methods of the service", panics.clone());
         let system_drops = SystemDrops::default();
         r.register_collector(Box::new(system_drops.clone()));
         Self {
@@ -142,6 +146,7 @@ impl Default for Metrics {
             batch_bytes,
             checkpoint_bytes,
             torn_bytes,
+            panics,
             disk,
             gauges,
             system_drops,
@@ -187,6 +192,11 @@ fn gauges(r: &mut Registry) -> Gauges {
     r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
     r.register("log_records", "Records in the log", all.log.clone());
     r.register("pending_records", "Records blocked on missing dependencies", all.pending.clone());
+    r.register(
+        "failed_records",
+        "Stored updates on which the service panicked",
+        all.failed.clone(),
+    );
     r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
     r.register("replica_state", "1 for the current state of the replica", all.condition.clone());
     let help = "Updates held here that a peer is not known to hold";
@@ -230,6 +240,7 @@ impl Metrics {
         let (gauges, replica) = (&self.gauges, &state.replica);
         gauges.waiting.set(whole(state.waiting.len() as u64));
         gauges.log.set(whole(replica.log().len() as u64));
+        gauges.failed.set(whole(replica.failed_records().count() as u64));
         gauges.pending.set(whole(replica.pending_count() as u64));
         gauges.executed.set(whole(replica.executed().len() as u64));
         for each in Condition::ALL {

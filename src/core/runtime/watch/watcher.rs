@@ -284,9 +284,26 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
     }
 
     fn event(&mut self, event: &Event<S>) {
-        if let Event::StateLost { known, remembered } = event {
-            let me = self.me;
-            error!(known, remembered, "{me:?}: peers report that this replica has lost updates");
+        let me = self.me;
+        match event {
+            Event::StateLost { known, remembered } => {
+                error!(
+                    known,
+                    remembered, "{me:?}: peers report that this replica has lost updates"
+                );
+            }
+            Event::Panicked(panic) => {
+                self.metrics.panics.inc();
+                // The log omits the operation, because it can contain secrets.
+                if let Some(count) = self.warnings.count("panic", self.clock.now()) {
+                    let method = &panic.method;
+                    error!(
+                        count,
+                        "{me:?}: the service panicked in `{method}`. `chinwag doctor` shows the input"
+                    );
+                }
+            }
+            Event::Stamped { .. } | Event::Answered { .. } | Event::Told { .. } => {}
         }
     }
 }

@@ -154,11 +154,12 @@ impl Writer {
         self.barrier(record)
     }
 
-    /// Writes how many ordered updates a causal record waits for beyond its dependencies.
+    /// Writes how many ordered updates a causal record waits for beyond its dependencies, or whether an
+    /// ordered record is void.
     pub fn barrier<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
         let beyond = record.ts.ordered() - record.update.prev.ordered();
         match (record.origin, self.ordered) {
-            (ReplicaId::SEQUENCER, _) => self,
+            (ReplicaId::SEQUENCER, _) => self.put(&record.is_void),
             (_, true) => self.put(&beyond),
             (_, false) => self.needs_order(beyond > 0),
         }
@@ -373,7 +374,8 @@ impl<'a> Reader<'a> {
             let ordered = ts.ordered().checked_add(self.count()?).filter(|sum| *sum <= COUNT_MAX);
             ts.set(ReplicaId::SEQUENCER, ordered.ok_or(DecodeError::Count)?);
         }
-        Ok(LogRecord { origin, ts, update })
+        let is_void = origin == ReplicaId::SEQUENCER && self.take()?;
+        Ok(LogRecord { origin, ts, update, is_void })
     }
 
     /// Reads records. They must be in ascending order, so that no handler gets one twice.

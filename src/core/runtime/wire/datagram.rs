@@ -8,7 +8,7 @@
 
 use crate::{
     FrontEndId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
-    ServiceTypes, Timestamp,
+    ServicePanic, ServiceTypes, Timestamp,
     encoding::DataError,
     protocol::reason_to_decline,
     runtime::{
@@ -56,9 +56,14 @@ impl Codec {
         match message {
             Message::Gossip(gossip) => self.gossip(sender, gossip, None, |_| Vec::new()),
             Message::QueryReply { id, ts, answer } => {
-                let refused = Message::<S>::Refused { id: *id, reason: Refusal::Encoding };
-                self.answer::<S>(sender, *id, ts, answer)
-                    .or_else(|_| self.datagrams(sender, &refused))
+                // The service may shorten or migrate the answer.
+                let encode = || self.answer::<S>(sender, *id, ts, answer);
+                let reason = match ServicePanic::catch("shortened", id, encode) {
+                    Ok(Ok(datagrams)) => return Ok(datagrams),
+                    Ok(Err(_)) => Refusal::Encoding,
+                    Err(_) => Refusal::ServiceFailed,
+                };
+                self.datagrams(sender, &Message::<S>::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
                 if self.written::<S>() != S::VERSION =>

@@ -1,10 +1,11 @@
 //! The status of a replica, for operators and clients.
 
 use crate::{
-    ReplicaId, Timestamp,
+    RecordKey, ReplicaId, ServicePanic, Timestamp,
     runtime::{Condition, Conflict, Level, LostPeer},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// Maximum length of [`Status::data_problem`], in bytes.
 pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
@@ -55,6 +56,9 @@ pub struct Status {
     /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_problem: Option<String>,
+    /// The worst panic of the service since the start of the replica, or the last one among equals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub panic: Option<PanicReport>,
     /// The version of the service's types.
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::runtime::LOST_PEERS_MAX) peers without contact.
@@ -68,5 +72,41 @@ impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn condition(&self) -> Condition {
         Condition::of(self.recovering, self.full, self.log_full)
+    }
+}
+
+/// A panic of the service, with its consequence for the replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PanicReport {
+    /// A stored update is not applied, and neither are the updates after it.
+    Blocked {
+        /// The record of the update.
+        record: RecordKey,
+        /// The panic, which names the operation.
+        panic: ServicePanic,
+    },
+    /// The replica no longer calls [`Service::settled`](crate::Service::settled).
+    Settling(ServicePanic),
+    /// One request has failed, and the replica has no problem.
+    Request(ServicePanic),
+}
+
+/// Names the panic, its consequence and the remedy.
+impl fmt::Display for PanicReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Blocked { record, panic } => write!(
+                f,
+                "{panic}. This update, {record:?}, is stored but stays blocked here, and so do the updates \
+                 after it. Correct the service, and restart the replica with the same data directory"
+            ),
+            Self::Settling(panic) => write!(
+                f,
+                "{panic}. The replica keeps all tombstones from now on. Correct the service, and restart \
+                 the replica"
+            ),
+            Self::Request(panic) => write!(f, "{panic}. Only that request failed"),
+        }
     }
 }

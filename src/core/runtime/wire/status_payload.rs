@@ -18,7 +18,7 @@ pub(in crate::runtime) fn write_status<'a>(out: &'a mut Writer, status: &Status)
     for updates in lag {
         out.put(updates);
     }
-    out.put(&status.data_problem);
+    out.put(&status.data_problem).put(&status.panic);
     out.put(&status.service_version).put(&status.log_full);
     out.put(&(u8::from(status.was_full) | u8::from(status.leads) << 1));
     out.put(&status.lost.len());
@@ -42,7 +42,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         return Err(DecodeError::Count);
     }
     let lag = (0..lags).map(|_| reader.take()).collect::<Result<_, _>>()?;
-    let data_problem = reader.take()?;
+    let (data_problem, panic) = reader.take()?;
     let (service_version, log_full) = (reader.take()?, reader.take()?);
     let flags @ 0..4_u8 = reader.take()? else { return Err(DecodeError::Malformed) };
     let (lost, conflicts) = (read_lost(reader)?, read_conflicts(reader)?);
@@ -67,6 +67,7 @@ pub(in crate::runtime) fn read_status(reader: &mut Reader<'_>) -> Result<Status,
         queries,
         lag,
         data_problem,
+        panic,
         service_version,
         lost,
         conflicts,

@@ -144,7 +144,7 @@ fn computed_sizes_equal_the_encoded_sizes() {
         out.update(&update);
         assert_eq!(update_bytes(&update), out.finish().map(|bytes| bytes.len()));
         let ts = update.prev.with(ReplicaId(1), 4);
-        let record = LogRecord { origin: ReplicaId(1), ts, update };
+        let record = LogRecord::new(ReplicaId(1), ts, update);
         let mut out = Writer::default();
         out.record(&record);
         assert_eq!(record_bytes(&record, false), out.finish().map(|bytes| bytes.len()));
