@@ -74,13 +74,29 @@ fn browser_keeps_the_session_in_a_cookie() {
     let (pair, rules) = cookie.split_once("; ").unwrap();
     assert_eq!(rules, "Path=/; HttpOnly; SameSite=Strict");
 
-    let foreign = format!("chinwag-other-1=cw00; {pair}; chinwag-api-old=damaged");
+    let foreign = format!("chinwag-other-1=cw00; {pair}");
     let found = cluster.ask(1, "POST query", &[("Cookie", &foreign)], ACCOUNT);
     assert_eq!(found.body["answer"].as_object().unwrap().len(), 1);
     let name = pair.split('=').next().unwrap();
-    let [old, damaged, _] = &found.cookies[..] else { panic!("{found:?}") };
+    let [old, _] = &found.cookies[..] else { panic!("{found:?}") };
     assert!(old.starts_with(&format!("{name}=; Max-Age=0")), "{old}");
-    assert!(damaged.starts_with("chinwag-api-old=; Max-Age=0"), "{damaged}");
+}
+
+#[test]
+fn false_cookie_ends_the_session() {
+    let cluster = cluster(1);
+    let token = cluster.ask(0, "POST update", &[], &enter(1)).session;
+    let (head, count) = token.split_at(token.len() - 2);
+    assert_eq!(count, "01");
+
+    for value in ["damaged".into(), format!("{head}09")] {
+        let cookie = format!("chinwag-other-1=cw00; chinwag-api-old={value}");
+        let reply = cluster.ask(0, "POST update", &[("Cookie", &cookie)], &enter(1));
+
+        assert_eq!((reply.status, &reply.body["code"]), (410, &json!("session_lost")));
+        let [deleted] = &reply.cookies[..] else { panic!("{reply:?}") };
+        assert!(deleted.starts_with("chinwag-api-old=; Max-Age=0"), "{deleted}");
+    }
 }
 
 #[test]
