@@ -4,7 +4,7 @@
 //! the data of version 1, and its replicas work together with those of version 1 during an upgrade.
 
 #[path = "todo_v1.rs"]
-mod v1;
+pub mod v1;
 
 use chinwag::{
     AppliedUpdate, MigrateFrom, Migrations, Model, Request, RequestId, Service,
@@ -16,20 +16,36 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 /// The items of a list, by the identifiers of the updates that added them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Todo {
-    /// The items of version 1, which have no timestamps.
-    old: v1::Todo,
-    /// Changes of texts, also of old items.
-    texts: Map<RequestId, Register<String>>,
-    /// Items that are done or removed, with `true` for a removed one.
-    ended: BTreeMap<RequestId, bool>,
+pub struct Todo {
+    items: BTreeMap<RequestId, Item>,
+    /// The texts of renamed items. They always win over the first text, because version 1 has stored no
+    /// timestamp with which that text could compete.
+    renamed: Map<RequestId, Register<String>>,
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Item {
+    /// Empty until the update that adds the item arrives.
+    first_text: String,
+    done: bool,
+    removed: bool,
+}
+
+/// A change of the list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-enum Op {
+pub enum Op {
+    /// Adds an item.
     Add(String),
-    Rename { item: RequestId, text: String },
+    /// Replaces the text of an item.
+    Rename {
+        /// The identifier of the item.
+        item: RequestId,
+        /// The new text.
+        text: String,
+    },
+    /// Marks an item as done.
     Check(RequestId),
+    /// Removes an item permanently.
     Remove(RequestId),
 }
 
@@ -42,30 +58,31 @@ impl Service for Todo {
 
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         match update.op {
-            Op::Add(text) => self.texts.entry(update, update.id).set(update, text.clone()),
-            Op::Rename { item, text } => self.texts.entry(update, *item).set(update, text.clone()),
-            Op::Check(item) => drop(self.ended.entry(*item).or_insert(false)),
-            Op::Remove(item) => drop(self.ended.insert(*item, true)),
+            Op::Add(text) => self.items.entry(update.id).or_default().first_text = text.clone(),
+            Op::Rename { item, text } => {
+                self.renamed.entry(update, *item).set(update, text.clone())
+            }
+            Op::Check(item) => self.items.entry(*item).or_default().done = true,
+            Op::Remove(item) => self.items.entry(*item).or_default().removed = true,
         }
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
-        self.texts.merge_duplicate(update.id, update.ts);
+        self.renamed.merge_duplicate(update.id, update.ts);
     }
 
     fn resize_timestamps(&mut self, entries: usize) {
-        self.texts.resize_timestamps(entries);
+        self.renamed.resize_timestamps(entries);
     }
 
     fn answer(&self, (): &()) -> Self::Answer {
-        let old = self.old.answer(&()).into_iter().map(|(id, text, done)| (id, (text, done)));
-        let mut items: BTreeMap<_, _> = old.collect();
-        for (id, text) in self.texts.iter() {
-            items.entry(*id).or_default().0 = text.latest().cloned().unwrap_or_default();
-        }
-        let ended = |id: &RequestId| self.ended.get(id).copied();
-        let left = items.into_iter().filter(|(id, _)| ended(id) != Some(true));
-        left.map(|(id, (text, done))| (id, text, done || ended(&id).is_some())).collect()
+        let shown =
+            self.items.iter().filter(|(_, item)| !item.first_text.is_empty() && !item.removed);
+        let lines = shown.map(|(id, item)| {
+            let text = self.renamed.get(id).and_then(Register::latest).unwrap_or(&item.first_text);
+            (*id, text.clone(), item.done)
+        });
+        lines.collect()
     }
 
     fn migrations() -> Migrations<Self> {
@@ -76,7 +93,7 @@ impl Service for Todo {
         let update = Request::Update;
         let (read, milk) = (|| Request::Query(()), RequestId::in_model(0, 0));
         let rename = |text: &str| update(Op::Rename { item: milk, text: text.into() });
-        let is_removed = |todo: &Self, id| todo.ended.get(&id) == Some(&true);
+        let is_removed = |todo: &Self, id| todo.items.get(&id).is_some_and(|item| item.removed);
         vec![
             model("two-editors")
                 .client([update(Op::Add("milk".into())), rename("oat milk"), read()])
@@ -94,7 +111,10 @@ impl Service for Todo {
 
 impl MigrateFrom<v1::Todo> for Todo {
     fn migrate_value(old: v1::Todo) -> Self {
-        Self { old, ..Self::default() }
+        let items = old.items.into_iter().map(|(id, v1::Item { text, done })| {
+            (id, Item { first_text: text, done, removed: false })
+        });
+        Self { items: items.collect(), renamed: Map::default() }
     }
 
     fn migrate_op(old: v1::Op) -> Op {

@@ -4,7 +4,9 @@ mod common;
 #[path = "common/hosts.rs"]
 mod hosts;
 
+mod conversions;
 mod corpus;
+mod data_types;
 mod disk;
 mod durability;
 mod encoding;

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// which all records of an update share; which of its timestamps a replica sees first does not matter. A
 /// reply to a post that its author cannot have seen is kept and shown when that post arrives.
 ///
+/// A post has the identifier of its update, so a service that contains a board adds one post in each update.
+///
 /// ```
 /// # use chinwag::{*, services::{BulletinBoard, Post}};
 /// # let id = |number| RequestId { front_end: FrontEndId(0), serial: Serial { incarnation: 0, number } };

@@ -49,8 +49,9 @@ impl Service for OrSet {
     fn apply(&mut self, update: AppliedUpdate<'_, OrSetOp>) {
         let (OrSetOp::Add(element) | OrSetOp::Remove(element)) = update.op;
         let mut additions = self.additions.remove(element).unwrap_or_default();
-        // Also for `Add`: a client that has seen the new addition has seen the replaced ones.
-        additions.retain(|(_, stamps)| !stamps.seen_by(update.prev));
+        // Also for `Add`: a client that has seen the new addition has seen the replaced ones. An addition
+        // with this identifier exists if a service applies several operations of the set in one update.
+        additions.retain(|(id, stamps)| *id != update.id && !stamps.seen_by(update.prev));
         if let OrSetOp::Add(_) = update.op {
             additions.push((update.id, Stamps::of(update.ts)));
             additions.sort();

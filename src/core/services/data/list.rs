@@ -11,9 +11,42 @@ use std::{borrow::Cow, fmt, str::FromStr};
 pub type List<T> = Map<Place, Register<T>>;
 
 impl<T: Datum> List<T> {
-    /// Adds an element behind all elements that the client had seen.
+    /// Adds an element behind all elements that the client had seen, and behind those that this update has
+    /// added among or after them.
     pub fn push<Op>(&mut self, update: AppliedUpdate<'_, Op>, element: T) {
-        self.entry(update, Place::end(update)).set(update, element);
+        let place = self.free_place(Place::end(update), None, update.id);
+        self.entry(update, place).set(update, element);
+    }
+
+    /// Adds an element between two neighbours, and returns its place. `None` is the beginning or the end of
+    /// the list.
+    ///
+    /// Elements that one update inserts between the same neighbours follow each other in program order.
+    pub fn insert<Op>(
+        &mut self,
+        update: AppliedUpdate<'_, Op>,
+        before: Option<&Place>,
+        after: Option<&Place>,
+        element: T,
+    ) -> Place {
+        let place = self.free_place(Place::between(before, after, update.id), after, update.id);
+        self.entry(update, place.clone()).set(update, element);
+        place
+    }
+
+    /// Returns `first`, or a place behind the elements that the update `id` has put there and before `after`.
+    ///
+    /// Only the elements of this update count, because all others differ between replicas.
+    fn free_place(&self, first: Place, after: Option<&Place>, id: RequestId) -> Place {
+        let run_end = first.run_end(id);
+        let end =
+            after.filter(|after| first < **after).map_or(&run_end, |after| after.min(&run_end));
+        // A client can make up neighbours that put `first` behind the end.
+        let mut run = self.0.range(&first..end.max(&first));
+        match run.rfind(|(_, entry)| entry.used.has_change_of(id)) {
+            Some((last, _)) => Place::between(Some(last), after, id),
+            None => first,
+        }
     }
 }
 
@@ -27,6 +60,9 @@ pub struct Place {
     /// has that of the first one. So an appended element is behind all that its client had seen.
     weight: u128,
     /// Steps down a tree. The last one is never zero, so there is room before each place.
+    ///
+    /// An element that follows another one of the same update stays below the first step of this update. They
+    /// form a *run*, which one search finds, and which concurrent updates do not split.
     steps: Vec<Branch>,
 }
 
@@ -34,6 +70,8 @@ type Branch = (u32, RequestId);
 
 impl Place {
     /// Returns the place behind all elements that the client of this update had seen.
+    ///
+    /// Every call in one update returns the same place. [`List::push`] finds a new one each time.
     pub fn end<Op>(update: AppliedUpdate<'_, Op>) -> Self {
         Self { weight: update.prev.weight(), steps: steps_between(None, None, update.id) }
     }
@@ -42,7 +80,7 @@ impl Place {
     /// beginning or the end of the list.
     ///
     /// Elements that clients insert at one place at the same time follow each other in an order that is the
-    /// same at every replica.
+    /// same at every replica. Equal arguments give the same place, so prefer [`List::insert`].
     pub fn between(before: Option<&Self>, after: Option<&Self>, id: RequestId) -> Self {
         let weight = before.or(after).map_or(0, |place| place.weight);
         // A neighbour of another weight leaves all room on its side.
@@ -50,6 +88,17 @@ impl Place {
         let [before, after] = [before, after].map(|place| place.and_then(steps));
         Self { weight, steps: steps_between(before.as_deref(), after.as_deref(), id) }
     }
+
+    /// Returns a place directly behind the run of the update `id` to which this place belongs.
+    fn run_end(&self, id: RequestId) -> Self {
+        let shared = &self.steps[..run_depth(&self.steps, id)];
+        Self { weight: self.weight, steps: [shared, &[(u32::MAX, id)]].concat() }
+    }
+}
+
+/// Returns the number of steps that all places in a run of the update `id` share, or 0 outside of a run.
+fn run_depth(steps: &[Branch], id: RequestId) -> usize {
+    steps.iter().position(|step| step.1 == id).map_or(0, |index| index + 1)
 }
 
 fn steps_between(
@@ -59,14 +108,17 @@ fn steps_between(
 ) -> Vec<Branch> {
     // The last step of a place is never zero, so there is room before each.
     let (mut steps, mut after) = (Vec::new(), after);
+    let shared = run_depth(before.unwrap_or_default(), id);
     for depth in 0.. {
         let low = before.and_then(|steps| steps.get(depth)).copied();
         let high = after.and_then(|steps| steps.get(depth)).copied();
         let (first, last) = (low.map_or(0, |low| low.0), high.map_or(u32::MAX, |high| high.0));
-        if last.saturating_sub(first) > 1 {
+        if depth >= shared && last.saturating_sub(first) > 1 {
             // Most lists grow at one end, and need room there.
             let room = last - first - 1;
             let digit = match (before, after) {
+                // A run can be long, so its places are dense.
+                (_, None) if shared > 0 && low.is_some() => first + 1,
                 (_, None) => first + 1 + (room >> 10),
                 (None, _) => last - 1 - (room >> 10),
                 _ => first + 1 + room / 2,

@@ -46,6 +46,10 @@
 //!
 //! There are no tombstones: a removal deletes exactly the changes that its client had seen, and every replica
 //! applies it after that. So removed data takes no memory.
+//!
+//! One update can make any number of changes. They take effect in program order, as in a `Vec` or a
+//! `BTreeMap`, and reads show them at once. But a change must not depend on such a read, because the read
+//! also shows the concurrent updates that this replica happens to have.
 
 mod list;
 
@@ -58,7 +62,16 @@ use std::collections::BTreeMap;
 
 /// A part of a service's value that merges concurrent changes.
 pub trait Data: Datum + Default {
-    /// Deletes all changes that a client with these dependencies had seen.
+    /// Deletes all changes that the client of this update had seen, and the earlier changes of the update.
+    fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
+        // With `prev` as a further timestamp, the changes of this update count as seen.
+        self.merge_duplicate(update.id, update.prev);
+        self.forget(update.prev);
+    }
+
+    /// Deletes all changes with a timestamp that `seen` covers.
+    ///
+    /// Services call [`Data::clear`] instead, because `update.prev` does not cover the update's own changes.
     fn forget(&mut self, seen: &Timestamp);
 
     /// Whether nothing is left of any change.
@@ -77,13 +90,34 @@ pub trait Data: Datum + Default {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Change<T> {
     /// The weight of the dependencies: a later change weighs more than those that its client had seen.
+    #[serde(with = "weight")]
     weight: u128,
     id: RequestId,
     stamps: Stamps,
     value: T,
 }
 
-/// The surviving changes: pairwise concurrent, and in the same order at every replica.
+/// Stores a weight as text in self-describing formats, because serde cannot read a `u128` inside `flatten` or
+/// a tagged or untagged enum.
+mod weight {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub fn serialize<S: Serializer>(weight: &u128, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() {
+            return serializer.collect_str(weight);
+        }
+        serializer.serialize_u128(*weight)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
+        if deserializer.is_human_readable() {
+            return String::deserialize(deserializer)?.parse().map_err(de::Error::custom);
+        }
+        u128::deserialize(deserializer)
+    }
+}
+
+/// The surviving changes, in the same order at every replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Changes<T>(Vec<Change<T>>);
 
@@ -98,8 +132,16 @@ impl<T> Changes<T> {
         let (weight, stamps) = (update.prev.weight(), Stamps::of(update.ts));
         let change = Change { weight, id: update.id, stamps, value };
         let rank = |change: &Change<T>| (change.weight, change.id);
-        let place = self.0.partition_point(|other| rank(other) < rank(&change));
+        let place = self.0.partition_point(|other| rank(other) <= rank(&change));
         self.0.insert(place, change);
+    }
+
+    fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
+        self.0.retain(|change| change.id != update.id && !change.stamps.seen_by(update.prev));
+    }
+
+    fn has_change_of(&self, id: RequestId) -> bool {
+        self.0.iter().any(|change| change.id == id)
     }
 
     fn forget(&mut self, seen: &Timestamp) {
@@ -117,9 +159,10 @@ impl<T> Changes<T> {
 
 /// A value that is replaced as a whole.
 ///
-/// A write replaces the values that its client had seen. Values of concurrent writes are kept beside each
-/// other. [`Register::latest`] chooses one of them, the same at every replica (last writer wins), and
-/// [`Register::values`] returns all, so that a person or a program can merge them.
+/// A write replaces the values that its client had seen, and an earlier write of the same update. Values of
+/// concurrent writes are kept beside each other. [`Register::latest`] chooses one of them, the same at every
+/// replica (last writer wins), and [`Register::values`] returns all, so that a person or a program can merge
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(bound = "T: Datum")]
 pub struct Register<T>(Changes<T>);
@@ -133,7 +176,7 @@ impl<T> Default for Register<T> {
 impl<T: Datum> Register<T> {
     /// Writes a value.
     pub fn set<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
-        self.0.forget(update.prev);
+        self.0.clear(update);
         self.0.add(update, value);
     }
 
@@ -145,6 +188,15 @@ impl<T: Datum> Register<T> {
     /// Returns the values of all writes that no later write has replaced.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.0.0.iter().map(|change| &change.value)
+    }
+
+    /// Converts all values and keeps their timestamps, for a [migration](crate::MigrateFrom).
+    pub fn map<U>(self, convert: impl Fn(T) -> U) -> Register<U> {
+        let changes = self.0.0.into_iter().map(|change| {
+            let Change { weight, id, stamps, value } = change;
+            Change { weight, id, stamps, value: convert(value) }
+        });
+        Register(Changes(changes.collect()))
     }
 }
 
@@ -215,16 +267,16 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
     /// Returns an entry to change it. The entry is made if it is missing.
     pub fn entry<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: K) -> &mut V {
         let entry = self.0.entry(key).or_default();
-        entry.used.forget(update.prev);
+        entry.used.clear(update);
         entry.used.add(update, ());
         &mut entry.value
     }
 
-    /// Removes an entry, as far as the client had seen it.
+    /// Removes an entry, as far as the client had seen it or this update has written it.
     pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
         let Some(entry) = self.0.get_mut(key) else { return };
-        entry.used.forget(update.prev);
-        entry.value.forget(update.prev);
+        entry.used.clear(update);
+        entry.value.clear(update);
         if entry.used.0.is_empty() {
             self.0.remove(key);
         }
@@ -238,6 +290,14 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
     /// Returns all entries, by key.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.iter().map(|(key, entry)| (key, &entry.value))
+    }
+
+    /// Converts all entries and keeps their timestamps, for a [migration](crate::MigrateFrom).
+    pub fn map_values<W>(self, convert: impl Fn(V) -> W) -> Map<K, W> {
+        let entries = self.0.into_iter();
+        let converted = entries
+            .map(|(key, Entry { used, value })| (key, Entry { used, value: convert(value) }));
+        Map(converted.collect())
     }
 }
 

@@ -5,7 +5,7 @@ mod requests;
 pub use requests::*;
 
 use super::data::{Data, List, Map, Place, Register, Set, Sum};
-use crate::{AppliedUpdate, Encoding, Order, Service, Timestamp};
+use crate::{AppliedUpdate, Encoding, Order, Service};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -197,12 +197,12 @@ impl Content {
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         match update.op {
             StoreOp::Put { value, .. } => {
-                self.forget(update.prev);
+                self.clear(update);
                 self.text.set(update, value.clone());
             }
-            StoreOp::Delete(_) => self.forget(update.prev),
+            StoreOp::Delete(_) => self.clear(update),
             StoreOp::CompareAndSet { value, .. } => {
-                self.forget(update.prev);
+                self.clear(update);
                 value.iter().for_each(|value| self.text.set(update, value.clone()));
             }
             StoreOp::Unexpected(_) => {}
@@ -226,9 +226,8 @@ impl Content {
                 self.only(update, |other| &mut other.list).push(update, value.clone());
             }
             StoreOp::PushBetween { value, after, before, .. } => {
-                let place = Place::between(after.as_deref(), before.as_deref(), update.id);
                 let list = self.only(update, |other| &mut other.list);
-                list.entry(update, place).set(update, value.clone());
+                list.insert(update, after.as_deref(), before.as_deref(), value.clone());
             }
             StoreOp::Pull { place, .. } => {
                 self.other.iter_mut().for_each(|other| other.list.remove(update, place));
@@ -237,9 +236,9 @@ impl Content {
         self.other.take_if(|other| other.is_empty());
     }
 
-    fn forget(&mut self, seen: &Timestamp) {
-        self.text.forget(seen);
-        self.other.iter_mut().for_each(|other| other.forget(seen));
+    fn clear(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        self.text.clear(update);
+        self.other.iter_mut().for_each(|other| other.clear(update));
     }
 
     /// Returns the part of one kind for writing. Removes the values of other kinds that the client had seen.
@@ -249,7 +248,7 @@ impl Content {
         kind: fn(&mut Other) -> &mut T,
     ) -> &mut T {
         let kept = self.other.as_mut().map(|other| std::mem::take(kind(other)));
-        self.forget(update.prev);
+        self.clear(update);
         let part = kind(self.other.get_or_insert_default());
         *part = kept.unwrap_or_default();
         part
@@ -286,7 +285,7 @@ impl Other {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{FrontEndId, RequestId, Serial};
+    use crate::{FrontEndId, RequestId, Serial, Timestamp};
 
     #[test]
     fn long_list_of_keys_comes_in_pages() {
