@@ -122,7 +122,7 @@ fn connections_max(descriptors_each: usize) -> usize {
         // After a failure, the old limit applies.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(enough(maximum)), maximum });
     }
-    let limit = enough(getrlimit(Resource::Nofile).current) as usize;
+    let limit = usize::try_from(enough(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX);
     let free = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
     let connections = free / descriptors_each;
     if connections < CONNECTIONS_MAX {

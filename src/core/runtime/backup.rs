@@ -3,8 +3,6 @@
 //! The file begins with some lines of text, so that `head` describes it. The schema and the image follow,
 //! and a checksum of the complete file.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::{
     COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, Schema, StorageError,
     date::http_date, image, inspect, migrating::recover_image, toml_writer::to_toml,

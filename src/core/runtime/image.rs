@@ -1,8 +1,6 @@
 //! Images: the encoded state of a replica in checkpoints, backups and copies. Every image is decoded once
 //! before it is used, because it replaces other data.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use crate::encoding::{self, DataError};
 use crate::runtime::{HostError, storage::frames::frame_length};
 use crate::{Replica, Service, ServiceTypes};

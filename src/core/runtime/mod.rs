@@ -26,6 +26,9 @@
 //! }
 //! ```
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod backup;
 mod client;
 mod cluster;

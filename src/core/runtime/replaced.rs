@@ -44,7 +44,8 @@ impl Config {
             let mut config = self.clone();
             config.replicas.truncate(self.replicas.len() - since);
             config.replaced.truncate(epoch);
-            config.writable_replicas = self.writable_replicas.map(|n| n - since as u16);
+            let since = u16::try_from(since).expect("replicas have numbers of 16 bits");
+            config.writable_replicas = self.writable_replicas.map(|n| n - since);
             config
         };
         (0..count).map(before).collect()

@@ -1,7 +1,5 @@
 //! How a client gets a backup of one replica.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::Client;
 use crate::{
     ReplicaId, Sender, Service,

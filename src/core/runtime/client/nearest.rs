@@ -40,7 +40,7 @@ pub(in crate::runtime) struct Nearest {
 impl Nearest {
     /// Starts without any measurements.
     pub fn new(replicas: u16, front_end: FrontEndId) -> Self {
-        let first = (front_end.0 % u64::from(replicas)) as usize;
+        let first = usize::try_from(front_end.0 % u64::from(replicas)).expect("it has 16 bits");
         Self {
             known: vec![Estimate::default(); replicas.into()],
             first,

@@ -1,7 +1,5 @@
 //! Sends and receives the long messages of a session. `wire/transfers.rs` has the mechanism.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::Session;
 use crate::{
     Sender, Service,

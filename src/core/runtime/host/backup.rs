@@ -1,7 +1,5 @@
 //! Sends a backup to one client at a time, in the same way as a copy to a replacement replica.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::{Host, HostError};
 use crate::{
     FrontEndId, Service,

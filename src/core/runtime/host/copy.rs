@@ -1,7 +1,5 @@
 //! How a replacement replica gets a copy of another replica. `pieces.rs` transfers the image.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use crate::runtime::{
     COPY_ASK_EVERY, CopyPart, HostError, Packet, image, migrating::recover_image,
     wire::pieces::Pieces,

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     fn at(port: u64) -> Place {
-        (([127, 0, 0, 1], port as u16).into(), 1)
+        (([127, 0, 0, 1], u16::try_from(port % 65_536).unwrap()).into(), 1)
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Sends and receives the long messages of a replica. `wire/transfers.rs` has the mechanism.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::{Host, HostError};
 use crate::{
     Message, Phase, Sender, Service, Timer,

@@ -220,7 +220,8 @@ pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
     let first = std::process::id() as usize % FREE_PORTS.len() * PORTS_PER_PROCESS;
     let next = |_| {
         let offset = (first + TRIED.fetch_add(1, Ordering::Relaxed)) % FREE_PORTS.len();
-        SocketAddr::from((Ipv4Addr::LOCALHOST, FREE_PORTS.start + offset as u16))
+        let offset = u16::try_from(offset).expect("it is less than the number of ports");
+        SocketAddr::from((Ipv4Addr::LOCALHOST, FREE_PORTS.start + offset))
     };
     let is_free = |at: &SocketAddr| UdpSocket::bind(at).is_ok() && TcpListener::bind(at).is_ok();
     let free: Vec<_> = FREE_PORTS.map(next).filter(is_free).take(count.into()).collect();

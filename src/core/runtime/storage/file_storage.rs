@@ -288,7 +288,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         let me = self.identity.replica.index();
         all.resize(all.len().max(me + 1), 0);
         // Zero means unknown.
-        all[me] = (self.numbers.own as u32).max(1);
+        all[me] = ((self.numbers.own & 0xffff_ffff) as u32).max(1);
         all
     }
 

@@ -1,7 +1,5 @@
 //! The data directory of a replica, which survives a power failure.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 pub(in crate::runtime) mod disk;
 mod durability;
 mod faulty_disk;

@@ -65,7 +65,8 @@ impl Health {
     fn committed(&self, now: Duration, condition: Condition) {
         let place = Condition::ALL.iter().position(|each| *each == condition);
         self.condition.store(place.expect("it is one of all"), Relaxed);
-        self.committed_at.store((now.as_millis() as u64).max(1), Relaxed);
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        self.committed_at.store(now_ms.max(1), Relaxed);
     }
 }
 

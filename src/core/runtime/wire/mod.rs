@@ -1,7 +1,5 @@
 //! Encoding of datagrams. Data that does not fit into one is sent in pieces.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 pub(in crate::runtime) mod codec;
 mod compact;
 mod datagram;

@@ -68,7 +68,7 @@ impl Header {
         };
         (header[..2] == MAGIC).then(|| Self {
             version: header[2],
-            key: number(3, 5) as u16,
+            key: u16::from_le_bytes([header[3], header[4]]),
             boot: number(5, 13),
             number: number(13, 19),
             proof: number(19, 27),

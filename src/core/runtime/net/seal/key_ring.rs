@@ -274,7 +274,8 @@ impl KeyRing {
 fn read_key(written: WrittenKey) -> Result<Key, String> {
     let WrittenKey { id, used_by, primary, name, secret } = written;
     let problem = || format!("the secret of key {id} is not 64 hexadecimal digits");
-    let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8).ok_or_else(problem);
+    let digit =
+        |c: u8| (c as char).to_digit(16).and_then(|d| u8::try_from(d).ok()).ok_or_else(problem);
     let digits = secret.bytes().map(digit).collect::<Result<Vec<u8>, _>>()?;
     let bytes: Vec<u8> =
         digits.chunks(2).map(|pair| pair.iter().fold(0, |b, d| b << 4 | d)).collect();

@@ -214,7 +214,8 @@ impl Sealer {
         }
         let rest = plain.get(wire::HEADER_BYTES..).ok_or(SealError::Length)?;
         let padding = HELLO_BYTES.saturating_sub(1 + rest.len());
-        let first = plain[wire::KIND_AT] | (padding as u8) << KIND_BITS;
+        let padding_field = u8::try_from(padding).expect("it is less than `HELLO_BYTES`");
+        let first = plain[wire::KIND_AT] | padding_field << KIND_BITS;
         let mut inside = Vec::with_capacity(1 + rest.len() + padding);
         inside.push(first);
         inside.extend_from_slice(rest);
