@@ -2,15 +2,18 @@
 
 use crate::hosts::{self, address};
 use chinwag::{
-    AppliedUpdate, Datum, Encoding, FrontEndId, Group, Refusal, RequestId, Service, Timestamp,
-    data::{List, Map, Register},
+    AppliedUpdate, Datum, Effects, Encoding, FrontEndId, Group, Message, Refusal, Replica,
+    ReplicaId, ReplicaManager, RequestId, Serial, Service, Timestamp, Update, WaitingQuery,
+    data::{List, Map, Register, Set, Sum},
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
     runtime::{
         CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Client, ClientError, ClientSetup, Clock,
         Counters, Host, HostError, Input, MemoryStorage, Schema, Since, Storage, Transport,
+        command::{AsJson, Syntax},
     },
 };
 use chrono::{DateTime, Utc};
+use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -30,6 +33,7 @@ macro_rules! data {
 data! {
     struct Details {
         id: Uuid,
+        prices: Vec<Decimal>,
         at: DateTime<Utc>,
         from: IpAddr,
         request: RequestId,
@@ -59,6 +63,7 @@ data! {
         Untagged(Untagged),
         Numbers(u128, i128, f32, f64),
         Json(Value),
+        Price(Decimal),
         /// Adds an item that looks like another one when it is decoded.
         Ambiguous,
         /// Adds an item with this nesting.
@@ -100,6 +105,7 @@ fn nested(levels: usize) -> Item {
 fn details() -> Details {
     Details {
         id: Uuid::from_u128(7),
+        prices: vec![Decimal::new(1990, 2), Decimal::MIN],
         at: DateTime::from_timestamp_nanos(1_700_000_000_000_000_001),
         from: [10, 0, 0, 1].into(),
         request: hosts::request(3),
@@ -253,6 +259,146 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
     assert!(news.updates.iter().map(|update| &*update.op).eq(&items));
     assert_eq!(pair.stored(0), items);
     assert_eq!(pair.stored(1), items);
+}
+
+/// `Decimal` writes this number as `-0.00`, and reads that as `0.00`.
+#[test]
+fn negative_zero_is_an_ordinary_decimal() {
+    let refund = -Decimal::new(0, 2);
+    let pair = Pair::new();
+
+    pair.client().update(Item::Price(refund)).unwrap();
+
+    encoding::encode_checked::<Shelf, _>(&refund).unwrap();
+    assert_eq!(pair.stored(0), [Item::Price(refund)]);
+}
+
+#[test]
+fn results_of_decimal_arithmetic_can_be_stored() {
+    let ends = [Decimal::MAX, Decimal::MIN, Decimal::new(1, 28), -Decimal::ZERO];
+    let numbers: Vec<_> = (-9..9).map(|cents| Decimal::new(cents, 2)).chain(ends).collect();
+    let results = numbers.iter().flat_map(|a| {
+        numbers.iter().flat_map(|b| [a.checked_div(*b), a.checked_mul(*b), a.checked_sub(*b)])
+    });
+
+    encoding::encode_checked::<Shelf, Vec<_>>(&results.flatten().collect()).unwrap();
+}
+
+data! {
+    #[derive(Default)]
+    #[serde(bound = "T: Datum")]
+    struct ReadyMade<T> {
+        map: Map<Uuid, Register<T>>,
+        list: List<T>,
+        set: Set<Decimal>,
+        sum: Sum,
+    }
+}
+
+fn ready_made<T: Datum>(value: T) -> ReadyMade<T> {
+    let (prev, ts) = (Timestamp::from_iter([1, 0]), Timestamp::from_iter([2, 0]));
+    let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts };
+    let (map, list, set, sum) = Default::default();
+    let mut all = ReadyMade { map, list, set, sum };
+    all.map.entry(update, Uuid::nil()).set(update, value.clone());
+    all.list.push(update, value);
+    all.set.entry(update, Decimal::TEN);
+    all.sum.add(update, -1);
+    all
+}
+
+#[test]
+fn ready_made_types_hold_and_fit_into_ordinary_types() {
+    data! {
+        #[serde(tag = "kind")]
+        enum Tagged { All { all: ReadyMade<Details> } }
+
+        #[serde(untagged)]
+        enum Bare { All(ReadyMade<Option<Value>>) }
+
+        struct Flat { #[serde(flatten)] all: ReadyMade<Item> }
+    }
+    let tagged = Tagged::All { all: ready_made(details()) };
+    let bare = Bare::All(ready_made(Some(Value::Null)));
+    let flat = Flat { all: ready_made(with_note()) };
+
+    encoding::encode_checked::<Shelf, _>(&(tagged, bare, flat)).unwrap();
+}
+
+/// A change that the schema shows is refused at the start. Any other change must be refused when the data are
+/// read, or keep their meaning.
+#[test]
+fn changes_inside_and_behind_ready_made_types_are_noticed() {
+    data! {
+        enum Old { Open, Paid }
+        enum New { Open, Cancelled, Paid }
+
+        #[serde(tag = "kind")]
+        enum Hidden<T> { Is { value: T } }
+    }
+    macro_rules! shown {
+        ($($wrapper:ty),*) => {$({
+            type Wrapper<T> = $wrapper;
+            assert_ne!(Schema::of::<With<Wrapper<Old>>>(), Schema::of::<With<Wrapper<New>>>());
+        })*};
+    }
+    fn read<A: Datum, B: Datum>(old: A) -> Option<Hidden<ReadyMade<B>>> {
+        let bytes = encoding::encode::<Shelf, _>(&Hidden::Is { value: ready_made(old) }).unwrap();
+        encoding::decode::<Shelf, _>(&bytes).ok()
+    }
+
+    shown!(Register<T>, List<T>, Map<Decimal, Map<Uuid, Register<(Decimal, Value, T)>>>);
+    shown!((Register<Decimal>, T), (List<Value>, T), (Set<Uuid>, T), (Sum, T));
+    assert_eq!(read(Old::Paid), Some(Hidden::Is { value: ready_made(New::Paid) }));
+    assert_eq!(read::<_, Old>(New::Cancelled), None);
+    assert_eq!(read::<_, Decimal>(1990_u32), None);
+    assert_eq!(read::<_, Decimal>(19.9_f64), None);
+    assert_eq!(read::<_, Decimal>("-0.10 ".to_owned()), None);
+    assert_eq!(read::<_, Uuid>(details().at), None);
+}
+
+#[test]
+fn ordinary_types_survive_the_command_line() {
+    // JSON has no tuples as keys and no `Some(None)`.
+    let details =
+        || Details { patches: Vec::new(), json: Vec::new(), cells: HashMap::new(), ..details() };
+    let fractions =
+        (1..100).map(|count| Item::Numbers(u128::MAX, i128::MIN, 0.1, 1.0 / f64::from(count)));
+    let items = [
+        Item::Plain(details()),
+        Item::Flat { details: details() },
+        Item::Internal(Internal::Order { details: details() }),
+        Item::Adjacent(Adjacent::Order(details())),
+        Item::Untagged(Untagged::Order(details().into())),
+    ];
+
+    for item in items.into_iter().chain(fractions) {
+        let text = serde_json::to_string(&item).unwrap();
+
+        assert_eq!(AsJson::<Shelf>::parse_update(&[&text]), Ok(item));
+    }
+}
+
+/// `postcard` cannot measure a flattened field.
+#[test]
+fn flattened_answers_count_towards_the_limit_of_a_step() {
+    let (manager, mut fx) = (ReplicaManager::new(ReplicaId(0), GROUP), Effects::<Shelf>::default());
+    let mut state = manager.start(Replica::empty(2), &mut fx);
+    for number in 1..100 {
+        let query = WaitingQuery { prev: Timestamp::from_iter([1, 0]), query: None };
+        manager.on_query(&mut state, hosts::request(number), query, &mut fx);
+    }
+    let op = Item::Flat { details: Details { note: Some("a".repeat(1 << 20)), ..details() } };
+    let (id, prev) = (hosts::request(0), Timestamp::zero(2));
+
+    manager.on_update(
+        &mut state,
+        Update { id, acknowledged: Serial::default(), prev, op },
+        &mut fx,
+    );
+
+    let answers = fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::QueryReply { .. }));
+    assert_eq!(answers.count(), 32);
 }
 
 #[test]

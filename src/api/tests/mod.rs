@@ -7,4 +7,5 @@ mod limits;
 mod panics;
 mod service;
 mod store;
+mod types;
 mod watch;

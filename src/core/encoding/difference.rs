@@ -41,7 +41,15 @@ fn digest(input: &mut Decoder<'_>) -> Result<u64, DataError> {
     while let Some(child) = next_child(token, input)? {
         sum = sum.wrapping_add(child.digest);
     }
-    Ok(hash((token, sum)))
+    Ok(hash((without_sign_of_zero(token), sum)))
+}
+
+/// Decimal numbers are text. Their types write `-0.00`, but read it as the equal number `0.00`.
+fn without_sign_of_zero(token: Token<'_>) -> Token<'_> {
+    let Token::Text(text) = token else { return token };
+    let is_zero =
+        |digits: &&str| digits.starts_with('0') && digits.trim_matches(['0', '.']).is_empty();
+    Token::Text(text.strip_prefix('-').filter(is_zero).unwrap_or(text))
 }
 
 fn hash(value: impl Hash) -> u64 {
