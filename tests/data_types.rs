@@ -399,3 +399,21 @@ fn concurrent_runs_stay_whole_and_have_short_places() {
     assert!(elements.iter().map(|(_, value)| *value).eq(0..2 * LENGTH));
     assert!(elements.iter().all(|(place, _)| place.to_string().matches('/').count() <= 2));
 }
+
+/// A client can name a place that it has not seen, so its element can arrive before the update of that place.
+#[test]
+fn early_element_inside_a_run_moves_no_other_place() {
+    let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
+    let pushing = AppliedUpdate { op: &(), id: request(0), prev: &nothing, ts: &ts0 };
+    let inserting = AppliedUpdate { id: request(1), ts: &ts1, ..pushing };
+    let push = |list: &mut List<u8>| (0..3).for_each(|value| list.push(pushing, value));
+    let (mut one, mut other) = (List::default(), List::default());
+    push(&mut one);
+    let places: Vec<_> = one.iter().map(|(place, _)| place.clone()).collect();
+
+    one.insert(inserting, places.get(1), places.get(2), 9);
+    other.insert(inserting, places.get(1), places.get(2), 9);
+    push(&mut other);
+
+    assert_eq!(one, other);
+}
