@@ -17,7 +17,7 @@ fn session(address: Option<SocketAddr>) -> Session<Counter> {
 }
 
 fn session_of(replicas: Vec<Option<SocketAddr>>) -> Session<Counter> {
-    let group = Group::of(replicas.len() as u16);
+    let group = Group::of(replicas.len().try_into().unwrap());
     let setup = ClientSetup {
         front_end: FrontEndId(1),
         incarnation: 0,

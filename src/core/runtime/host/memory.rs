@@ -51,7 +51,7 @@ impl Memory {
     /// Returns the maximum length of the log of this replica.
     pub fn log_records_max<S: Service>(&mut self, replica: &Replica<S>) -> u64 {
         // A longer log is compared with the memory in any case, so further sizes are not needed.
-        let first = replica.log().take(LOG_RECORDS_MIN as usize);
+        let first = replica.log().take(usize::try_from(LOG_RECORDS_MIN).unwrap_or(usize::MAX));
         let extra = first
             .map(|record| record_bytes(record, true).unwrap_or(0) as u64 / RECORD_BYTES as u64);
         self.weighted_records_max(replica.log().len() as u64, extra.sum())
@@ -61,7 +61,7 @@ impl Memory {
     fn weighted_records_max(&mut self, records: u64, extra: u64) -> u64 {
         let short = u128::from(self.short_records_max(records + extra));
         let scaled = (short * u128::from(records)).checked_div((records + extra).into());
-        scaled.unwrap_or(short) as u64
+        u64::try_from(scaled.unwrap_or(short)).expect("the factor is at most 1")
     }
 
     fn short_records_max(&mut self, records: u64) -> u64 {
