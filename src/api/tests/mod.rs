@@ -4,6 +4,8 @@ mod access;
 mod common;
 mod credentials;
 mod limits;
+mod panics;
 mod service;
 mod store;
+mod types;
 mod watch;

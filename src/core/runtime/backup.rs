@@ -3,8 +3,6 @@
 //! The file begins with some lines of text, so that `head` describes it. The schema and the image follow,
 //! and a checksum of the complete file.
 
-#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
 use super::{
     COPY_BYTES_MAX, Config, FileStorage, HostError, Identity, Schema, StorageError,
     date::http_date, image, inspect, migrating::recover_image, toml_writer::to_toml,
@@ -259,7 +257,9 @@ impl Backup {
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.group);
         let entries = identity.group.writable.into();
-        let new = saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let new = super::host::guard(restore)?;
+        let new = new.map_err(|interruption| HostError::ServiceFailed(interruption.panic))?;
         let image = image::encode(&new)?;
         FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
     }

@@ -26,6 +26,9 @@
 //! }
 //! ```
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod backup;
 mod client;
 mod cluster;
@@ -37,6 +40,7 @@ mod image;
 mod interval;
 mod migrating;
 mod net;
+mod penalties;
 mod replaced;
 pub mod replacement;
 mod server;
@@ -56,6 +60,8 @@ pub use config::*;
 pub use host::*;
 pub use interval::*;
 pub use net::*;
+#[doc(hidden)]
+pub use penalties::Penalties;
 pub use server::*;
 #[doc(hidden)]
 pub use shares::Shares;
