@@ -251,7 +251,7 @@ impl Cluster {
     }
 
     fn reports(&self) -> Vec<PanicReport> {
-        self.0.borrow().hosts.iter().filter_map(|host| host.status().panic).collect()
+        self.0.borrow().hosts.iter().filter_map(|host| Some(*host.status().panic?)).collect()
     }
 
     /// Lets rm0 and rm1 acknowledge two concurrent updates whose sum overflows.

@@ -197,7 +197,7 @@ struct Asked<'a> {
 impl Asked<'_> {
     /// Returns the last panic that has failed a request. It is no problem of the replica.
     fn note(&self) -> Option<String> {
-        let report = self.status.as_ref()?.panic.as_ref()?;
+        let report = self.status.as_ref()?.panic.as_deref()?;
         matches!(report, PanicReport::Request(_)).then(|| report.to_string())
     }
 
@@ -213,7 +213,7 @@ impl Asked<'_> {
         }
         found.extend(status.data_problem.clone());
         let lasting =
-            status.panic.iter().filter(|report| !matches!(report, PanicReport::Request(_)));
+            status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
         found.extend(lasting.map(PanicReport::to_string));
         // If all peers answer, recovering takes only a moment and is no problem.
         if status.recovering && all.iter().any(|one| one.status.is_none()) {
@@ -245,7 +245,7 @@ impl Asked<'_> {
             }
         }));
         found.extend(status.conflicts.iter().map(|(peer, conflict)| conflict.explain(*peer)));
-        let is_explained = matches!(status.panic, Some(PanicReport::Blocked { .. }));
+        let is_explained = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
         if !is_explained && (status.pending > 0 || status.waiting > 0) {
             let Status { pending, waiting, .. } = status;
             found.push(format!(

@@ -191,6 +191,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                     panic: (log % 3 == 0).then(|| {
                         let (method, input) = ("apply".into(), "Add(1)".into());
                         PanicReport::Request(ServicePanic { method, input, message: "no".into() })
+                            .into()
                     }),
                     service_version: log as u32,
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],

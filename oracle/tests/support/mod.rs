@@ -66,6 +66,7 @@ pub fn compare(
 type Situation = (usize, Life, Arc<ManagerState<Application>>, What);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::large_enum_variant, reason = "nearly every step has an input")]
 enum What {
     Input(Input<Application>),
     /// The replica starts from its disk. After a replacement, it starts with the constants of this stage.

@@ -155,7 +155,7 @@ impl<S: Service> Session<S> {
             // A replica that is recovering drops updates.
             let is_able = !(is_update && status.recovering);
             // After a panic of its service, a replica never applies all that it has received.
-            let is_blocked = matches!(status.panic, Some(PanicReport::Blocked { .. }));
+            let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
             let reached = if is_blocked { &status.replica_ts } else { value_ts };
             let is_enough = is_able && (is_late || reached.covers(target));
             is_enough.then_some((replica, rank))

@@ -76,7 +76,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 .map(|lag| u32::try_from(lag).unwrap_or(u32::MAX))
                 .collect(),
             data_problem: self.data_problems.text(),
-            panic: self.panic_report(),
+            panic: self.panic_report().map(Box::new),
             service_version: S::VERSION,
             lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
             conflicts: self.identities.conflicts().into_iter().take(LAGS_MAX.into()).collect(),

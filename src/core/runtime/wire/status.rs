@@ -58,7 +58,7 @@ pub struct Status {
     pub data_problem: Option<String>,
     /// The worst panic of the service since the start of the replica, or the last one among equals.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub panic: Option<PanicReport>,
+    pub panic: Option<Box<PanicReport>>,
     /// The version of the service's types.
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::runtime::LOST_PEERS_MAX) peers without contact.

@@ -5,7 +5,7 @@ mod requests;
 pub use requests::*;
 
 use super::data::{Data, List, Map, Place, Register, Set, Sum};
-use crate::{AppliedUpdate, Encoding, Order, Service};
+use crate::{AppliedUpdate, Encoding, Order, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -290,7 +290,7 @@ impl Other {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{FrontEndId, RequestId, Serial, Timestamp};
+    use crate::{FrontEndId, RequestId, Serial};
 
     #[test]
     fn long_list_of_keys_comes_in_pages() {
