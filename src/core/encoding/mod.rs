@@ -4,7 +4,6 @@
 //! datagrams and files.
 
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-#![cfg_attr(not(feature = "runtime"), expect(dead_code))]
 
 mod cbor_reader;
 mod cbor_writer;
