@@ -336,6 +336,7 @@ pub const CATALOGUE: &[Model] = &[
     ordered::TAKEOVER,
     ordered::INTEREST_THREE,
     ordered::INTEREST_TWICE,
+    ordered::INTEREST_AGAIN,
     ordered::NAIVE_BANK,
     Model {
         name: "mesh",

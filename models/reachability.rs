@@ -68,7 +68,7 @@ const SHOWS: &[(&[&str], &[&str])] = &[
     (&["bank-leaders", "bank-restart"], &[ORDERED]),
     (&["bank-session", "bank-loss"], &[ORDERED, DISCARDED, FORGOTTEN]),
     (&["interest-crash", "interest-three", "interest-twice"], &[IMMEDIATE, UPDATE_WAITS]),
-    (&["interest-lost"], &[IMMEDIATE]),
+    (&["interest-lost", "interest-again"], &[IMMEDIATE]),
     (&["bank-interest"], &[IMMEDIATE, UPDATE_WAITS, EVERYWHERE]),
     (&["bank-naive"], &[HEARSAY, ORDERS]),
     (&["mesh"], &[ORDERS, DISCARDED, EVERYWHERE]),

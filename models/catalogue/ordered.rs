@@ -145,6 +145,18 @@ pub const INTEREST_TWICE: Model = Model {
     ..PLAIN
 };
 
+/// The repeated request reaches a replica that has the update, but does not know that its peer has it.
+pub const INTEREST_AGAIN: Model = Model {
+    name: "interest-again",
+    purpose: "a payment of interest that its client repeats at another replica",
+    scripts: &["u"],
+    serves: Serves::Bank("i"),
+    asks: Asks::Home(&[0]),
+    retries: 1,
+    pinned: (0, 0),
+    ..PLAIN
+};
+
 /// The counterexample of the tutorial.
 pub const NAIVE_BANK: Model = Model {
     name: "bank-naive",

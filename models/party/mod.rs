@@ -140,6 +140,8 @@ pub mod broken {
     pub const UNSOUND: u32 = 1 << 26;
     /// A request got another reply than it was due, or none.
     pub const REPLIED: u32 = 1 << 27;
+    /// A replica waits for the vote on ordered updates without a timer.
+    pub const VOTE_TIMER: u32 = 1 << 28;
     /// The forgotten identifiers differ from those that a discarded record acknowledges.
     pub const FORGOT: u32 = 1 << 29;
     /// A reply reports another decision or position than the record of its ordered update.

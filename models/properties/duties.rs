@@ -41,6 +41,9 @@ kept! {
     /// A timer runs for each peer and each open request, and for nothing else.
     /// See `docs/properties.md#a-timer-runs-for-each-peer-and-each-open-request`.
     timers_run => TIMERS;
+    /// A replica that waits for the vote on ordered updates has started the timer that ends this wait.
+    /// See `docs/properties.md#a-timer-runs-while-a-replica-waits-for-the-vote`.
+    vote_timer_runs => VOTE_TIMER;
     /// Gossip carries the records that its receiver may lack, and no others.
     /// See `docs/properties.md#gossip-carries-exactly-the-records-that-a-peer-may-lack`.
     gossip_is_exact => GOSSIP;

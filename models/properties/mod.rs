@@ -115,6 +115,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a session's timestamp covers exactly its replies"                               => duties::sessions_cover_their_replies;
     Always Node "client requests never exceed a limit"                                           => duties::limits_are_kept;
     Always Node "a timer runs for each peer and each open request"                               => duties::timers_run;
+    Always Node "a timer runs while a replica waits for the vote"                                => duties::vote_timer_runs;
     Always Node "gossip carries exactly the records that a peer may lack"                        => duties::gossip_is_exact;
     Always Node "fragments have the same content as their message"                               => duties::fragments_are_faithful;
     Always Node "a replica accepts gossip up to the first gap"                                   => duties::gossip_is_heard;

@@ -143,6 +143,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Happens("refused"),
         &["a read-only replica records no updates", "client requests never exceed a limit"],
     ),
+    (Premise::Happens("vote timer"), &["a timer runs while a replica waits for the vote"]),
     (Premise::Happens("restored"), &["a replica that lost updates reports it"]),
     (Premise::Happens("pull"), &["a replica requests missing updates at once"]),
     (

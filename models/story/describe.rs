@@ -166,6 +166,7 @@ pub(super) fn promises(bits: u32) -> Vec<&'static str> {
         (broken::SEEN, "has a timestamp that is not the sum of its replies"),
         (broken::LIMIT, "exceeded a limit"),
         (broken::TIMERS, "lacks a timer that it needs, or has a needless one"),
+        (broken::VOTE_TIMER, "waits for the vote without a timer"),
         (broken::GOSSIP, "did not gossip exactly the records that its peer may lack"),
         (broken::FRAGMENTS, "split a message into fragments with different content"),
         (broken::HEARD, "did not store the content of a gossip message"),
