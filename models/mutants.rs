@@ -218,6 +218,8 @@ pub const BUGS: &[Bug] = bugs! {
         { has_caught_up: |_, _| true } => dies("bank-interest", "an immediate update has one place among all updates");
     "reuses an earlier barrier", "it is raised already",
         { raises_barrier: |_, barrier| barrier == 0 } => dies("interest-twice", "an immediate update has one place among all updates");
+    "keeps a request without a timer", "the request only waits for its reply",
+        { starts_order_timer: |_, _| false } => dies("interest-again", "a timer runs while a replica waits for the vote");
 
     // ---- the driver and the disk ----
     "sends before it is durable", "the disk is slow",

@@ -153,7 +153,7 @@ pub const INTEREST_AGAIN: Model = Model {
     serves: Serves::Bank("i"),
     asks: Asks::Home(&[0]),
     retries: 1,
-    pinned: (0, 0),
+    pinned: (368, 18),
     ..PLAIN
 };
 

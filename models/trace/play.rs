@@ -157,7 +157,7 @@ impl<S: Service> Player<S> {
                 return Err(Objection::new("only updates are refused with a reply"));
             }
             TraceInput::GiveUp { queries } => {
-                let gone = queries.iter().all(|id| state.waiting.remove(id).is_some());
+                let gone = queries.iter().all(|id| state.give_up(*id));
                 if !gone || queries.is_empty() {
                     return Err(Objection::new("no such query waits"));
                 }

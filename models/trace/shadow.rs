@@ -112,7 +112,9 @@ impl Shadow {
             TraceInput::TurnedAway { .. } => return,
             TraceInput::GiveUp { queries } => {
                 let mut next = local.clone();
-                next.state.waiting.retain(|id, _| !queries.contains(id));
+                for id in queries {
+                    next.state.give_up(*id);
+                }
                 next
             }
         };

@@ -43,7 +43,9 @@ impl<S: Hashable> Guard<S> {
             }
             StepInput::GaveUp(ids) => {
                 let mut state = before();
-                state.waiting.retain(|id, _| !ids.contains(id));
+                for id in ids {
+                    state.give_up(*id);
+                }
                 state
             }
             StepInput::TurnedAway(..) => before(),

@@ -542,7 +542,18 @@ Lemma on_order_timer_good : does (on_order_timer SEQ decide batch_max C m).
 Proof.
   unfold on_order_timer. destruct (role _) as [|l|n [p|] l] eqn:R; eauto.
   - destruct (orb _ (existsb _ _)); eauto. now apply (start_view_good _ s0).
-  - apply (lead_good _ ordering_good _ s0). now apply sim_say.
+  - pose proof (Z_seat _ _ _ _ Z0) as Es. set (l' := usable _ _ l).
+    assert (Z : does (with_role (Candidate l') (begin m))).
+    { assert (Hl : incl l' l) by apply incl_filter. clearbody l'. destruct l as [|[j x] l].
+      - apply incl_l_nil in Hl as ->. exists s0. apply (sim_same (begin m)); auto; [apply still_refl|].
+        simpl in *. rewrite <- R. now destruct (own m).
+      - rewrite <- Es in R. pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ (sim_inv _ _ Z0) i)) as L.
+        unfold leads_well in L. rewrite R in L. destruct L as (_ & L & _).
+        set (a := mkseat (joined (seats s0 i)) (accepted (seats s0 i)) (Candidate l')).
+        exists (sits s0 i a [] [] []). apply (sim_sits (begin m)); auto; [|apply still_refl|].
+        + apply (hears_answer _ _ s0 i j x ((j, x) :: l) l'); auto using incl_tl. apply L. now left.
+        + unfold a. simpl. simpl in Es. now rewrite Es. }
+    destruct Z as [s Z]. apply (lead_good _ ordering_good _ s). now apply sim_say.
   - exists s0. apply sim_say; auto. simpl. pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ (sim_inv _ _ Z0) i)) as L.
     rewrite (Z_seat _ _ _ _ Z0) in L. unfold leads_well in L. rewrite R in L. destruct p.
       now destruct L as (_ & _ & _ & L & _).

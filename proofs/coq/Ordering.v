@@ -242,6 +242,11 @@ Definition on_sequencing (m : orderer) (from : nat) (x : note) : owork :=
   | Chosen b => match accepted a with Some (c, _) => if equal c b then record_chosen w else w | None => w end
   end.
 
+(** A candidate with a majority drops the answers whose dependencies it lacks, because their senders may have failed. *)
+Definition usable (s : @rm Op Val) (l : list (nat * option proposal)) : list (nat * option proposal) :=
+  let is_held x := match x with Some (_, p) => vleb nR (depends p) (rts s) | None => true end in
+  filter (fun x => negb (majority voters (map fst l)) || (fst x =? me s) || is_held (snd x)) l.
+
 Definition on_order_timer (m : orderer) : owork :=
   let w := begin m in let a := seat_ w in
   match role a with
@@ -250,6 +255,8 @@ Definition on_order_timer (m : orderer) : owork :=
       let unrecorded := match accepted a with Some (_, p) => held SEQ (rm_of w) <? final p | None => false end in
       if unrecorded || existsb waits (wanted_ w) then start_view w else w
   | Candidate l =>
+      let l := usable (rm_of w) l in
+      let w := with_role (Candidate l) w in
       let silent := filter (fun k => negb (existsb (Nat.eqb k) (map fst l))) (others w) in
       lead_if_joined record_chosen (say silent (NewView (joined a)) w)
   | Leader _ (Some p) l => say (filter (fun k => negb (existsb (Nat.eqb k) l)) (others w)) (Propose p) w

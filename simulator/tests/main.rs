@@ -4,6 +4,7 @@ mod support;
 
 mod client;
 mod large;
+mod majority;
 mod ordered;
 mod program;
 mod recovery;

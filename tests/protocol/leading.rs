@@ -2,11 +2,12 @@
 
 use crate::hosts::{codec, request};
 use chinwag::{
-    Ballot, Effects, Group, Input, ManagerState, Message, Replica, ReplicaId, ReplicaManager,
-    RequestId, Sender, Sequencing, Service, Timer, Update, View,
+    Ballot, Effects, Group, Input, LogRecord, ManagerState, Message, Phase, Proposal, Replica,
+    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, Timer, Update, View,
     runtime::{DATAGRAM_BYTES_MAX, Packet},
     services::{BankAccount, BankOp},
 };
+use std::sync::Arc;
 
 const GROUP: Group = Group::of(3);
 const VIEW: View = View { round: 1, leader: ReplicaId(0) };
@@ -72,4 +73,35 @@ fn abandoned_immediate_update_frees_its_position() {
     leader.update(later, BankOp::Deposit(1));
 
     assert_eq!(leader.step(Input::Timer(Timer::Order)), [BankAccount::fence().unwrap()]);
+}
+
+/// Only rm1 and the failed leader rm4 hold the dependencies of a proposal. Then rm1 fails, too.
+#[test]
+fn candidate_stops_waiting_for_a_failed_voter() {
+    let group = Group::of(5);
+    let node = ReplicaManager::new(ReplicaId(0), group);
+    let mut state = node.start(Replica::<BankAccount>::empty(5), &mut Effects::default());
+    let mut step = |input| node.handle(&mut state, input, &mut Effects::default());
+    let says =
+        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
+    let (old, view) = (View { round: 1, leader: ReplicaId(4) }, View { round: 2, ..VIEW });
+    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
+    let withdrawal =
+        |id: RequestId, prev| Update { id, acknowledged: id.serial, prev, op: BankOp::Withdraw(0) };
+    let update = withdrawal(request(1), group.zero().with(old.leader, 1));
+    let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
+    let records = vec![Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update })];
+    let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
+    step(says(4, Sequencing::NewView { view: old }));
+    let update = Message::Update(withdrawal(request(2), group.zero()));
+    step(Input::Message(Sender::FrontEnd(request(2).front_end), update));
+    step(Input::Timer(Timer::Order));
+    step(joins(1, Some(accepted)));
+
+    step(joins(2, None));
+    step(joins(3, None));
+    step(Input::Timer(Timer::Order));
+
+    let phase = &state.sequencer.phase;
+    assert!(matches!(phase, Phase::Leader { proposal: Some(_), .. }), "{phase:?}");
 }

@@ -1,7 +1,7 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
 use chinwag::{
-    Message, ReplicaId, Service,
+    Message, ReplicaId, Sender, Service, Update,
     runtime::{
         Client, ClientSetup, Clock, Level, Packet, RequestPolicy, Route, Transfer, Transport,
     },
@@ -9,7 +9,7 @@ use chinwag::{
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
     Plan,
-    cluster::{Cluster, clients::Seat},
+    cluster::{Cluster, clients::Seat, node_address},
     disk::SimDisk,
     driver::Driver,
     judge::{Caller, Judge},
@@ -144,6 +144,17 @@ impl<S: Service> Shared<S> {
         let setup = seat.setup(&cluster.plan, &cluster.common);
         let setup = ClientSetup { give_up_after, sending, ..setup };
         Client::new(setup, Socket(self.clone(), seat.address), self.clone())
+    }
+
+    /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
+    pub fn send_update(&self, replica: u16, update: Update<S>) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let client = update.id.front_end;
+        let from = Seat::new(client.0 as u16).address;
+        cluster.guests.entry(from).or_default();
+        let packet = Packet::Message(Message::Update(update));
+        let bytes = cluster.common.codec(false).encode(Sender::FrontEnd(client), &packet).unwrap();
+        cluster.send(from, node_address(ReplicaId(replica)), bytes);
     }
 
     /// Changes the delays or the faults of all links.

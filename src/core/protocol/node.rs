@@ -86,6 +86,7 @@ impl ReplicaManager {
         input: Input<S>,
         fx: &mut Effects<S>,
     ) {
+        let timer_runs = self.awaits_order(state) && !matches!(input, Input::Timer(Timer::Order));
         match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 self.on_update(state, update, fx);
@@ -105,6 +106,12 @@ impl ReplicaManager {
             Input::Timer(Timer::Gossip { to }) => self.on_gossip_timer(state, to, fx),
             Input::Timer(Timer::Order) => self.on_order_timer(state, fx),
             Input::Message(..) | Input::Timer(Timer::Retry { .. }) | Input::Request(_) => {}
+        }
+        // Without its timer, a replica would wait forever for a leader that has failed. The handlers only
+        // restart the timer, so none of them can forget to start it.
+        let timer_runs = timer_runs || fx.start_timers.contains(&Timer::Order);
+        if self.rules().starts_order_timer(self.awaits_order(state), timer_runs) {
+            fx.start_timers.push(Timer::Order);
         }
     }
 }

@@ -290,6 +290,9 @@ rules! {
     /// An ordered update gets no second position if its identifier is known.
     fn has_position(known: Known) -> bool { known.finished || known.executed || known.waiting }
 
+    /// A replica that waits for the vote starts its timer, unless the timer runs already.
+    fn starts_order_timer(awaits_order: bool, runs: bool) -> bool { awaits_order && !runs }
+
     /// An ordered update depends on all updates in the value by which the service decided it.
     fn ordered_prev(value_ts: &Timestamp, prev: &Timestamp) -> Timestamp { value_ts.clone() }
 

@@ -3,7 +3,7 @@
 use super::{ManagerState, ReplicaManager};
 use crate::protocol::{
     Ballot, Change, Destination, Effects, Message, OrderedRequest, Phase, Proposal, Refusal,
-    ReplicaId, Sequencer, Sequencing, Service, Timer, Update, View, Votes,
+    Replica, ReplicaId, RequestId, Sequencer, Sequencing, Service, Timer, Update, View, Votes,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -32,15 +32,17 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
-        let requests = &mut state.sequencer.requests;
+        let (replica, requests) = (&state.replica, &mut state.sequencer.requests);
         let has_room = self.rules.has_room(requests.len(), self.limits.pending_updates);
         if !has_room && !requests.contains_key(&id) {
             return if replies {
                 fx.refuse(id, Refusal::Overloaded)
             };
         }
-        // Further requests do not restart the timeout for the leader.
-        if requests.is_empty() {
+        // The timeout for the leader begins with the first request that it can order. Further requests do not
+        // restart it.
+        let is_ready = |update| self.can_have_position(replica, update);
+        if is_ready(&update) && !requests.values().any(|request| is_ready(&request.update)) {
             fx.start_timers.push(Timer::Order);
         }
         let replies = replies || requests.get(&id).is_some_and(|known| known.replies);
@@ -57,6 +59,27 @@ impl ReplicaManager {
             Phase::Follower if replies => send(view.leader, Sequencing::Forward(update), fx),
             Phase::Follower => {}
         }
+    }
+
+    /// Returns whether an update needs a position, and this replica has applied its dependencies.
+    pub(super) fn can_have_position<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        update: &Update<S>,
+    ) -> bool {
+        replica.value_ts().covers(&update.prev)
+            && !self.rules.has_position(replica.known(update.id))
+    }
+
+    /// Returns the ordered updates that this replica keeps although no vote can end their wait: their
+    /// dependencies are missing, or their reply waits for an absent replica.
+    pub fn stalled_requests<'a, S: Service>(
+        &'a self,
+        state: &'a ManagerState<S>,
+    ) -> impl Iterator<Item = RequestId> + 'a {
+        let updates = state.sequencer.requests.values().map(|request| &request.update);
+        let stalled = updates.filter(|update| !self.can_have_position(&state.replica, update));
+        stalled.map(|update| update.id)
     }
 
     /// Handles a message of another replica about ordered updates.
@@ -311,22 +334,26 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let before = state.sequencer.requests.len();
+        let mut has_progress = false;
         state.sequencer.requests.retain(|id, request| {
             if !self.rules.is_duplicate(replica.known(*id)) {
                 return true;
             }
-            let ts = replica.timestamp_of(*id).filter(|_| request.replies);
+            let recorded = replica.timestamp_of(*id);
+            let is_recorded = recorded.is_some();
+            let ts = recorded.filter(|_| request.replies);
             let is_early =
                 |ts| !self.is_settled(replica, &state.known_by_peer, &request.update, ts);
             let waits = ts.as_ref().is_some_and(is_early);
             if !waits {
                 self.reply(replica, *id, ts, fx);
+                has_progress |= is_recorded;
             }
             waits
         });
-        if (1..before).contains(&state.sequencer.requests.len()) {
-            fx.start_timers.push(Timer::Order); // The leader is at work.
+        // A new position shows that the leader is at work. A request that its client has abandoned does not.
+        if has_progress && !state.sequencer.requests.is_empty() {
+            fx.start_timers.push(Timer::Order);
         }
         if let Some(offered) = state.sequencer.offered.take() {
             self.on_proposal(state, offered, fx);
@@ -350,15 +377,13 @@ impl ReplicaManager {
 
     /// Repeats messages that may be lost, or starts a view because the leader does not answer.
     pub fn on_order_timer<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        self.drop_unusable_answers(state);
         let (replica, view) = (&state.replica, state.replica.votes().view);
         match &state.sequencer.phase {
             Phase::Follower => {
                 // No leader can order an update whose dependencies are missing.
-                let can_have_position = |request: &OrderedRequest<S>| {
-                    let update = &request.update;
-                    replica.value_ts().covers(&update.prev)
-                        && !self.rules.has_position(replica.known(update.id))
-                };
+                let can_have_position =
+                    |request: &OrderedRequest<S>| self.can_have_position(replica, &request.update);
                 let is_open = replica.votes().are_unfinished(replica.replica_ts().ordered());
                 if is_open || state.sequencer.requests.values().any(can_have_position) {
                     return self.start_view(state, fx);
@@ -381,6 +406,20 @@ impl ReplicaManager {
             Phase::Leader { .. } => return,
         }
         fx.start_timers.push(Timer::Order);
+    }
+
+    /// A candidate with a majority waits only for the dependencies of a reported proposal. The voters that
+    /// hold them may have failed since, so they must answer again. Any other majority is just as safe.
+    fn drop_unusable_answers<S: Service>(&self, state: &mut ManagerState<S>) {
+        let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };
+        if !self.is_majority(joined.len() - 1) {
+            return;
+        }
+        let held = state.replica.replica_ts();
+        joined.retain(|voter, accepted| {
+            let prev = accepted.as_ref().and_then(|proposal| proposal.prev());
+            *voter == self.id || prev.is_none_or(|prev| held.covers(prev))
+        });
     }
 }
 

@@ -84,8 +84,8 @@ pub use subscribers::FEED_BYTES_MAX;
 /// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
 pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
 
-/// How long a query is blocked at least before it is dropped as if it had been lost. A client that still
-/// wants the answer has repeated it by then.
+/// How long a query or an ordered update is blocked at least before it is dropped as if it had been lost. A
+/// client that still wants the reply repeats it.
 pub const QUERY_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Maximum number of inputs that share one write to the journal.
@@ -145,7 +145,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// When unsynced data must be synced. `None` if everything is synced.
     sync_at: Option<Option<Duration>>,
     room: admission::Room,
-    /// The queries that were blocked at the last check, and the time of the next check.
+    /// The requests that were blocked at the last check, and the time of the next check.
     held_back: BTreeSet<RequestId>,
     look_at: Duration,
     dropped: u64,

@@ -3,10 +3,10 @@
 
 use super::{Host, HostError, QUERY_PATIENCE};
 use crate::{
-    Destination, Effects, Message, Refusal, RequestId, Sender, Service,
+    Destination, Effects, Message, Order, Refusal, RequestId, Sender, Service,
     runtime::{DropReason, MissingDependencies, Observer, StepInput, Storage},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
 /// refused.
@@ -73,6 +73,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if read_only || update.prev.get(me) > replica.count_of(me) {
             return None;
         }
+        // Our clients do not send this. The leader could not decline it, so one absent replica would stop all
+        // updates.
+        if S::order(&update.op) == Order::Immediate && S::declined(&update.op).is_none() {
+            return Some(Refusal::Encoding);
+        }
         if let Some(same) = update.id.same_key() {
             let executed = replica.executed().range(same.clone()).map(|(id, _)| *id);
             let waiting = replica.waiting_of(update.id.front_end).filter(|id| same.contains(id));
@@ -113,16 +118,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         })
     }
 
-    /// Drops queries that have been blocked for too long. Clients can disappear or claim false
-    /// dependencies, and their queries would use up the limit.
-    pub(super) fn drop_old_queries(&mut self, now: Duration) {
-        let waits = |id: &&RequestId| self.state.waiting.contains_key(id);
-        let dropped: Vec<_> = self.held_back.iter().filter(waits).copied().collect();
+    /// Drops queries and ordered updates that have been blocked for too long. Clients can disappear or claim
+    /// false dependencies, and their requests would use up the limits.
+    pub(super) fn drop_old_requests(&mut self, now: Duration) {
+        let mut blocked: BTreeSet<_> = self.state.waiting.keys().copied().collect();
+        blocked.extend(self.config.node.stalled_requests(&self.state));
+        let dropped: Vec<_> = blocked.intersection(&self.held_back).copied().collect();
+        for id in &dropped {
+            self.state.give_up(*id);
+            blocked.remove(id);
+        }
         if !dropped.is_empty() {
-            self.state.waiting.retain(|id, _| !self.held_back.contains(id));
             self.tell_of(StepInput::GaveUp(&dropped), &Effects::default());
         }
-        self.held_back = self.state.waiting.keys().copied().collect();
+        self.held_back = blocked;
         self.look_at = now + QUERY_PATIENCE;
     }
 }

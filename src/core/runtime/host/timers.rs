@@ -26,7 +26,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
         }
         if now >= self.look_at {
-            self.drop_old_queries(now);
+            self.drop_old_requests(now);
             self.identities.forget_old_conflicts(now);
         }
         self.try_full_disk(now)?;

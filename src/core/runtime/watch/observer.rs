@@ -120,7 +120,7 @@ pub enum StepInput<'a, S: Service> {
     Handled(&'a Input<S>),
     /// The disk had no room for an update, which was refused.
     TurnedAway(Sender, &'a Message<S>),
-    /// Queries that were blocked for too long were dropped.
+    /// Queries and ordered updates that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
 }
 

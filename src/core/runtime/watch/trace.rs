@@ -151,9 +151,9 @@ pub enum TraceInput<S: Service> {
         /// The update.
         message: Message<S>,
     },
-    /// The host drops queries that were blocked for too long, as if they had been lost.
+    /// The host drops queries and ordered updates that were blocked for too long, as if they had been lost.
     GiveUp {
-        /// The identifiers of the dropped queries.
+        /// The identifiers of the dropped requests.
         queries: Vec<RequestId>,
     },
 }
