@@ -209,6 +209,16 @@ pub const CATALOGUE: &[Model] = &[
         ..PLAIN
     },
     Model {
+        name: "stuck",
+        purpose: "a record that is blocked forever, and later records of the same replica",
+        scripts: &["uu", "u"],
+        asks: Asks::Home(&[1, 1]),
+        liar: true,
+        crashes: &[1, 1],
+        pinned: (46_718, 24),
+        ..PLAIN
+    },
+    Model {
         name: "ring",
         purpose: "three replicas that send gossip only to the next one",
         writable: 3,

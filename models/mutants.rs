@@ -153,11 +153,15 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- collection ----
     "discards records that peers lack", "this replica has applied it",
-        { discardable: |_, _, applied| applied.clone() } => dies("pair", "a log record is discarded only after every replica has it");
+        { discardable: |_, held, _| held.clone() } => dies("pair", "a log record is discarded only after every replica has it");
     "discards records that a majority has", "the others catch up",
-        { discardable: |known, _, applied| { let mut floor = applied.clone(); known.iter().skip(1).for_each(|k| floor.meet(k)); floor } } => dies("mesh", "a log record is discarded only after every replica has it");
+        { discardable: |known, held, _| { let mut floor = held.clone(); known.iter().skip(1).for_each(|k| floor.meet(k)); floor } } => dies("mesh", "a log record is discarded only after every replica has it");
     "discards records before it applies them", "every replica has it",
-        { discardable: |known, _, applied| { let mut floor = known.first().copied().unwrap_or(applied).clone(); known.iter().for_each(|k| floor.meet(k)); floor } } => dies("phantom", "a log record is discarded only after it is applied");
+        { leaves_log: |_| true } => dies("phantom", "a log record is discarded only after it is applied");
+    "stops collection at a blocked record", "its dependencies will arrive",
+        { discardable: |known, held, blocked| { let mut floor = (STANDARD.discardable)(known, held, None); if let Some(key) = blocked { floor.set(key.origin, floor.get(key.origin).min(key.seq - 1)); } floor } } => dies("stuck", "logs are eventually empty");
+    "keeps a record that it applies late", "collection has passed it",
+        { collects: |advances, _| advances } => dies("phantom", "a log record is discarded once every replica is known to have it");
     "forgets with the record", "all replicas have applied it",
         { forgets: |f| f.everywhere && f.candidate <= f.record } => dies("late", "a late duplicate is never applied again");
     "forgets acknowledged identifiers too early", "the client will not send it again",
@@ -167,7 +171,7 @@ pub const BUGS: &[Bug] = bugs! {
     "forgets the last one, too", "it is acknowledged",
         { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => dies("pair", "discarding a record removes the identifiers that it acknowledges");
     "discards in pairs", "one at a time is slow",
-        { discardable: |known, _, applied| { let mut floor = applied.clone(); known.iter().for_each(|k| floor.meet(k)); floor.entries().map(|(_, n)| n & !1).collect() } } => dies("alone", "a log record is discarded once every replica is known to have it");
+        { discardable: |known, held, _| { let mut floor = held.clone(); known.iter().for_each(|k| floor.meet(k)); floor.entries().map(|(_, n)| n & !1).collect() } } => dies("alone", "a log record is discarded once every replica is known to have it");
     "never discards", "disk is cheap",
         { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => dies("pair", "logs are eventually empty");
 

@@ -72,6 +72,7 @@ const SHOWS: &[(&[&str], &[&str])] = &[
     (&["bank-interest"], &[IMMEDIATE, UPDATE_WAITS, EVERYWHERE]),
     (&["bank-naive"], &[HEARSAY, ORDERS]),
     (&["mesh"], &[ORDERS, DISCARDED, EVERYWHERE]),
+    (&["stuck"], &[UPDATE_WAITS, DISCARDED, FORGOTTEN]),
     (&["detour"], &[UPDATE_WAITS]),
     (&["all-at-once"], &[OWN_WRITES]),
     (&["mesh-late"], &[LATE]),

@@ -95,9 +95,14 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Returns whether this timestamp contains a permanently lost update.
+    /// Returns whether this timestamp contains a permanently lost update, or one that a client has invented.
     pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
-        self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
+        let is_unmade =
+            |(id, m): &(ReplicaId, &ManagerLocal)| ts.get(*id) > m.state.replica.count_of(*id);
+        let mut origins =
+            self.managers.iter().filter(|(id, _)| self.setting.group.is_writable(*id));
+        let is_invented = !self.setting.honest && origins.any(is_unmade);
+        is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
     /// Every client with every replica.

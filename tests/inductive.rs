@@ -146,10 +146,6 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
         };
         let waiting: Vec<_> = replica.log().filter(waits).collect();
         assert_eq!(replica.pending_count(), waiting.len());
-        for (origin, prefix) in replica.executed_prefix().entries() {
-            let first = waiting.iter().find(|r| r.origin == origin).map(|r| r.key().seq - 1);
-            assert_eq!(prefix, first.unwrap_or(replica.replica_ts().get(origin)));
-        }
         for front_end in (0..3).map(FrontEndId) {
             let mut ids: Vec<_> = waiting.iter().map(|r| r.update.id).collect();
             ids.retain(|id| id.front_end == front_end);

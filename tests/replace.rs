@@ -110,6 +110,51 @@ fn replaced_replica_that_still_runs_exits() {
     assert_eq!(elements(&cluster, "bob", "rm3.toml", "3"), BTreeSet::new());
 }
 
+/// Ann's second update depends on her first one, which is lost with rm0.
+#[test]
+fn update_that_is_blocked_forever_stops_no_other() {
+    let mut cluster = Cluster::start::<OrSet>(3, 0);
+    fs::copy(cluster.path(0), cluster.directory.path().join("before.toml")).unwrap();
+    add(&cluster, "bob", "before.toml", "0", "early");
+    cluster.wait_until_all_agree::<OrSet>();
+    [1, 2].iter().for_each(|id| cluster.kill(*id));
+    add(&cluster, "ann", "before.toml", "0", "lost");
+    cluster.kill(0);
+    for id in [1, 2] {
+        let mut config = Config::read(&cluster.path(id)).unwrap();
+        config.replica.as_mut().unwrap().log_records_max = 50.try_into().ok();
+        fs::write(cluster.path(id), toml_of(&config)).unwrap();
+        cluster.run(id, false);
+    }
+    add(&cluster, "ann", "before.toml", "1", "blocked");
+    let by = udp::free_addresses(1).unwrap()[0].to_string();
+    let words = ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
+    text(&run(&cluster, &words));
+    take_in(&mut cluster);
+    [1, 2].iter().for_each(|id| restart(&mut cluster, *id));
+    cluster.run(NEWCOMER, true);
+    let keep_one_record = || {
+        let is_done =
+            |id| cluster.status::<OrSet>(id).is_some_and(|s| (s.log, s.pending) == (1, 1));
+        wait_until("only the blocked record is left", || [1, 2, NEWCOMER].into_iter().all(is_done));
+    };
+
+    let mut client = cluster.client::<OrSet>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(1)));
+    for round in 0..8 {
+        keep_one_record();
+        for number in 0..20 {
+            client.update(OrSetOp::Add(format!("{round} {number}"))).unwrap();
+        }
+    }
+
+    keep_one_record();
+    assert_eq!(elements(&cluster, "carl", "rm3.toml", "3").len(), 161);
+    let (_, doctor) = said(&run(&cluster, &["doctor", "--config", "rm3.toml"]));
+    assert!(doctor.contains("1 updates are blocked, and no replica has"), "{doctor}");
+    assert!(!doctor.contains("lacks") && !doctor.contains("contact"), "{doctor}");
+}
+
 /// Loses the first of three replicas, and replaces it. Returns the name of the earlier configuration file.
 fn replaced(cluster: &mut Cluster) -> String {
     let at = |name: &str| cluster.directory.path().join(name);

@@ -77,8 +77,8 @@ pub fn value_within_log(view: &View<'_>) -> bool {
         .all(|(_, m)| m.state.replica.replica_ts().covers(m.state.replica.value_ts()))
 }
 
-/// A replica has received exactly the updates in its replica timestamp. Its log contains those that are not
-/// discarded.
+/// A replica has received exactly the updates in its replica timestamp. Its log contains those that
+/// collection has not passed, and the blocked ones.
 /// See `docs/properties.md#the-log-has-no-gaps`.
 pub fn log_has_no_holes(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
@@ -88,7 +88,8 @@ pub fn log_has_no_holes(view: &View<'_>) -> bool {
             (1..=count).all(|seq| {
                 let key = RecordKey { origin, seq };
                 let logged = replica.record(key).is_some();
-                m.received.contains_key(&key) && logged == (seq > gone.get(origin))
+                let is_blocked = replica.pending().any(|r| r.key() == key);
+                m.received.contains_key(&key) && logged == (seq > gone.get(origin) || is_blocked)
             })
         });
         complete && m.received.keys().all(|key| key.seq <= held.get(key.origin))
@@ -126,7 +127,7 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 pub fn discarded_has_run(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (ran, replica) = (m.ran(), &m.state.replica);
-        let gone = |r: &&crate::view::Record| r.key().seq <= replica.discarded().get(r.origin);
+        let gone = |r: &&crate::view::Record| replica.record(r.key()).is_none();
         m.records()
             .filter(gone)
             .all(|r| ran.has(r.update.op.tag) && replica.value_ts().covers(&r.ts))

@@ -6,7 +6,7 @@ use crate::{
     party::ManagerLocal,
     view::View,
 };
-use chinwag::{LogRecord, Order, RecordKey, Replica, Request, RequestId, Service};
+use chinwag::{LogRecord, Order, Replica, Request, RequestId, Service};
 
 /// After a step, no update or query with met dependencies is still blocked.
 /// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
@@ -107,11 +107,8 @@ pub fn all_answered(view: &View<'_>) -> bool {
 pub fn logs_drain(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        let held_up = |key: RecordKey| {
-            let mut waits = replica.pending().filter(|w| view.waits_for_lost(&w.update.prev));
-            waits.any(|w| w.origin == key.origin && w.key() <= key)
-        };
-        replica.log().all(|r| held_up(r.key()))
+        let stuck = replica.pending().filter(|r| view.waits_for_lost(&r.update.prev));
+        replica.log().eq(stuck)
     })
 }
 
@@ -121,8 +118,8 @@ pub fn logs_drain(view: &View<'_>) -> bool {
 pub fn executed_table_drains(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        needless_identifiers(replica) == 0
-            || view.lost_beyond().is_some() && replica.log().len() > 0
+        let is_stuck = |client| replica.waiting_of(client).next().is_some();
+        needless(replica).all(|id| is_stuck(id.front_end))
     })
 }
 
@@ -131,11 +128,15 @@ pub fn executed_table_drains(view: &View<'_>) -> bool {
 /// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
 /// identifier stays until the next update of this client, and does not count.
 pub fn needless_identifiers<S: Service>(replica: &Replica<S>) -> usize {
+    needless(replica).count()
+}
+
+fn needless<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = &RequestId> {
     let is_needless = |id: &&RequestId| {
         let finished = replica.finished(id.front_end);
         let is_abandoned =
             replica.decided(**id).is_some() && id.serial.incarnation < finished.incarnation;
         id.serial < finished && !is_abandoned
     };
-    replica.executed().keys().filter(is_needless).count()
+    replica.executed().keys().filter(is_needless)
 }

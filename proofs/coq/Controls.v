@@ -119,7 +119,7 @@ Proof. reflexivity. Qed.
 (** ** A record is discarded only when all replicas have it. Otherwise, the omitted replica never gets it. *)
 Definition told1 := hear (rm0 1) (tell (ask (rm0 0) 1 0 []) 1).
 Definition back0 := merge (ask (rm0 0) 1 0 []) (tell told1 0).
-Definition eager_collect (s : rm3) : rm3 := discard s (vmin 3 (prefix s) (tget s 1)).
+Definition eager_collect (s : rm3) : rm3 := discard s (vmin 3 (rts s) (tget s 1)).
 Example kept_for_2 : val (hear (rm0 2) (tell (collect back0) 2)) = [1].
 Proof. reflexivity. Qed.
 Example lost_to_2 : val (hear (rm0 2) (tell (eager_collect back0) 2)) = [].

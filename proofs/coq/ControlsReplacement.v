@@ -17,7 +17,7 @@ Definition tell (s : rm4) (j : nat) : gsp4 := make_gossip s j (tget s j) false f
 Definition merge (s : rm4) (g : gsp4) : rm4 :=
   let (v, l) := take (g_ts g) (rts s) (g_log g) in learn (fst (settle (add_all s v l))) g.
 Definition collect (asks : list nat) (s : rm4) : rm4 :=
-  discard s (fold_left (fun floor k => vmin 4 floor (tget s k)) asks (prefix s)).
+  discard s (fold_left (fun floor k => vmin 4 floor (tget s k)) asks (rts s)).
 Definition hear (asks : list nat) (s : rm4) (g : gsp4) : rm4 := collect asks (merge s g).
 (** A replica records the replacement and restarts. *)
 Definition records (s : rm4) : rm4 := starts (Nat.eqb 0) (Nat.eqb 3) true s.

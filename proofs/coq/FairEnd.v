@@ -140,7 +140,7 @@ Proof.
 Qed.
 
 (** Then replicas that follow the handlers have empty logs, if clients were honest, and initiate no gossip
-    ([silent_timer], [silent_gossip]). *)
+    ([silent_timer], [silent_gossip]). Otherwise only blocked records remain ([log_is_least]). *)
 Theorem comes_to_rest : told -> remember -> (forall k, k < nM -> member (run 0) k) ->
   exists t1, forall u i C m, t1 <= u -> i < nM -> rms (run u) i = core m -> thrifty C m ->
     knows_all m /\ (lied (run u) = false -> pend (core m) ++ done (core m) = []).
@@ -152,9 +152,9 @@ Proof.
   { intros j Hj. apply is_needed in Hj as (A & B & D). rewrite <- Em in *.
     pose proof (me_i _ i (reach_inv _ (reaches u)) Hi) as M. unfold keeps, updatable in D. rewrite M in B, D.
     apply H1; auto; [lia|]. apply orb_true_iff in D as [D|D]; apply Nat.ltb_lt in D; [now left|now right]. }
-  split; auto. intros L. destruct (log_is_least C (run u) i m (reaches u) Hi Em Tm K) as [_ D].
+  split; auto. intros L. pose proof (log_is_least C (run u) i m (reaches u) Hi Em Tm K) as D.
   destruct (H2 u ltac:(lia) i Hi) as (_ & _ & X); [now apply run_member, Hall|].
-  destruct (X L) as [E _]. rewrite <- Em in *. now rewrite E, (D E).
+  destruct (X L) as [E _]. rewrite <- Em in *. now rewrite E, D.
 Qed.
 End Run.
 End FairEnd.

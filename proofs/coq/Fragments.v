@@ -33,8 +33,8 @@ Proof. induction l1 as [|y l1 IH]; simpl; intros [A B]; auto. Qed.
 
 Lemma beyond_ascends (s : @rm Op Val) v : ascending (beyond s v).
 Proof.
-  unfold beyond. set (f := fun o k => match find (fun r => (r_org r =? o) && (r_seq r =? k)) (pend s ++ done
-    s) with
+  unfold beyond. set (f := fun o k => match find (fun r => (r_org r =? o) && (r_seq r =? k)) (unconfirmed s)
+    with
                       Some r => [r] | None => [] end).
   assert (Hf : forall o k r, In r (f o k) -> r_org r = o /\ r_seq r = k).
   { intros o k r. unfold f. destruct (find _ _) as [x|] eqn:E; [|easy]. intros [<-|[]]. apply find_some in E
@@ -176,7 +176,7 @@ Theorem fragments_deliver (s : st) i j asks relays sizes v v' : reach s -> i < n
     i)) v'.
 Proof.
   intros HR Hi Hj Hmj Hm Hv Hh. pose proof (reach_inv s HR) as I. set (g := make_gossip _ _ _ _ _) in *.
-  assert (B : forall r, In r (g_log g) <-> In r (pend (rms s i) ++ done (rms s i)) /\
+  assert (B : forall r, In r (g_log g) <-> In r (unconfirmed (rms s i)) /\
                 get (tget (rms s i) j) (r_org r) < r_seq r).
   { intros r. apply (beyond_spec s HR i _ r Hi). }
   assert (Lr : forall r, In r (g_log g) -> In r (acc s) /\ r_seq r <= get (rts (rms s i)) (r_org r)).

@@ -177,7 +177,7 @@ Proof.
     apply filter_In in Hr as []. auto.
   - intros c. rewrite !known_spec. cbn [discard fin exec pend]. intros [H|[H|H]]; auto.
     apply in_map_iff in H as ([d t] & E & H). simpl in E. subst d.
-    destruct (forgotten s (filter (fun r => r_seq r <=? get upto (r_org r)) (done s)) c) eqn:X.
+    destruct (forgotten s (filter (fun r => r_seq r <=? get (vmax nR (gone s) upto) (r_org r)) (done s)) c) eqn:X.
     + left. apply andb_true_iff in X as [X _]. apply existsb_exists in X as (r & Hr & X).
         apply filter_In in Hr as [Hr _].
       apply andb_true_iff in X as [E L]. apply Nat.eqb_eq in E. apply Nat.ltb_lt in L.

@@ -260,21 +260,6 @@ Proof.
     + exfalso. apply in_map_iff in Hin as (x & <- & Hx). now apply Hne, XI.
 Qed.
 
-Lemma prefix_rts (s : rm) : vle (prefix s) (rts s).
-Proof.
-  intros o Ho. unfold prefix. rewrite get_tab by assumption.
-  induction (pend s) as [|r l IH]; simpl; auto. destruct (r_org r =? o); lia.
-Qed.
-
-Lemma prefix_pend (s : rm) r : In r (pend s) -> r_org r < nR -> 0 < r_seq r -> get (prefix s) (r_org r) <
-  r_seq r.
-Proof.
-  intros Hr Ho Hs. unfold prefix. rewrite get_tab by assumption.
-  induction (pend s) as [|x l IH]; simpl; [easy|]. destruct Hr as [->|Hr].
-  - rewrite Nat.eqb_refl. lia.
-  - specialize (IH Hr). destruct (r_org x =? r_org r); lia.
-Qed.
-
 Lemma in_needed (s : st) i k : Inv s -> i < nM -> k < nM -> k <> i -> minds i k -> In k (needed (rms s i)).
 Proof.
   intros I Hi Hk Hn Hm. unfold needed, peers, keeps, updatable. rewrite (me_i s i I Hi).
@@ -283,7 +268,7 @@ Proof.
   - destruct Hm as [H|H]; apply Nat.ltb_lt in H; rewrite H; auto. apply orb_true_r.
 Qed.
 
-Lemma inv_discard (s : st) i upto : Inv s -> i < nM -> vle upto (prefix (rms s i)) ->
+Lemma inv_discard (s : st) i upto : Inv s -> i < nM -> vle upto (rts (rms s i)) ->
   (forall k, In k (needed (rms s i)) -> member s k -> vle upto (tget (rms s i) k)) ->
   Inv (put s i (discard (rms s i) upto) []).
 Proof.
@@ -303,7 +288,11 @@ Proof.
       pose proof (I_most _ I k H1). rewrite E in *. lia.
     - eapply QM_le; [|apply le_n|auto|now apply (I_tblq _ I i k)]. apply Hk; auto.
       apply in_needed; auto. now apply heir_minds. }
-  assert (Hur : vle upto (rts (rms s i))) by (eapply vle_trans; [exact Hp|apply prefix_rts]).
+  set (u := vmax nR (gone (rms s i)) upto).
+  assert (Up : forall k, k < nM -> member s k -> k <> i -> minds i k -> vle u (rts (rms s k))).
+  { intros k H1 H2 H3 H4. apply vmax_lub; [now apply (I_gone _ I i k)|now apply Hup]. }
+  assert (Uq : forall k, k < nR -> k <> i -> QM s k u (get (rts (rms s i)) k)).
+  { intros k H1 H2. apply QM_vmax; [auto|now apply (I_goneq _ I i k)|now apply Huq]. }
   apply inv_replica; auto.
   - rewrite app_nil_r. constructor; simpl; try apply L.
     + intros c t Hc. apply filter_In in Hc as [Hc _]. now apply (L_exec _ _ _ _ L).
@@ -313,34 +302,24 @@ Proof.
       apply existsb_exists. exists r. split; auto. now apply ceqb_spec.
     + intros r Hr. apply filter_In in Hr as [Hr _]. now apply (L_done _ _ _ _ L).
     + apply NoDup_filter, L.
-    + intros r Hr. rewrite get_vmax by apply (Hacc r (Hha r Hr)).
-      destruct (L_log _ _ _ _ L r Hr) as [Hd|Hd]; [|right; lia].
-      destruct (le_lt_dec (r_seq r) (get upto (r_org r))); [right; lia|left].
+    + intros r Hr. destruct (L_log _ _ _ _ L r Hr) as [Hd|Hd].
+      2:{ right. rewrite get_vmax by apply (Hacc r (Hha r Hr)). lia. }
+      destruct (le_lt_dec (r_seq r) (get u (r_org r))); [now right|left].
       apply filter_In. split; auto. apply negb_true_iff. now apply Nat.leb_gt.
-    + apply vmax_lub; [apply L|exact Hur].
-    + intros r Hr. apply in_app_or in Hr as [Hr|Hr].
-      * pose proof (L_above _ _ _ _ L r ltac:(apply in_or_app; now left)) as A.
-        destruct (Hacc r (Hpa r Hr)) as (W1 & _ & W3). rewrite get_vmax by assumption.
-        pose proof (prefix_pend _ r Hr W1 ltac:(lia)). specialize (Hp _ W1). lia.
-      * apply filter_In in Hr as [Hr Hs]. apply negb_true_iff, Nat.leb_gt in Hs.
-        pose proof (L_above _ _ _ _ L r ltac:(apply in_or_app; now right)) as A.
-        assert (W1 : r_org r < nR) by (apply (Hacc r), Hha, (L_done _ _ _ _ L), Hr).
-        rewrite get_vmax by assumption. lia.
+    + apply vmax_lub; [apply L|exact Hp].
   - apply (I_fix _ I i Hi).
   - apply vle_refl.
   - now apply (I_rts _ I i).
   - intros j Hj Hmj. change (tget (discard (rms s i) upto) j) with (tget (rms s i) j).
     change (rts (discard (rms s i) upto)) with (rts (rms s i)).
     pose proof (I_tbl _ I i j Hi Hj Hmj). destruct (Nat.eqb_spec j i) as [->|]; auto.
-  - intros j Hj Hmj Hn Hm. simpl gone. apply vmax_lub; [now apply (I_gone _ I i j)|now apply Hup].
   - intros k H1 H2. now apply (I_tblq _ I i k).
-  - intros k H1 H2. apply QM_vmax; [auto|now apply (I_goneq _ I i k)|now apply Huq].
   - intros c Hc Hne. rewrite app_nil_r in *. destruct (memc c (keys (rms s i))) eqn:M.
     2:{ apply (I_dead _ I i c); auto. intros Hx. apply memc_spec in Hx. congruence. }
     apply memc_spec in M. unfold keys in M, Hne. apply in_map_iff in M as (p & Ep & M).
-    destruct (forgotten (rms s i) (filter (fun r => r_seq r <=? get upto (r_org r)) (done (rms s i))) c)
+    destruct (forgotten (rms s i) (filter (fun r => r_seq r <=? get u (r_org r)) (done (rms s i))) c)
       eqn:F.
-    2:{ exfalso. apply Hne. apply in_map_iff. exists p. split; auto. simpl. apply filter_In. rewrite Ep, F.
+    2:{ exfalso. apply Hne. apply in_map_iff. exists p. split; auto. simpl. apply filter_In. fold u. rewrite Ep, F.
       auto. }
     unfold forgotten in F. apply andb_true_iff in F as [F1 F2].
     apply existsb_exists in F1 as (R & HR & F1). apply filter_In in HR as [HR Hs]. apply Nat.leb_le in Hs.
@@ -350,12 +329,12 @@ Proof.
     + intros k H1 Hmk. assert (HRk : In R (hist s k ++ pend (rms s k))).
       { destruct (Nat.eq_dec k i) as [->|Hn]; [apply in_or_app; now left|].
         apply (L_corr _ _ _ _ (I_loc _ I k (nR_nM _ H1))). split; auto.
-        specialize (Hup k (nR_nM _ H1) Hmk Hn (or_intror H1) _ WR). lia. }
+        specialize (Up k (nR_nM _ H1) Hmk Hn (or_intror H1) _ WR). lia. }
       pose proof (L_fin _ _ _ _ (I_loc _ I k (nR_nM _ H1)) R HRk) as X. rewrite F1 in X. lia.
     + intros r Hr Ec. destruct (I_wf _ I r Hr) as [(W1 & _) Wt].
       assert (Hle : r_seq r <= get (rts (rms s i)) (r_org r)).
       { destruct (Nat.eq_dec (r_org r) i) as [E|Hn]; [rewrite E in *; exact Wt|].
-        apply (Huq (r_org r) W1 Hn R r); auto; congruence. }
+        apply (Uq (r_org r) W1 Hn R r); auto; congruence. }
       assert (Hb : In r (hist s i ++ pend (rms s i))) by (apply (L_corr _ _ _ _ L); auto).
       apply in_app_or in Hb as [?|Hb]; auto. exfalso. apply negb_true_iff in F2. rewrite <- Ec in F2.
       assert (existsb (fun x => ceqb (r_cid r) (r_cid x)) (pend (rms s i)) = true); [|congruence].
@@ -460,6 +439,7 @@ Qed.
 Lemma in_beyond (s : rm) v r : In r (beyond s v) -> In r (pend s ++ done s).
 Proof.
   unfold beyond. intros H. apply in_flat_map in H as (o & _ & H). apply in_flat_map in H as (k & _ & H).
-  destruct (find _ _) as [x|] eqn:F; [|easy]. destruct H as [<-|[]]. now apply find_some in F as [F _].
+  destruct (find _ _) as [x|] eqn:F; [|easy]. destruct H as [<-|[]]. apply find_some in F as [F _].
+  now apply filter_In in F.
 Qed.
 End Preserve.

@@ -61,7 +61,7 @@ Inductive goes : stage -> stage -> Prop :=
     settles (add_all (rms s (g_dst g)) v l') l a ->
     goes (mkstage s F L B) (mkstage (put s (g_dst g) (learn a g) l) F L B)
 | G_discard s F L B i upto :
-    i < nM -> vle upto (prefix (rms s i)) ->
+    i < nM -> vle upto (rts (rms s i)) ->
     (forall k, In k (needed (rms s i)) -> counts s F i k -> vle upto (tget (rms s i) k)) ->
     goes (mkstage s F L B) (mkstage (put s i (discard (rms s i) upto) []) F L B)
 | G_start s F L B i t :

@@ -61,15 +61,21 @@ Proof.
     apply filter_In. split; auto. simpl. now rewrite E.
 Qed.
 
+Lemma none_late (s : rm) upto : applied_late (discard s upto) = false.
+Proof.
+  apply not_true_is_false. intros H. apply existsb_exists in H as (r & Hr & H).
+  cbn [discard done gone] in *. apply filter_In in Hr as [_ Hr]. now rewrite H in Hr.
+Qed.
+
 Lemma collect_ok (w : work) : thrifty (now (do_collect C w)) /\ waiting (now (do_collect C w)) = waiting (now w) /\
   owed (now (do_collect C w)) = owed (now w) /\ sent (do_collect C w) = sent w.
 Proof.
   unfold thrifty, do_collect. destruct (collects (counted C (core_of w)) (core_of w)) as [u|] eqn:E; [|splits; auto].
   splits; auto. simpl. unfold collects in *.
   set (u' := discardable (counted C (core_of w)) (core_of w)) in *.
-  destruct (vleb nR u' (gone (core_of w))); [discriminate|]. inversion E; subst u.
+  destruct (vleb nR u' (gone (core_of w)) && _); [discriminate|]. inversion E; subst u.
   change (discardable (counted C (discard (core_of w) u')) (discard (core_of w) u')) with u'.
-  cbn [gone discard]. replace (vleb nR u' (vmax nR (gone (core_of w)) u')) with true; auto. symmetry. apply vleb_spec, vle_vmax_r.
+  rewrite none_late. cbn [gone discard]. replace (vleb nR u' (vmax nR (gone (core_of w)) u')) with true; auto. symmetry. apply vleb_spec, vle_vmax_r.
 Qed.
 
 Lemma gossip_same j (w : work) : core_of (gossip C j w) = core_of w /\ waiting (now (gossip C j w)) = waiting
@@ -171,8 +177,9 @@ Proof.
   intros H. split; [intros c p []|]. unfold thrifty, collects in *. simpl core.
   change (gone (begins C s)) with (gone s). change (counted C (begins C s)) with (counted C s).
   destruct (vleb nR (discardable (counted C s) s) (gone s)) eqn:E; [|discriminate].
+  change (applied_late (begins C s)) with (applied_late s). destruct (applied_late s); [discriminate|].
   apply vleb_spec in E. replace (vleb nR (discardable (counted C s) (begins C s)) (gone s)) with true; auto.
-  symmetry. apply vleb_spec. unfold discardable in *. change (prefix (begins C s)) with (prefix s).
+  symmetry. apply vleb_spec. unfold discardable in *. change (rts (begins C s)) with (rts s).
   destruct (counted C s) as [|k l] eqn:N; [exact E|].
   eapply vle_trans; [apply (floor_le (tget (begins C s)) (k :: l)); now left|].
   assert (Hk : In k (counted C s)) by (rewrite N; now left). apply filter_In in Hk as [Hk _].
@@ -184,8 +191,7 @@ Qed.
 Theorem first_rests i : rests (on_start C (rm0 i)).
 Proof. 
   apply start_rests. unfold collects. replace (vleb nR _ _) with true; auto. symmetry. apply vleb_spec.
-  unfold discardable. intros c Hc. eapply Nat.le_trans; [apply (proj1 (floor_le _ _ _) c Hc)|]. unfold
-    prefix. rewrite get_tab by assumption. simpl.
+  unfold discardable. intros c Hc. eapply Nat.le_trans; [apply (proj1 (floor_le _ _ _) c Hc)|]. simpl.
   now rewrite !get_nil.
 Qed.
 
@@ -321,27 +327,20 @@ Qed.
 
 (** ** The remaining log *)
 
-(** If a replica knows that all peers have its records, its log holds only blocked records and their successors. *)
+(** If a replica knows that all peers have its records, its log holds only blocked records. So a record that is
+    blocked forever keeps no other record in the log. *)
 Theorem log_is_least (s : st) i m : reach s -> i < nM -> rms s i = core m -> thrifty m -> knows_all m ->
-  (forall r, In r (done (core m)) -> get (prefix (core m)) (r_org r) < r_seq r) /\
-  (pend (core m) = [] -> done (core m) = []).
+  done (core m) = [].
 Proof.
   intros R Hi Hm T K. pose proof (loc s R i Hi) as L. rewrite Hm in L. pose proof (reach_inv s R) as I.
-  assert (G : vle (prefix (core m)) (gone (core m))).
-  { unfold thrifty, collects in T. destruct (vleb nR (discardable (counted C (core m)) (core m)) (gone (core m))) eqn:E;
-    [|discriminate].
-    apply vleb_spec in E. eapply vle_trans; [|exact E]. unfold discardable. apply floor_ge; [apply vle_refl|].
-    intros k Hk. apply filter_In in Hk as [Hk _]. eapply vle_trans; [apply prefix_rts|now apply K]. }
-  assert (A : forall r, In r (done (core m)) -> get (prefix (core m)) (r_org r) < r_seq r).
-  { intros r Hr. assert (Ho : r_org r < nR).
-    { assert (Ha : In r (acc s)); [|now apply (I_wf _ I r Ha)]. apply (L_corr _ _ _ _ L), in_or_app. left.
-      now apply (L_done _ _ _ _ L). }
-    specialize (G _ Ho). pose proof (L_above _ _ _ _ L r ltac:(apply in_or_app; now right)). lia. }
-  split; auto. intros Hp. destruct (done (core m)) as [|r l] eqn:D; auto. exfalso.
-  specialize (A r (or_introl eq_refl)). unfold prefix in A. rewrite Hp in A. simpl in A.
+  unfold thrifty, collects in T. destruct (_ && _) eqn:E in T; [|discriminate]. apply andb_true_iff in E as [E N].
+  assert (G : vle (rts (core m)) (gone (core m))).
+  { apply vleb_spec in E. eapply vle_trans; [|exact E]. unfold discardable. apply floor_ge; [apply vle_refl|].
+    intros k Hk. apply filter_In in Hk as [Hk _]. now apply K. }
+  unfold applied_late in N. destruct (done (core m)) as [|r l] eqn:D; auto. exfalso.
   assert (Hin : In r (hist s i ++ pend (core m))).
   { apply in_or_app. left. apply (L_done _ _ _ _ L). rewrite D. now left. }
-  apply (L_corr _ _ _ _ L) in Hin as [Ha Hl]. pose proof (proj1 (proj1 (I_wf _ I r Ha))).
-  rewrite get_tab in A by assumption. lia.
+  apply (L_corr _ _ _ _ L) in Hin as [Ha Hl]. specialize (G _ (proj1 (proj1 (I_wf _ I r Ha)))).
+  apply negb_true_iff, orb_false_iff in N as [N _]. apply Nat.leb_gt in N. lia.
 Qed.
 End Rest.

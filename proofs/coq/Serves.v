@@ -71,7 +71,8 @@ Qed.
 Lemma beyond_in (s : rm) v r : In r (beyond s v) -> In r (pend s) \/ In r (done s).
 Proof.
   unfold beyond. intros H. apply in_flat_map in H as (o & _ & H). apply in_flat_map in H as (k & _ & H).
-  destruct (find _ _) as [x|] eqn:E; [|easy]. destruct H as [<-|[]]. apply find_some in E as [E _]. now apply in_app_or.
+  destruct (find _ _) as [x|] eqn:E; [|easy]. destruct H as [<-|[]]. apply find_some in E as [E _].
+  apply filter_In in E as [E _]. now apply in_app_or.
 Qed.
 
 Variable C : cfg.

@@ -30,7 +30,7 @@ Inductive act (heard : @gsp Op -> Prop) (i : nat) : st -> st -> Prop :=
     In (MGsp g) (net s) -> heard g -> g_dst g = i -> take (g_ts g) (rts (rms s (g_dst g))) (g_log g) = (v, l') ->
     settles (add_all (rms s (g_dst g)) v l') l a -> act heard i s (put s (g_dst g) (learn a g) l)
 | A_discard s upto :
-    i < nM -> vle nR upto (prefix (rms s i)) ->
+    i < nM -> vle nR upto (rts (rms s i)) ->
     (forall k, In k (counted C (rms s i)) -> vle nR upto (tget (rms s i) k)) ->
     act heard i s (put s i (discard (rms s i) upto) []).
 
@@ -146,8 +146,7 @@ Qed.
 
 Lemma sim_collect w s : Sim via i s0 w s -> does (do_collect C w).
 Proof.
-  intros Z. unfold do_collect, collects. destruct (vleb nR (discardable _ (core_of w)) (gone (core_of w)));
-    [eauto|].
+  intros Z. unfold do_collect, collects. destruct (_ && _); [eauto|].
   exists (put s i (discard (core_of w) (discardable (counted C (core_of w)) (core_of w))) []).
   apply (sim_put w s s _ []); auto; try apply incl_refl. rewrite <- (Z_core _ _ _ _ _ Z).
   assert (X : forall l v, vle nR (fold_left (fun floor k => vmin nR floor (tget (rms s i) k)) l v) v /\
@@ -157,7 +156,7 @@ Proof.
     destruct (IH (vmin nR v (tget (rms s i) x))) as [A B]. split.
     - eapply vle_trans; [exact A|apply vle_vmin_l].
     - intros k [<-|Hk]; auto. eapply vle_trans; [exact A|apply vle_vmin_r]. }
-  destruct (X (counted C (rms s i)) (prefix (rms s i))) as [X1 X2]. apply A_discard; auto.
+  destruct (X (counted C (rms s i)) (rts (rms s i))) as [X1 X2]. apply A_discard; auto.
 Qed.
 
 Lemma sim_send_gossip w s j v : Sim via i s0 w s -> j < nM -> does (send_gossip C j v w).

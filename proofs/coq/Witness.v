@@ -99,7 +99,7 @@ Proof.
 Qed.
 Lemma collects_it (s : st2) i : i < 2 -> steps s (collected s i).
 Proof.
-  intros Hi. unfold collected, collects. destruct (vleb _ _ _); [constructor|]. apply one_step, S_discard.
+  intros Hi. unfold collected, collects. destruct (_ && _); [constructor|]. apply one_step, S_discard.
   - exact Hi.
   - apply floor_le.
   - intros k Hk _. now apply floor_le.

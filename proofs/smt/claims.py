@@ -155,8 +155,8 @@ CONTROLS = {
         guards={"held": """(forall ((j Rm) (c Rm)) (=> (and (not (= j me)) (not (= j spared)) (minds me j))
     (<= (upto c) (table me j c))))"""}),
     "discards records before it applies them": dict(
-        words="a record leaves the log before it is applied", step="discard", breaks="undiscarded",
-        guards={"executed": None}),
+        words="a record leaves the log before it is applied", step="discard", breaks="received",
+        changes={"waits": "(and (waits i r) (not (and (= i me) (<= (seq r) (upto (org r))))))"}),
     "forgets with the record": dict(
         words="an identifier leaves the deduplication table when its record is discarded", step="discard", breaks="refused",
         changes={"remembers": """(and (remembers i x) (not (and (= i me)

@@ -48,7 +48,7 @@ STATE = [
     ("keeps", "Rm Rec", "Bool", "false", "in the log, applied"),
     ("replica_ts", "Rm Rm", "Int", "0", "for each origin, how many of its records were received"),
     ("value_ts", "Rm Rm", "Int", "0", "the value timestamp"),
-    ("discarded", "Rm Rm", "Int", "0", "up to where records have left the log"),
+    ("discarded", "Rm Rm", "Int", "0", "up to where collection has passed; only waiting records stay"),
     ("table", "Rm Rm Rm", "Int", "0", "the timestamp table: a row for each replica"),
     ("remembers", "Rm Id", "Bool", "false", "the deduplication table"),
     ("runs", "Rm Id", "Int", "0", "how often its operation ran there (for the statement only)"),
@@ -102,10 +102,9 @@ INVARIANTS = [
 (forall ((i Rm) (r Rec)) (not (and (ran i r) (waits i r))))"""),
     ("causal", "causal order: a record is applied only after its dependencies", """
 (forall ((i Rm) (r Rec) (q Rec)) (=> (and (ran i r) (made q) (precedes q r)) (ran i q)))"""),
-    ("log", "of the applied records, the log holds exactly those that were not discarded", """
-(forall ((i Rm) (r Rec)) (= (keeps i r) (and (ran i r) (< (discarded i (org r)) (seq r)))))"""),
-    ("undiscarded", "no waiting record was discarded", """
-(forall ((i Rm) (r Rec)) (=> (waits i r) (< (discarded i (org r)) (seq r))))"""),
+    ("log", "the log holds each applied record that collection has not passed", """
+(forall ((i Rm) (r Rec)) (and (=> (keeps i r) (ran i r))
+  (=> (and (ran i r) (< (discarded i (org r)) (seq r))) (keeps i r))))"""),
     ("collected", "every replica that may need a discarded record from here has received it", """
 (forall ((i Rm) (j Rm) (c Rm)) (=> (or (= i j) (minds i j)) (<= (discarded i c) (replica_ts j c))))"""),
     ("table", "no row of a timestamp table is ahead of the replica that it is about", """

@@ -78,13 +78,15 @@ STEPS = {
               "hold; it forgets the identifiers that these records finish, unless a record of them waits",
         consts="me:Rm upto:Rm->Int",
         guards=[
-            ("executed", "(forall ((r Rec)) (=> (waits me r) (< (upto (org r)) (seq r))))"),
+            ("passed", "(forall ((c Rm)) (<= (discarded me c) (upto c)))"),
             ("received", "(forall ((c Rm)) (<= (upto c) (replica_ts me c)))"),
             ("held", """(forall ((j Rm) (c Rm)) (=> (and (not (= j me)) (minds me j))
-    (<= (upto c) (table me j c))))"""),
+    (<= (upto c) (max (discarded me c) (table me j c)))))"""),
         ],
         changes=[
             ("discarded", "(i Rm) (c Rm)", "(ite (= i me) (max (discarded i c) (upto c)) (discarded i c))"),
+            # A waiting record stays, even if `upto` passes it.
+            ("waits", "(i Rm) (r Rec)", "(waits i r)"),
             ("keeps", "(i Rm) (r Rec)", "(and (keeps i r) (not (and (= i me) (<= (seq r) (upto (org r))))))"),
             ("remembers", "(i Rm) (x Id)", """(and (remembers i x) (not (and (= i me)
     (exists ((r Rec)) (and (keeps me r) (<= (seq r) (upto (org r))) (finishes r x)))

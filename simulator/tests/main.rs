@@ -2,6 +2,7 @@
 
 mod support;
 
+mod blocked;
 mod client;
 mod large;
 mod majority;

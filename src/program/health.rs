@@ -121,7 +121,18 @@ impl Asked<'_> {
             }
         }));
         found.extend(status.conflicts.iter().map(|(peer, conflict)| conflict.explain(*peer)));
-        if status.pending > 0 || status.waiting > 0 {
+        // No contact can help if all replicas answer, and none has further records.
+        let has_no_more = |one: &Self| {
+            one.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
+        };
+        if status.pending > 0 && all.iter().all(has_no_more) {
+            found.push(format!(
+                "{} updates are blocked, and no replica has the updates that they depend on, for example \
+                 because these were lost with a replaced replica. Only the sessions of the blocked updates \
+                 are affected. A backup and a restore apply them without their dependencies",
+                status.pending
+            ));
+        } else if status.pending > 0 || status.waiting > 0 {
             let Status { pending, waiting, .. } = status;
             found.push(format!(
                 "{pending} updates and {waiting} queries wait for updates that have not arrived; \

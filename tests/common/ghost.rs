@@ -179,6 +179,9 @@ impl Ghost {
                 let holds = self.received[peer.index()].contains(key);
                 assert!(holds || !matters, "{me:?} discards {key:?}, which {peer:?} lacks");
             }
+            if replica.pending().any(|record| record.key() == *key) {
+                continue;
+            }
             let record = &self.records[key];
             assert!(replica.value().0.contains(&record.update.op), "{record:?} never ran");
             assert!(replica.value_ts().covers(&record.ts), "{record:?} is not reflected");
@@ -230,10 +233,11 @@ impl Ghost {
             assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "{me:?} says {held:?}");
         }
         let logged: Vec<_> = replica.log().map(|record| record.key()).collect();
-        let kept = |k: &&RecordKey| k.seq > replica.discarded().get(k.origin);
+        let waiting: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
+        let kept =
+            |k: &&RecordKey| k.seq > replica.discarded().get(k.origin) || waiting.contains(k);
         assert_eq!(logged, all().filter(kept).copied().collect::<Vec<_>>(), "log of {me:?}");
 
-        let waiting: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
         let mut ran = Timestamp::zero(held.len());
         let mut told = BTreeSet::new();
         for record in all().filter(|key| !waiting.contains(key)).map(|key| &self.records[key]) {

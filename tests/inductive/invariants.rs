@@ -66,7 +66,7 @@ pub static INVARIANTS: &[Invariant] = &[
     },
     Invariant {
         name: "the value reflects all discarded records",
-        holds: |s| s.after.replica.value_ts().covers(s.after.replica.discarded()),
+        holds: discarded_is_reflected,
         slip: "discards records before it applies them",
     },
     Invariant {
@@ -135,7 +135,14 @@ fn has_no_holes(s: Step<'_>) -> bool {
         let gone = replica.discarded().get(origin);
         (gone + 1..=held).map(move |seq| RecordKey { origin, seq })
     });
-    due.eq(replica.log().map(|record| record.key()))
+    let due: BTreeSet<_> = due.chain(replica.pending().map(|record| record.key())).collect();
+    due.into_iter().eq(replica.log().map(|record| record.key()))
+}
+
+fn discarded_is_reflected(s: Step<'_>) -> bool {
+    let replica = &s.after.replica;
+    let mut gone = s.before.replica.log().filter(|r| replica.record(r.key()).is_none());
+    gone.all(|r| replica.value_ts().covers(&r.ts))
 }
 
 fn stamps_are_the_past_plus_one(s: Step<'_>) -> bool {

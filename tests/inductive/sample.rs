@@ -149,7 +149,7 @@ fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
     let replica_ts = vector(g, entries);
     let records = records(g, &group.zero(), &replica_ts);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
-    let mut upto = replica.executed_prefix();
+    let mut upto = replica.replica_ts().clone();
     upto.meet(&vector(g, entries));
     replica.commit(&STANDARD, &Change::Discard { upto });
     replica

@@ -2,9 +2,10 @@
 
 use crate::common::*;
 use chinwag::{
-    Change, FrontEndId, Group, LogRecord, Replica, RequestId, Routing, Serial, Timestamp, Update,
-    rules::STANDARD,
+    AppliedUpdate, Change, FrontEndId, Group, LogRecord, Replica, RequestId, Routing, Serial,
+    Service, Timestamp, Update, rules::STANDARD,
 };
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
@@ -303,4 +304,79 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         (acknowledged.value().0.clone(), acknowledged.pending_count()),
         (vec!["1".into(), "2".into(), "3".into()], 0)
     );
+}
+
+/// Remembers the applied operations, and the last argument of `settled`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Settling(Vec<u64>, Option<Timestamp>);
+
+impl Service for Settling {
+    type Op = u64;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, update: AppliedUpdate<'_, u64>) {
+        self.0.push(*update.op);
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.1 = Some(everywhere.clone());
+    }
+
+    fn answer(&self, (): &()) {}
+}
+
+/// Adds the next record of `origin`: request `number` of a client, which acknowledges the earlier ones.
+fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u64, number: u64) {
+    let seq = replica.count_of(rm(origin)) + 1;
+    let id = RequestId { front_end: FrontEndId(client), serial: Serial { incarnation: 0, number } };
+    let ts = prev.with(rm(origin), seq);
+    let update = Update { id, acknowledged: id.serial, prev, op: 10 * client + number };
+    let records = vec![Arc::new(LogRecord { origin: rm(origin), ts, update })];
+    let replica_ts = replica.replica_ts().with(rm(origin), seq);
+    replica.commit(&STANDARD, &Change::Log { replica_ts, records });
+    assert!(replica.is_sound(2));
+}
+
+fn discard_all(replica: &mut Replica<Settling>) {
+    replica.commit(&STANDARD, &Change::Discard { upto: replica.replica_ts().clone() });
+    assert!(replica.is_sound(2));
+}
+
+/// Collection has passed two updates of client 1 that wait for rm0:1, and an applied one between them.
+fn with_passed_records() -> Replica<Settling> {
+    let mut replica = Replica::empty(2);
+    add(&mut replica, 1, ts([1, 0]), 1, 0);
+    add(&mut replica, 1, ts([0, 0]), 2, 0);
+    add(&mut replica, 1, ts([1, 1]), 1, 1);
+    discard_all(&mut replica);
+    replica
+}
+
+#[test]
+fn blocked_records_stay_and_are_not_settled() {
+    let replica = with_passed_records();
+
+    assert_eq!(replica.log().map(|record| record.update.op).collect::<Vec<_>>(), [10, 11]);
+    assert_eq!(*replica.value(), Settling(vec![20], Some(ts([0, 2]))));
+    assert_eq!(replica.records_beyond(&ts([0, 0])).count(), 0, "every peer has them");
+}
+
+#[test]
+fn record_that_is_applied_late_leaves_nothing_behind() {
+    let mut replica = with_passed_records();
+
+    add(&mut replica, 0, ts([0, 0]), 3, 0);
+    discard_all(&mut replica);
+
+    assert_eq!(*replica.value(), Settling(vec![20, 30, 10, 11], Some(ts([1, 3]))));
+    assert_eq!((replica.log().len(), replica.executed().len()), (0, 3));
+}
+
+#[test]
+fn restore_applies_records_that_collection_has_passed() {
+    let restored = with_passed_records().restored(&STANDARD, 2, true, (1, 100));
+
+    assert_eq!(restored.value().0, [20, 10, 11]);
+    assert_eq!((restored.log().len(), restored.is_sound(2)), (0, true));
 }

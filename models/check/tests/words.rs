@@ -49,7 +49,7 @@ fn gossip_termination_is_listed_as_a_property() {
     let (_, promises) = said.split_once("\nProperties\n").expect("they are listed");
     let (promises, _) = promises.split_once("\nReachability checks\n").expect("and then these");
     assert!(promises.contains("gossip terminates"), "{promises}");
-    assert_eq!(promises.lines().filter(|line| !line.is_empty()).count(), 65);
+    assert_eq!(promises.lines().filter(|line| !line.is_empty()).count(), 66);
 }
 
 #[test]

@@ -120,7 +120,8 @@ pub fn holes(view: &View<'_>) -> Vec<String> {
         for key in m.received.keys().filter(|key| key.seq <= held.get(key.origin)) {
             let (logged, is_gone) =
                 (m.state.replica.record(*key).is_some(), key.seq <= gone.get(key.origin));
-            match (logged, is_gone) {
+            let is_blocked = m.state.replica.pending().any(|r| r.key() == *key);
+            match (logged, is_gone && !is_blocked) {
                 (true, true) => found.push(format!(
                     "{id:?} still has {key:?} in its log, but claims to have discarded {gone:?}."
                 )),

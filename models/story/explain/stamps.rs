@@ -102,7 +102,7 @@ pub fn discarded_unrun(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.managers {
         let replica = &m.state.replica;
-        let gone = m.records().filter(|r| r.key().seq <= replica.discarded().get(r.origin));
+        let gone = m.records().filter(|r| replica.record(r.key()).is_none());
         for record in gone {
             if !m.ran().has(record.update.op.tag) || !replica.value_ts().covers(&record.ts) {
                 found.push(format!(

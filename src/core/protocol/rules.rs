@@ -240,15 +240,22 @@ rules! {
         }
     }
 
-    /// Records leave the log when every member has them and this replica has applied them.
-    ///
-    /// A replica can know that all peers have a record that is still blocked here.
-    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
-    fn discardable(known: &[&Timestamp], me: ReplicaId, executed: &Timestamp) -> Timestamp {
-        let mut floor = executed.clone();
+    /// Collection passes all records that every member has. It does not stop at a blocked record, because
+    /// that record can stay blocked forever.
+    fn discardable(known: &[&Timestamp], held: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
+        let mut floor = held.clone();
         known.iter().for_each(|peer| floor.meet(peer));
         floor
     }
+
+    /// A record that every member has leaves the log only after this replica has applied it.
+    ///
+    /// A replica can know that all peers have a record that is still blocked here.
+    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
+    fn leaves_log(is_blocked: bool) -> bool { !is_blocked }
+
+    /// A replica discards when collection can pass further records, or a passed record has been applied.
+    fn collects(advances: bool, applied_late: bool) -> bool { advances || applied_late }
 
     /// The replica looks for identifiers to forget when it discards a record, not already when the record
     /// arrives.

@@ -183,6 +183,9 @@ pub trait Service: Datum + Default {
     /// Reports that every replica has applied each update whose timestamp `everywhere` covers, so that the
     /// service can drop tombstones. A read-only replica does not wait for other read-only replicas.
     ///
+    /// Compare whole timestamps, with [`Timestamp::covers`]. A single entry proves nothing, because an update
+    /// with missing dependencies can be overtaken by later updates of the same replica.
+    ///
     /// Replicas call this method at different times, so it must change no answer, now or later. A client
     /// that has not seen a settled update can still send a concurrent one. The model checker and the
     /// simulator find a tombstone that is dropped although such an update needs it.

@@ -52,6 +52,7 @@ impl<S: Service> Replica<S> {
             replica_ts: self.replica_ts,
             log: self.log.into_iter().map(|(key, old)| (key, record(old))).collect(),
             pending: self.pending,
+            applied_late: self.applied_late,
             executed: self.executed,
             finished: self.finished,
             discarded: self.discarded,
@@ -73,6 +74,7 @@ impl<S: Service> Replica<S> {
         if !all.all(|ts| ts.len() == entries) {
             return false;
         }
+        let is_passed = |key: &RecordKey| key.seq <= self.discarded.get(key.origin);
         let fits = |(key, r): (&RecordKey, &Arc<LogRecord<S>>)| {
             let (prev, origin) = (&r.update.prev, r.origin);
             (origin.index() < entries || origin == ReplicaId::SEQUENCER)
@@ -80,9 +82,9 @@ impl<S: Service> Replica<S> {
                 && r.key() == *key
                 && prev.get(origin) < key.seq
                 && r.is_stamped()
-                && self.discarded.get(origin) < key.seq
                 && key.seq <= self.replica_ts.get(origin)
         };
+        let is_late = |key: &&RecordKey| is_passed(key) && !self.pending.contains(**key);
         let held = self.replica_ts.entries().map(|(k, n)| n.saturating_sub(self.discarded.get(k)));
         let accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
         let mut accepted = accepted.map(|r| (r.origin, r.ts.len(), r.update.prev.len()));
@@ -90,7 +92,9 @@ impl<S: Service> Replica<S> {
             && self.replica_ts.covers(&self.value_ts)
             && self.replica_ts.covers(&self.discarded)
             && self.log.iter().all(fits)
-            && held.fold(0, u64::saturating_add) == self.log.len() as u64
+            && held.fold(0, u64::saturating_add)
+                == self.log.keys().filter(|key| !is_passed(key)).count() as u64
+            && self.log.keys().filter(is_late).eq(&self.applied_late)
             && self.pending.is_sound(&self.log, &self.value_ts)
     }
 }

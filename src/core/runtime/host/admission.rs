@@ -56,6 +56,10 @@ impl Room {
             is_log_full: false,
         }
     }
+
+    fn records_max(&self) -> u64 {
+        self.log_records_max.unwrap_or(self.log_records_fit)
+    }
 }
 
 /// How long a replica reports that its disk was full. The disk may have space for a moment after each
@@ -110,6 +114,17 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.room.log_records_fit = records;
     }
 
+    /// Returns whether the log has room for an update with missing dependencies.
+    ///
+    /// Such an update can stay blocked forever, and then never leaves the log. All replicas together accept
+    /// only half a log of them, so that other updates always have room.
+    pub(super) fn has_room_for_blocked(&self) -> bool {
+        let group = self.config.node.group;
+        let writable = group.members().filter(|member| group.is_writable(*member)).count();
+        let blocked_max = self.room.records_max() / (2 * writable.max(1) as u64);
+        (self.state.replica.pending_count() as u64) < blocked_max.max(1)
+    }
+
     /// Compares the length of the log with its limit. The result decides about updates until the next call.
     pub(super) fn look_at_log(&mut self, now: Duration) {
         let group = self.config.node.group;
@@ -117,8 +132,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let (all, heard) = writable.fold((0, 0), |(all, heard), member| {
             (all + 1, heard + u128::from(!self.pacing.is_silent(member, now)))
         });
-        let records_max = self.room.log_records_max.unwrap_or(self.room.log_records_fit);
-        let share = u128::from(records_max) * heard / all.max(1);
+        let share = u128::from(self.room.records_max()) * heard / all.max(1);
         let free = if self.room.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
         let records = self.state.replica.log().len();
         self.room.is_log_full = records as u128 >= (share - free).max(1);

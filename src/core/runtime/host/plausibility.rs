@@ -11,9 +11,8 @@ use std::{collections::BTreeSet, time::Duration};
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
 /// refused.
 ///
-/// An update can depend on one that does not exist. It is then blocked forever, and so are the log records
-/// after it. Without this limit, one client could use up
-/// [`PENDING_UPDATES_MAX`](crate::PENDING_UPDATES_MAX).
+/// An update can depend on one that does not exist. It is then blocked forever. Without this limit, one
+/// client could use up [`PENDING_UPDATES_MAX`](crate::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
@@ -97,7 +96,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let unknown = !replica.replica_ts().covers(&update.prev);
         let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
         let refused = self.missing_dependencies == MissingDependencies::Reject && unknown
-            || waiting == WAITING_UPDATES_MAX;
+            || waiting == WAITING_UPDATES_MAX
+            || S::order(&update.op) == Order::Causal && !self.has_room_for_blocked();
         refused.then_some(Refusal::Overloaded)
     }
 
