@@ -102,7 +102,7 @@ pub const INTEREST_CRASH: Model = Model {
     scripts: &["u", "u"],
     asks: Asks::Home(&[1, 0]),
     crashes: &[0, 1],
-    pinned: (6_590, 26),
+    pinned: (6_588, 26),
     ..INTEREST
 };
 
@@ -141,7 +141,7 @@ pub const INTEREST_TWICE: Model = Model {
     serves: Serves::Bank("iwid"),
     asks: Asks::Home(&[0, 1]),
     eager: true,
-    pinned: (280_569, 42),
+    pinned: (268_364, 42),
     ..PLAIN
 };
 

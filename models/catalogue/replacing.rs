@@ -30,7 +30,7 @@ pub const LATE: Model = Model {
     scripts: &["uu"],
     late: true,
     net: Net::Echoes,
-    pinned: (148_508, 29),
+    pinned: (150_090, 29),
     ..ANY_MOMENT
 };
 

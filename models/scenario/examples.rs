@@ -33,6 +33,7 @@ pub const SCENARIOS: &[Named] = scenarios!(
     "c12b_after_it_ran"
     "c13_collected_when_everyone_has_it"
     "c13b_collected_when_it_has_run"
+    "c13c_blocked_forever"
     "c14_the_logs_drain"
     "c14b_ring"
     "c15_stale_gossip"

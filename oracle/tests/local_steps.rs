@@ -70,7 +70,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (52, (81_966, 20_188_024)));
+    assert_eq!((small.len(), compare_all(&small)), (53, (82_443, 20_316_547)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --lib -- --ignored larger`.
@@ -175,5 +175,5 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.fate, Fate::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 63);
+    assert_eq!(found, 65);
 }

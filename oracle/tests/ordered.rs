@@ -2,9 +2,9 @@
 
 use super::changes::{self, changed};
 use chinwag::{
-    AppliedUpdate, Change, Destination, FrontEndId, Group, Input, ManagerState, Message, Order,
-    Phase, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial,
-    Service, Timer, Timestamp, Update, View, rules::STANDARD,
+    AppliedUpdate, Ballot, Change, Destination, FrontEndId, Group, Input, LogRecord, ManagerState,
+    Message, Order, Phase, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
+    Sequencing, Serial, Service, Timer, Timestamp, Update, View, rules::STANDARD,
 };
 use chinwag_models::mutants;
 use chinwag_oracle::{Mismatch, Oracle};
@@ -13,7 +13,7 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
 };
 use serde::{Deserialize, Serialize};
-use std::{cell::RefCell, collections::BTreeSet};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 /// Steps of one run.
 const STEPS_MAX: usize = 150;
@@ -357,4 +357,45 @@ fn broken_proved_votes_differ_from_the_steps() {
     ] {
         assert!(play(&changed(&[change]), &STANDARD, 2_000).1.is_some(), "{bug}");
     }
+}
+
+/// Random runs do not reach a candidate that has a majority, but lacks the dependencies of a proposal.
+#[test]
+fn candidate_drops_the_same_answers_as_the_proved_one() {
+    let group = Group::of(5);
+    let manager = ReplicaManager::new(ReplicaId(0), group);
+    let (old, view) =
+        (View { round: 1, leader: ReplicaId(4) }, View { round: 2, leader: manager.id });
+    let forced = |client, prev| {
+        let id = RequestId { front_end: FrontEndId(client), serial: Serial::default() };
+        Update::<Applied> { id, acknowledged: id.serial, prev, op: 1 }
+    };
+    let update = forced(0, group.zero().with(old.leader, 1));
+    let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
+    let records = vec![Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update })];
+    let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
+    let says =
+        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
+    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
+    let inputs = [
+        says(4, Sequencing::NewView { view: old }),
+        Input::Message(Sender::FrontEnd(FrontEndId(1)), Message::Update(forced(1, group.zero()))),
+        Input::Timer(Timer::Order),
+        joins(1, Some(accepted)),
+        Input::Timer(Timer::Order),
+        joins(2, None),
+        Input::Timer(Timer::Order),
+        joins(3, None),
+    ];
+
+    let compare = |oracle: Oracle| {
+        let start = oracle.start_ordered(&manager, Replica::empty(5))?;
+        inputs.iter().try_fold(start, |state, input| {
+            oracle.step_ordered(&manager, &state, input).map(|(after, _)| after)
+        })
+    };
+
+    assert!(matches!(compare(oracle()).unwrap().sequencer.phase, Phase::Leader { .. }));
+    let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable")]);
+    assert!(matches!(compare(keeps_all), Err(Mismatch::Differs { .. })));
 }

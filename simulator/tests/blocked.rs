@@ -2,8 +2,9 @@
 
 use crate::support::blocking::Shared;
 use chinwag::{
-    FrontEndId, Group, ReplicaId, ReplicaManager, RequestId, Serial, Timestamp, Update,
-    runtime::Route, services::Counter,
+    FrontEndId, Group, Refusal, ReplicaId, ReplicaManager, RequestId, Serial, Timestamp, Update,
+    runtime::{ClientError, Route},
+    services::Counter,
 };
 use std::time::Duration;
 
@@ -103,11 +104,13 @@ fn blocked_records_leave_room_for_other_updates() {
 
     write_many(&cluster);
     let mut roaming = cluster.client_of(1, PATIENCE);
-    for replica in [1, 2, 0] {
-        roaming.set_route(Route::Only(ReplicaId(replica)));
-        roaming.update(1).unwrap();
-    }
+    roaming.update(1).unwrap();
+    roaming.set_route(Route::Only(ReplicaId(2)));
+    let too_early = roaming.update(1).unwrap_err();
+    cluster.pass(10 * MS);
+    roaming.update(1).unwrap();
     cluster.pass(2_000 * MS);
 
-    assert_eq!(contents(&cluster), [(303, 30, 2); 4], "half of the log is blocked");
+    assert!(matches!(too_early, ClientError::Refused(Refusal::Overloaded)), "{too_early}");
+    assert_eq!(contents(&cluster), [(302, 30, 2); 4], "half of the log is blocked");
 }

@@ -5,7 +5,7 @@ use chinwag_simulator::{follow::Followers, slips::StorageSlip};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// The number of scenarios.
-const SCENARIOS: usize = 44;
+const SCENARIOS: usize = 45;
 
 /// Scenarios in which a replica with data crashes once.
 const CRASHES: [&str; 3] = ["c17_counter_survives", "c17b_gossip_is_journalled", "c19_phantom"];
