@@ -2,8 +2,10 @@
 
 mod support;
 
+mod blocked;
 mod client;
 mod large;
+mod majority;
 mod ordered;
 mod program;
 mod recovery;

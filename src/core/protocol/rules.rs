@@ -248,15 +248,22 @@ rules! {
         }
     }
 
-    /// Records leave the log when every member has them and this replica has applied them.
-    ///
-    /// A replica can know that all peers have a record that is still blocked here.
-    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
-    fn discardable(known: &[&Timestamp], me: ReplicaId, executed: &Timestamp) -> Timestamp {
-        let mut floor = executed.clone();
+    /// Collection passes all records that every member has. It does not stop at a blocked record, because
+    /// that record can stay blocked forever.
+    fn discardable(known: &[&Timestamp], held: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
+        let mut floor = held.clone();
         known.iter().for_each(|peer| floor.meet(peer));
         floor
     }
+
+    /// A record that every member has leaves the log only after this replica has applied it.
+    ///
+    /// A replica can know that all peers have a record that is still blocked here.
+    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
+    fn leaves_log(is_blocked: bool) -> bool { !is_blocked }
+
+    /// A replica discards when collection can pass further records, or a passed record has been applied.
+    fn collects(advances: bool, applied_late: bool) -> bool { advances || applied_late }
 
     /// The replica looks for identifiers to forget when it discards a record, not already when the record
     /// arrives.
@@ -297,6 +304,9 @@ rules! {
 
     /// An ordered update gets no second position if its identifier is known.
     fn has_position(known: Known) -> bool { known.finished || known.executed || known.waiting }
+
+    /// A replica that waits for the vote starts its timer, unless the timer runs already.
+    fn starts_order_timer(awaits_order: bool, runs: bool) -> bool { awaits_order && !runs }
 
     /// An ordered update depends on all updates in the value by which the service decided it.
     fn ordered_prev(value_ts: &Timestamp, prev: &Timestamp) -> Timestamp { value_ts.clone() }

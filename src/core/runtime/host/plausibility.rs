@@ -3,17 +3,16 @@
 
 use super::{Host, HostError, QUERY_PATIENCE};
 use crate::{
-    Destination, Effects, Message, Refusal, RequestId, Sender, Service, ServicePanic,
+    Destination, Effects, Message, Order, Refusal, RequestId, Sender, Service, ServicePanic,
     runtime::{DropReason, MissingDependencies, Observer, StepInput, Storage},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
 /// refused.
 ///
-/// An update can depend on one that does not exist. It is then blocked forever, and so are the log records
-/// after it. Without this limit, one client could use up
-/// [`PENDING_UPDATES_MAX`](crate::PENDING_UPDATES_MAX).
+/// An update can depend on one that does not exist. It is then blocked forever. Without this limit, one
+/// client could use up [`PENDING_UPDATES_MAX`](crate::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
@@ -85,6 +84,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if read_only || update.prev.get(me) > replica.count_of(me) {
             return None;
         }
+        // Our clients do not send this. The leader could not decline it, so one absent replica would stop all
+        // updates.
+        if S::order(&update.op) == Order::Immediate && S::declined(&update.op).is_none() {
+            return Some(Refusal::Encoding);
+        }
         if let Some(same) = update.id.same_key() {
             let executed = replica.executed().range(same.clone()).map(|(id, _)| *id);
             let waiting = replica.waiting_of(update.id.front_end).filter(|id| same.contains(id));
@@ -104,7 +108,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let unknown = !replica.replica_ts().covers(&update.prev);
         let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
         let refused = self.missing_dependencies == MissingDependencies::Reject && unknown
-            || waiting == WAITING_UPDATES_MAX;
+            || waiting == WAITING_UPDATES_MAX
+            || S::order(&update.op) == Order::Causal && !self.has_room_for_blocked();
         refused.then_some(Refusal::Overloaded)
     }
 
@@ -125,16 +130,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         })
     }
 
-    /// Drops queries that have been blocked for too long. Clients can disappear or claim false
-    /// dependencies, and their queries would use up the limit.
-    pub(super) fn drop_old_queries(&mut self, now: Duration) {
-        let waits = |id: &&RequestId| self.state.waiting.contains_key(id);
-        let dropped: Vec<_> = self.held_back.iter().filter(waits).copied().collect();
+    /// Drops queries and ordered updates that have been blocked for too long. Clients can disappear or claim
+    /// false dependencies, and their requests would use up the limits.
+    pub(super) fn drop_old_requests(&mut self, now: Duration) {
+        let mut blocked: BTreeSet<_> = self.state.waiting.keys().copied().collect();
+        blocked.extend(self.config.node.stalled_requests(&self.state));
+        let dropped: Vec<_> = blocked.intersection(&self.held_back).copied().collect();
+        for id in &dropped {
+            self.state.give_up(*id);
+            blocked.remove(id);
+        }
         if !dropped.is_empty() {
-            self.state.waiting.retain(|id, _| !self.held_back.contains(id));
             self.tell_of(StepInput::GaveUp(&dropped), &Effects::default());
         }
-        self.held_back = self.state.waiting.keys().copied().collect();
+        self.held_back = blocked;
         self.look_at = now + QUERY_PATIENCE;
     }
 }
