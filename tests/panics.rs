@@ -548,6 +548,25 @@ fn request_behind_a_failed_update_is_refused() {
 }
 
 #[test]
+fn updates_behind_a_failed_one_fill_only_the_log() {
+    let cluster = Cluster::of(2);
+    let [mut ann, _] = cluster.overflow();
+    for host in &mut cluster.0.borrow_mut().hosts {
+        host.set_log_records_max(20);
+    }
+
+    let accepted = (0..50).take_while(|_| {
+        cluster.0.borrow_mut().settle();
+        ann.update(Op::Add(1)).is_ok()
+    });
+    let accepted = accepted.count() as i32;
+
+    assert!((20..50).contains(&accepted), "the peer discards until this log is full: {accepted}");
+    assert_eq!(cluster.0.borrow().hosts[1].status().log, 20);
+    assert_eq!(cluster.0.borrow().upgraded::<Corrected>().sums(), [300 + accepted; 2]);
+}
+
+#[test]
 fn new_session_does_not_wait_for_a_failed_update() {
     let cluster = Cluster::of(2);
     drop(cluster.overflow());

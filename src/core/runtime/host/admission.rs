@@ -125,6 +125,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         (self.state.replica.pending_count() as u64) < blocked_max.max(1)
     }
 
+    /// Returns whether the records behind a failed one have filled the log, so that this message must not add
+    /// any. They cannot leave the log, and no peer knows that it must pause. To its peers, the replica then
+    /// lags as an absent one does.
+    pub(super) fn is_full_after_failure(&self, message: &Message<S>) -> bool {
+        let replica = &self.state.replica;
+        let adds_records = match message {
+            Message::Gossip(gossip) => !gossip.log.is_empty(),
+            other => matches!(other, Message::Sequencing(_)),
+        };
+        adds_records
+            && replica.failed_records().next().is_some()
+            && replica.pending_count() as u64 >= self.room.records_max()
+    }
+
     /// Compares the length of the log with its limit. The result decides about updates until the next call.
     pub(super) fn look_at_log(&mut self, now: Duration) {
         let group = self.config.node.group;

@@ -274,6 +274,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
                     return self.drop(DropReason::Busy);
                 }
+                if self.is_full_after_failure(&message) {
+                    return self.drop(DropReason::LogFull);
+                }
                 if !self.has_room(now, &message, bytes.len())? {
                     return self.turn_away(sender, &message);
                 }
