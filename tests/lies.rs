@@ -111,14 +111,14 @@ fn refusal_for_a_missing_ordered_update_does_not_panic() {
 #[test]
 fn waiting_queries_fill_only_their_own_share() {
     let mut host = host();
-    let mut waiting_after = |clients: std::ops::Range<u64>, port| {
+    let waiting_after = |host: &mut MemoryHost, clients: std::ops::Range<u64>, port, seconds| {
         for id in clients.map(hosts::request) {
             let query =
                 Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
             let bytes =
                 codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
             host.take(
-                Duration::from_secs(1),
+                Duration::from_secs(seconds),
                 Input::Datagram { from: hosts::address(port), bytes: &bytes },
             )
             .unwrap();
@@ -126,5 +126,14 @@ fn waiting_queries_fill_only_their_own_share() {
         host.state().waiting.len()
     };
 
-    assert_eq!([waiting_after(0..10_000, 7), waiting_after(10_000..10_010, 8)], [5_000, 5_010]);
+    assert_eq!(waiting_after(&mut host, 0..10_000, 7, 1), 5_000);
+    assert_eq!(waiting_after(&mut host, 10_000..10_010, 8, 1), 5_010);
+    for seconds in [100, 200] {
+        host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();
+    }
+    assert_eq!(
+        waiting_after(&mut host, 20_000..30_000, 7, 200),
+        5_000,
+        "dropped queries free their share"
+    );
 }

@@ -116,6 +116,8 @@ struct Network<S: Service> {
     is_partitioned: bool,
     /// A replica that gets no datagrams.
     down: Option<u16>,
+    /// Whether clients get the newest datagram first.
+    reverses_replies: bool,
 }
 
 impl<S: Service> Network<S> {
@@ -132,6 +134,7 @@ impl<S: Service> Network<S> {
             inbox: VecDeque::new(),
             is_partitioned: false,
             down: None,
+            reverses_replies: false,
         };
         network.hosts = (0..).zip(storages).map(|(id, saved)| network.open(id, saved)).collect();
         network
@@ -277,13 +280,23 @@ impl Transport for &Cluster {
         Ok(())
     }
 
+    /// As an encrypted transport does, this one knows that nothing was sent to an empty set of addresses.
+    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+        from.is_empty()
+    }
+
     fn receive(
         &mut self,
         buffer: &mut [u8],
         wait: Duration,
     ) -> io::Result<Option<(usize, SocketAddr)>> {
         let mut network = self.0.borrow_mut();
-        let Some((from, bytes)) = network.inbox.pop_front() else {
+        let next = if network.reverses_replies {
+            network.inbox.pop_back()
+        } else {
+            network.inbox.pop_front()
+        };
+        let Some((from, bytes)) = next else {
             network.pass(wait.min(GOSSIP_EVERY));
             return Ok(None);
         };
@@ -439,6 +452,21 @@ fn session_continues_after_a_panic_with_unknown_outcome() {
     client.update(Op::Add(1)).unwrap();
 }
 
+#[test]
+fn panic_is_not_reported_as_a_missing_dependency() {
+    let cluster = Cluster::of(2);
+    cluster.0.borrow_mut().is_partitioned = true;
+    let mut client = cluster.client(1);
+    client.prefer(ReplicaId(0));
+    client.update(Op::Add(1)).unwrap();
+    // The client probes the other replica, whose status lacks the update and comes before the refusal.
+    cluster.0.borrow_mut().reverses_replies = true;
+
+    let failed = client.update(Op::Add(300));
+
+    assert_eq!(refusal(failed), Refusal::ServiceFailed);
+}
+
 fn datagram(number: u64, op: Op) -> Vec<u8> {
     let group = Group::of(1);
     let packet = Packet::Message(Message::Update(update(number, group.zero(), op)));
@@ -480,18 +508,22 @@ fn reload_keeps_other_updates_of_the_batch() {
 fn slow_reload_delays_only_its_own_client() {
     let mut network = Network::<Faulty>::new(1, &STANDARD);
     let zero = network.group.zero();
-    let (from, bytes) = (address(CLIENT), &datagram(1, Op::Add(300)));
-    network.hosts[0].take(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
-    network.now = 500 * MS;
-    network.hosts[0].commit(network.now).unwrap();
+    let stored = network.send(0, update(9, zero.clone(), Op::Add(4)));
+    let mut give = |at, port, number, amount| {
+        let (from, bytes) = (address(port), &datagram(number, Op::Add(amount)));
+        network.hosts[0].take(at, Input::Datagram { from, bytes }).unwrap();
+    };
 
-    let refused = network.send(0, update(2, zero.clone(), Op::Add(1)));
-    let other = Input::Datagram { from: address(CLIENT + 1), bytes: &datagram(3, Op::Add(2)) };
-    network.hosts[0].handle(network.now, other).unwrap();
+    give(Duration::ZERO, CLIENT, 1, 300);
+    give(500 * MS, CLIENT + 1, 2, 10);
+    give(600 * MS, CLIENT + 1, 3, 2);
+    network.pass(600 * MS);
 
-    assert_eq!((refused, network.sums()), (Err(Refusal::Overloaded), vec![2]));
+    assert_eq!(network.sums(), [6], "other ports are refused only during the burst");
+    assert_eq!(network.send(0, update(4, zero.clone(), Op::Add(1))), Err(Refusal::Overloaded));
+    assert_eq!(network.send(0, update(9, zero.clone(), Op::Add(4))), stored, "a repetition");
     network.pass(3_000 * MS);
-    assert!(network.send(0, update(2, zero, Op::Add(1))).is_ok());
+    assert!(network.send(0, update(4, zero, Op::Add(1))).is_ok());
 }
 
 #[test]

@@ -148,6 +148,18 @@ fn order_in_lists_counts() {
 }
 
 #[test]
+fn variants_with_equal_content_differ() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    enum State {
+        #[default]
+        Paid,
+        Cancelled,
+    }
+
+    assert_eq!(likeness(State::Paid, State::Cancelled), Likeness::Different);
+}
+
+#[test]
 fn equal_numbers_and_maps_have_equal_digests() {
     assert_eq!(likeness(0.0, -0.0), Likeness::Equal);
     assert_eq!(likeness(f64::NAN, -f64::NAN), Likeness::Equal);

@@ -54,6 +54,20 @@ fn repeated_immediate_update_does_not_keep_a_dead_leader() {
     cluster.client_of(1, PATIENCE).update(BankOp::Withdraw(5)).unwrap();
 }
 
+#[test]
+fn slow_links_do_not_replace_leaders_forever() {
+    let cluster = bank();
+    cluster.cut_off(0);
+    cluster.distance(3, 700);
+
+    for client in 1..3 {
+        cluster.send_update(client, update(client.into(), 0, BankOp::Withdraw(5)));
+    }
+    cluster.pass(60_000 * MS);
+
+    assert_eq!([positions(&cluster, 1), positions(&cluster, 2)], [3, 3]);
+}
+
 /// Another client gives up on one withdrawal after another, each time before the timeout for the leader.
 #[test]
 fn abandoned_updates_do_not_keep_a_dead_leader() {

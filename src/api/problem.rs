@@ -9,6 +9,7 @@ use chinwag::{
     runtime::{ClientError, SessionError, command::Syntax},
 };
 use serde::Serialize;
+use std::time::Duration;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
 #[derive(Clone, Debug, Serialize)]
@@ -32,6 +33,14 @@ impl Problem {
     /// Returns the error for a session or position that can never continue.
     pub fn session_lost(message: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "session_lost", message)
+    }
+
+    /// Returns the error for a client whose updates must pause for this time.
+    pub fn penalty(wait: Duration, may_take_effect: bool) -> Self {
+        let seconds = wait.as_secs() + 1;
+        let why =
+            format!("updates of this client made the service panic. Try again in {seconds} s");
+        Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why) }
     }
 
     /// Adds the header or parameter that caused the error.

@@ -26,10 +26,7 @@ use chinwag::{
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// How long a client can take to send the body of a request.
@@ -108,25 +105,20 @@ async fn change<S: Syntax>(
     op: S::Op,
     source: Option<&[u8]>,
 ) -> Result {
-    rights.check_update::<S>(&op)?;
+    // This comes first, because the other methods of the service may panic on an invalid operation.
     chinwag::protocol::validate::<S>(&op).map_err(ClientError::Invalid)?;
+    rights.check_update::<S>(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;
-    api.serve_penalty(rights).await?;
     let (mut session, seen) = begin(api, rights, headers, is_ordered).await?;
     if seen.is_nothing() {
         api.catch_up(&mut session, Some(S::order(&op))).await?;
     }
-    let sent = Instant::now();
-    let result = match key {
-        None => session.update(op).await,
-        Some(key) if seen.is_in_header() => session.update_with_key(&key, op).await,
-        Some(_) => {
-            let problem = idempotency::session_required(&session.token());
-            return Ok(seen.after(&session).mark(problem.into_response()));
-        }
-    };
-    api.note_update(rights, sent, result.as_ref().err());
+    if key.is_some() && !seen.is_in_header() {
+        let problem = idempotency::session_required(&session.token());
+        return Ok(seen.after(&session).mark(problem.into_response()));
+    }
+    let (session, result) = session.send_update(rights.client().clone(), key, op).await?;
     let done = match result {
         // The decision tells the client about the data, as an answer does.
         Err(error @ ClientError::Declined(_)) => {

@@ -12,11 +12,18 @@ use crate::{
 use axum::{extract::State, http::StatusCode};
 use chinwag::{
     Order, Refusal, ReplicaId, Service, Timestamp,
-    runtime::{AsyncClient, ClientError, Config, Latest, Penalties, VALUE_BYTES_DEFAULT, udp},
+    runtime::{
+        Acknowledged, AsyncClient, ClientError, Config, IdempotencyKey, Latest, Penalties,
+        VALUE_BYTES_DEFAULT, udp,
+    },
 };
 use std::{
+    future::poll_fn,
     ops::{Deref, DerefMut},
-    sync::{Arc, Mutex, PoisonError},
+    panic::resume_unwind,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
@@ -33,7 +40,6 @@ const MEMORY_VALUES: usize = 128;
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// After an update has made the service panic, its client waits for this multiple of the request's duration.
-/// The penalty of a replica is shorter, so it hardly ever hits the next user of the session.
 const PENALTY_FACTOR: u32 = 10;
 
 /// The sessions of one server.
@@ -66,6 +72,8 @@ type Own<S> = Box<AsyncClient<S>>;
 pub struct Session<S: Service> {
     own: Option<Own<S>>,
     home: Arc<Sessions<S>>,
+    /// Whether a replica may refuse the updates from this socket, so that no other client must get it.
+    is_penalised: bool,
     _turn: Lease,
     _slow_turn: Option<Lease>,
 }
@@ -120,40 +128,39 @@ impl<S: Service> Sessions<S> {
         self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(session.seen());
     }
 
-    /// Notes the end of an update that was sent at this time. If it made the service panic, a replica had to
-    /// reload its value, and the client gets a penalty.
-    pub fn note_update(&self, rights: &Rights, sent: Instant, error: Option<&ClientError>) {
-        if let Some(
-            ClientError::Refused(Refusal::ServiceFailed)
-            | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
-        ) = error
-        {
-            let penalty = sent.elapsed() * PENALTY_FACTOR;
-            let mut penalties = self.penalties.lock().unwrap_or_else(PoisonError::into_inner);
-            penalties.add(self.started.elapsed(), rights.client().clone(), penalty);
+    /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
+    /// the service panic is not repeated at the other replicas.
+    ///
+    /// Errors: the penalty lasts longer than a request may.
+    async fn between_penalties<T>(
+        &self,
+        client: &Client,
+        update: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        let end = Instant::now() + ANSWER_WITHIN;
+        let mut update = pin!(update);
+        let mut has_begun = false;
+        loop {
+            let polled = poll_fn(|context| {
+                let wait = self.penalties().wait(self.started.elapsed(), client);
+                if !wait.is_zero() {
+                    return Poll::Ready(Err(wait));
+                }
+                has_begun = true;
+                update.as_mut().poll(context).map(Ok)
+            });
+            match polled.await {
+                Ok(result) => return Ok(result),
+                Err(wait) if Instant::now() + wait > end => {
+                    return Err(Problem::penalty(wait, has_begun));
+                }
+                Err(wait) => sleep(wait).await,
+            }
         }
     }
 
-    /// Waits until a client may send updates again. Errors: this would take longer than a request may.
-    pub async fn serve_penalty(&self, rights: &Rights) -> Result<(), Problem> {
-        let end = Instant::now() + ANSWER_WITHIN;
-        loop {
-            let wait = {
-                let penalties = self.penalties.lock().unwrap_or_else(PoisonError::into_inner);
-                penalties.wait(self.started.elapsed(), rights.client())
-            };
-            if wait.is_zero() {
-                return Ok(());
-            }
-            if Instant::now() + wait > end {
-                let why = format!(
-                    "updates of this client made the service panic. Try again in {} s",
-                    wait.as_secs() + 1
-                );
-                return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why));
-            }
-            sleep(wait).await;
-        }
+    fn penalties(&self) -> MutexGuard<'_, Penalties<Client>> {
+        self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
@@ -182,7 +189,13 @@ impl<S: Service> Sessions<S> {
             })?,
         };
         own.restart();
-        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn, _slow_turn: None })
+        Ok(Session {
+            own: Some(own),
+            home: Arc::clone(self),
+            is_penalised: false,
+            _turn: turn,
+            _slow_turn: None,
+        })
     }
 
     /// Makes a new session depend on the updates that the reachable replicas hold now.
@@ -232,6 +245,46 @@ async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Proble
     })
 }
 
+impl<S: Service> Session<S> {
+    /// Sends an update, and returns the session with the result. If the update makes the service panic, a
+    /// replica has to reload its value, and the client gets a penalty.
+    ///
+    /// The update runs in its own task, so that closing the connection avoids no penalty.
+    pub async fn send_update(
+        mut self,
+        client: Client,
+        key: Option<IdempotencyKey>,
+        op: S::Op,
+    ) -> Result<(Self, Result<Acknowledged, ClientError>), Problem> {
+        let task = tokio::spawn(async move {
+            let home = Arc::clone(&self.home);
+            let mut sent = Instant::now();
+            let update = async {
+                sent = Instant::now();
+                match &key {
+                    None => self.update(op).await,
+                    Some(key) => self.update_with_key(key, op).await,
+                }
+            };
+            let result = home.between_penalties(&client, update).await?;
+            if let Err(
+                ClientError::Refused(Refusal::ServiceFailed)
+                | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
+            ) = result
+            {
+                home.penalties().add(
+                    home.started.elapsed(),
+                    client,
+                    sent.elapsed() * PENALTY_FACTOR,
+                );
+                self.is_penalised = true;
+            }
+            Ok((self, result))
+        });
+        task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    }
+}
+
 impl<S: Service> Deref for Session<S> {
     type Target = AsyncClient<S>;
 
@@ -249,6 +302,6 @@ impl<S: Service> DerefMut for Session<S> {
 impl<S: Service> Drop for Session<S> {
     fn drop(&mut self) {
         let mut idle = self.home.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.extend(self.own.take());
+        idle.extend(self.own.take().filter(|_| !self.is_penalised));
     }
 }

@@ -118,6 +118,12 @@ impl<S: Service> Shared<S> {
         }
     }
 
+    /// From now on, datagrams between these replicas take this long.
+    pub fn distance(&self, replicas: u16, ms: u64) {
+        let links = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
+        self.0.borrow_mut().cluster.network.fixed.extend(links.map(|link| (link, ms * 1_000)));
+    }
+
     /// From now on, two replicas do not hear each other. The number after the last replica stands for all
     /// clients.
     pub fn sever(&self, a: u16, b: u16) {

@@ -371,7 +371,7 @@ impl<S: Service> Migrations<S> {
 #[cfg(feature = "runtime")]
 pub(crate) fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
     if S::fence().as_ref() == Some(decided) {
-        return Some("a replica that takes updates does not answer".into());
+        return Some("a replica that takes updates does not answer, or has a failed update".into());
     }
     // After a panic, the update counts as applied, because a refusal promises that it has no effect.
     let reason = super::ServicePanic::catch("refusal", decided, || S::refusal(decided));

@@ -372,7 +372,7 @@ impl<S: Service> AsyncClient<S> {
     fn result(&mut self, ticket: Ticket) -> Option<Result<Event<S>, ClientError>> {
         match self.core.poll(self.clock.now(), ticket) {
             Some(Err(ClientError::OutcomeUnknown { .. }))
-                if self.transport.take_back(&self.core.addresses(ticket)) =>
+                if self.core.addresses(ticket).is_some_and(|to| self.transport.take_back(&to)) =>
             {
                 Some(Err(self.core.retract(ticket)))
             }

@@ -8,7 +8,7 @@ use super::{
     Session,
     error::{MissingUpdates, UnavailableDependencies},
 };
-use crate::{ReplicaId, Service};
+use crate::{Refusal, ReplicaId, Service};
 use std::time::Duration;
 
 impl<S: Service> Session<S> {
@@ -26,6 +26,13 @@ impl<S: Service> Session<S> {
 
     /// Returns the dependencies of the request that no answering replica has.
     pub(super) fn missing(&self, number: u64) -> Option<UnavailableDependencies> {
+        // A refusal by the service is the cause, and it can arrive before the other statuses.
+        let refused = self.attempts.get(&number).and_then(|attempts| attempts.reason);
+        if refused
+            .is_some_and(|reason| reason.is_of_service() || reason == Refusal::DependencyFailed)
+        {
+            return None;
+        }
         let prev = &self.state.in_flight.get(&number)?.prev;
         let said = self.setup.codec.group.members().zip(&self.statuses);
         let said = said.filter_map(|(replica, status)| Some((replica, status.as_ref()?)));

@@ -337,7 +337,10 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         loop {
             match self.core.poll(self.clock.now(), ticket) {
                 Some(Err(ClientError::OutcomeUnknown { .. }))
-                    if self.transport.take_back(&self.core.addresses(ticket)) =>
+                    if self
+                        .core
+                        .addresses(ticket)
+                        .is_some_and(|to| self.transport.take_back(&to)) =>
                 {
                     return Err(self.core.retract(ticket));
                 }

@@ -141,3 +141,27 @@ fn identifier_keeps_158_bits_of_a_digest() {
     }
     assert_eq!(size_of::<RequestId>(), 32);
 }
+
+#[test]
+fn identifier_of_a_key_tells_origins_apart() {
+    let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+    let ordered = Timestamp::zero(2).with(ReplicaId::SEQUENCER, 1);
+    let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
+
+    let ids: std::collections::BTreeSet<_> =
+        all.iter().map(|prev| key.identifier::<Counter>(prev)).collect();
+
+    assert_eq!(ids.len(), 3);
+}
+
+#[test]
+fn every_claim_of_a_token_is_verified() {
+    let secret = crate::ClusterSecret::new([1; 24]);
+    let forged = crate::ClusterSecret { key: [2; 16], ..secret };
+    let seen = Timestamp::from_iter([1]);
+    let claims = [secret, forged].map(|secret| session::Claim::new(Some(secret), &seen));
+
+    let admitted = trust::Trust::of(Some(secret)).admit(&claims, &seen);
+
+    assert!(matches!(admitted, Err(SessionError::NotIssued)));
+}

@@ -144,10 +144,9 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// The addresses to which a request went that is still in progress.
-    pub(super) fn addresses(&self, ticket: Ticket) -> Vec<SocketAddr> {
-        let attempts = self.attempts.get(&ticket.number);
-        attempts.into_iter().flat_map(|attempts| attempts.addresses.iter().copied()).collect()
+    /// Returns the addresses to which a request went, or `None` if the session has forgotten the request.
+    pub(super) fn addresses(&self, ticket: Ticket) -> Option<Vec<SocketAddr>> {
+        Some(self.attempts.get(&ticket.number)?.addresses.iter().copied().collect())
     }
 
     /// Forgets a request that never left this process.

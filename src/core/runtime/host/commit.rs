@@ -20,7 +20,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
-        self.panics.on_commit(now);
+        self.panics.on_time(now);
         let Effects { mut journal, processed, mut sends, .. } = std::mem::take(&mut self.queued);
         self.subscribers.note(processed);
         self.ask_for_missing(now, &mut sends);

@@ -6,7 +6,8 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-/// How long an ordered update may wait before its replica tries to replace the leader.
+/// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
+/// each further leader that orders nothing, up to 32 times.
 pub const LEADER_PATIENCE: Duration = Duration::from_millis(400);
 
 /// How much longer each following replica waits, so that two of them rarely try at the same time.

@@ -173,7 +173,8 @@ impl fmt::Display for HostError {
             ),
             Self::Panicked { why } => write!(
                 f,
-                "the replica panicked: {why:?}. Start it again: it continues from its journal"
+                "the program panicked: {why:?}. The stored data are intact. If the panic comes from the \
+                 service, correct it first; then try again"
             ),
             Self::ServiceFailed(panic) => {
                 write!(f, "{panic}. Nothing was changed. Correct the service, and try again")

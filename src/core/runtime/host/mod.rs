@@ -107,6 +107,7 @@ pub struct Host<S: Service, D, O = ()> {
     peers: Vec<Option<SocketAddr>>,
     front_ends: FrontEnds,
     timers: BTreeMap<Timer, Duration>,
+    leader_back_off: timers::LeaderBackOff,
     missing: pulls::Missing,
     pacing: pacing::Pacing,
     /// The effects of all inputs since the last commit.
@@ -182,6 +183,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn take(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
+        self.panics.on_time(now);
         match input {
             Input::Datagram { from, bytes } => {
                 self.on_decoded(now, from, bytes, self.config.codec.decode(bytes))
@@ -426,6 +428,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
             self.observer.held_back(id);
         }
+        self.leader_back_off.on_step(&self.state.replica);
         for timer in fx.start_timers.drain(..) {
             self.timers.insert(timer, now + self.duration(timer));
         }

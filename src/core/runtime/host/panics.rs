@@ -12,7 +12,7 @@ use crate::{
     runtime::{Observer, PanicReport, Penalties, Storage},
 };
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -20,27 +20,38 @@ use std::{
 /// A client that causes a reload has its updates refused for this multiple of the reload's duration.
 const PENALTY_FACTOR: u32 = 8;
 
+/// How long the updates of an IP address are refused after a reload, if its ports together have a penalty.
+///
+/// This only empties the queue of the socket, so that a burst costs few reloads. A longer pause would stop
+/// all clients of an HTTP server, which has penalties of its own.
+const BURST_REFUSED_FOR: Duration = Duration::from_millis(50);
+
 /// The last panic of the service, and the clients that have caused reloads.
 #[derive(Debug, Default)]
 pub(super) struct Panics {
     last: Option<ServicePanic>,
-    penalties: Penalties<SocketAddr>,
-    /// The clients that have caused a reload since the last commit, each with the time before it.
-    reloaded_for: Vec<(SocketAddr, Duration)>,
+    of_ports: Penalties<SocketAddr>,
+    of_addresses: Penalties<IpAddr>,
+    /// The client that has just caused a reload, and the time before the reload.
+    reloaded_for: Option<(SocketAddr, Duration)>,
+    burst_refused_until: Duration,
 }
 
 impl Panics {
     /// Returns whether the updates from this address are refused at present.
     pub fn refuses(&self, now: Duration, client: SocketAddr) -> bool {
-        !self.penalties.wait(now, &client).is_zero()
-            || self.reloaded_for.iter().any(|(address, _)| *address == client)
+        !self.of_ports.wait(now, &client).is_zero()
+            || now < self.burst_refused_until
+                && !self.of_addresses.wait(now, &client.ip()).is_zero()
     }
 
-    /// Charges the clients for their reloads. The host reads no clock, so it learns their durations here.
-    pub fn on_commit(&mut self, now: Duration) {
-        for (client, since) in self.reloaded_for.drain(..) {
-            self.penalties.add(now, client, now.saturating_sub(since) * PENALTY_FACTOR);
-        }
+    /// Charges a client for its reload. The host reads no clock, so its next call tells the duration.
+    pub fn on_time(&mut self, now: Duration) {
+        let Some((client, since)) = self.reloaded_for.take() else { return };
+        let penalty = now.saturating_sub(since) * PENALTY_FACTOR;
+        self.of_ports.add(now, client, penalty);
+        self.of_addresses.add(now, client.ip(), penalty);
+        self.burst_refused_until = now + BURST_REFUSED_FOR;
     }
 }
 
@@ -78,7 +89,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             let refused = Message::Refused { id, reason: Refusal::ServiceFailed };
             self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
             let client = self.front_ends.place(id.front_end);
-            self.panics.reloaded_for.extend(client.map(|(address, _)| (address, now)));
+            self.panics.reloaded_for = client.map(|(address, _)| (address, now));
             // A causal update is applied before its handler changes any other variable. Keeping them spares
             // the other clients a new vote and lost queries.
             if key.origin != ReplicaId::SEQUENCER {
@@ -96,12 +107,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Replaces the replica by the stored one, with the changes that wait for the next commit.
     fn reload(&mut self, failures: Vec<Interruption>) -> Result<(), HostError> {
         // The damaged value is dropped first, so that both need not fit into memory.
-        let lineage = self.take_replica().lineage;
+        drop(self.take_replica());
         let saved = self.storage.load()?;
         let (node, image) = (&self.config.node, saved.image.as_deref());
         (self.state.replica, _) =
             replay(node, image, &saved.batches, &self.queued.journal, failures)?;
-        self.state.replica.lineage = lineage;
         Ok(())
     }
 

@@ -87,7 +87,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // Our clients do not send this. The leader could not decline it, so one absent replica would stop all
         // updates.
         if S::order(&update.op) == Order::Immediate && S::declined(&update.op).is_none() {
-            return Some(Refusal::Encoding);
+            return Some(Refusal::Invalid);
         }
         if let Some(same) = update.id.same_key() {
             let executed = replica.executed().range(same.clone()).map(|(id, _)| *id);

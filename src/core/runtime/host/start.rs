@@ -53,6 +53,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             peers: vec![None; members],
             front_ends: FrontEnds::default(),
             timers: BTreeMap::new(),
+            leader_back_off: Default::default(),
             missing,
             pacing,
             queued: Effects::default(),

@@ -2,10 +2,37 @@
 
 use super::{Host, HostError, LEADER_PATIENCE, LEADER_STAGGER, VOTE_RETRY_EVERY};
 use crate::{
-    Input as NodeInput, Phase, Service, Timer,
+    Input as NodeInput, Phase, Replica, Service, Timer,
     runtime::{Observer, Storage},
 };
 use std::time::Duration;
+
+/// How often the timeout for a leader doubles at most.
+const DOUBLINGS_MAX: u64 = 5;
+
+/// Doubles the timeout for a leader with each leader that has ordered nothing. Otherwise replicas would
+/// replace each other forever if a large proposal or a long link takes more time than the timeout.
+#[derive(Debug, Default)]
+pub(super) struct LeaderBackOff {
+    /// The last position and the round in which the replica had it first, or `None` before the first step.
+    progress: Option<(u64, u64)>,
+    round: u64,
+}
+
+impl LeaderBackOff {
+    pub fn on_step<S: Service>(&mut self, replica: &Replica<S>) {
+        let position = replica.replica_ts().ordered();
+        self.round = replica.votes().view.round;
+        if self.progress.is_none_or(|(known, _)| known != position) {
+            self.progress = Some((position, self.round));
+        }
+    }
+
+    fn factor(&self) -> u32 {
+        let views = self.progress.map_or(0, |(_, round)| self.round.saturating_sub(round));
+        1 << views.saturating_sub(1).min(DOUBLINGS_MAX)
+    }
+}
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn fire(&mut self, now: Duration) -> Result<(), HostError> {
@@ -39,7 +66,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn duration(&self, timer: Timer) -> Duration {
         match (timer, &self.state.sequencer.phase) {
             (Timer::Order, Phase::Follower) => {
-                LEADER_PATIENCE + LEADER_STAGGER * u32::from(self.config.node.id.0)
+                let patience = LEADER_PATIENCE + LEADER_STAGGER * u32::from(self.config.node.id.0);
+                patience * self.leader_back_off.factor()
             }
             (Timer::Order, _) => VOTE_RETRY_EVERY,
             _ => self.config.gossip_every,
