@@ -517,7 +517,8 @@ fn slow_reload_delays_only_its_own_client() {
     give(Duration::ZERO, CLIENT, 1, 300);
     give(500 * MS, CLIENT + 1, 2, 10);
     give(600 * MS, CLIENT + 1, 3, 2);
-    network.pass(600 * MS);
+    network.now = 600 * MS;
+    network.hosts[0].commit(network.now).unwrap();
 
     assert_eq!(network.sums(), [6], "other ports are refused only during the burst");
     assert_eq!(network.send(0, update(4, zero.clone(), Op::Add(1))), Err(Refusal::Overloaded));
