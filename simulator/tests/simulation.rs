@@ -72,9 +72,9 @@ const FINDS: [(&str, u64, &str); FOUND] = [
         21,
         "updates are applied after everything their clients had seen",
     ),
-    ("applies in key order", 12, "updates are applied in causal order"),
+    ("applies in key order", 668, "updates are applied in causal order"),
     ("host: starts without a grace", 106, "every replica restarts"),
-    ("host: sends one datagram of many", 192, "idle replicas are equal"),
+    ("host: sends one datagram of many", 192, "every request is eventually answered"),
     ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
     (
         "credits the new replica with the old one's data",
