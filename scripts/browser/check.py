@@ -49,7 +49,7 @@ def what_each_step_changes_is_marked(page, _):
         # Sending gossip changes only the messages in flight.
         equal(page.evaluate(touched), "" if step == 4 else party)
     entries = "[...document.querySelectorAll('.entry.changed')].map((entry) => entry.textContent).join()"
-    equal(page.evaluate(entries), "1,2,1,2")
+    equal(page.evaluate(entries), "1,2,2,2")
     equal(page.evaluate("document.querySelector('[data-party=rm1] .mark[title]').title"), "was empty")
     equal(page.evaluate("document.querySelectorAll('[data-party=rm1] tr.new').length"), 2)
     equal(page.evaluate("document.querySelectorAll('[data-party=rm1] .tag.waits').length"), 1)

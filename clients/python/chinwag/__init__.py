@@ -20,7 +20,7 @@ import time
 import uuid
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Iterator, Mapping, Sequence
+from typing import Any, Callable, Iterator, Mapping, Sequence
 from urllib.parse import quote, urlencode, urlsplit
 
 __all__ = ["Client", "Error", "Replica", "TooLarge"]
@@ -364,5 +364,9 @@ def _failure(url: str, response: http.client.HTTPResponse, content: bytes, may_t
 
 def _plain(values: list[dict[str, Any]]) -> list[Any]:
     """Text as `str`, counters as `int`, sets as `set`, maps as `dict`, and lists as pairs of place and text."""
-    convert = {"counter": int, "set": set, "too_large": lambda size: TooLarge(int(size))}
+    convert: dict[str, Callable[[Any], Any]] = {
+        "counter": int,
+        "set": set,
+        "too_large": lambda size: TooLarge(int(size)),
+    }
     return [convert.get(kind, lambda same: same)(value) for one in values for kind, value in one.items()]
