@@ -4,10 +4,8 @@
 //! async_client`.
 
 use chinwag::{
-    runtime::{
-        AsyncClient, Config,
-        udp::{GIVE_UP_AFTER, random_front_end},
-    },
+    AsyncClient, Config,
+    client::{GIVE_UP_AFTER, random_front_end},
     services::Counter,
 };
 use std::{error::Error, path::Path};

@@ -11,8 +11,9 @@
 
 use chinwag::{
     Service,
-    runtime::{DecodeError, KeyRing, KeyUse, Opened, Packet, Party, Sealer},
+    net::{KeyRing, KeyUse, Opened, Party, Sealer},
     services::{BulletinBoard, Counter, OrSet, Store},
+    wire::{DecodeError, Packet},
 };
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, time::Instant};
 

@@ -7,9 +7,9 @@
 pub mod v1;
 
 use chinwag::{
-    AppliedUpdate, MigrateFrom, Migrations, Model, Request, RequestId, Service,
-    data::{Data, Map, Register},
-    model,
+    AppliedUpdate, MigrateFrom, Model, RequestId, Service, model,
+    protocol::{Migrations, Request},
+    services::data::{Data, Map, Register},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};
@@ -140,5 +140,5 @@ impl MigrateFrom<v1::Todo> for Todo {
 }
 
 fn main() -> ExitCode {
-    chinwag::program::<Todo>()
+    chinwag_cli::run::<Todo>()
 }

@@ -1,6 +1,6 @@
 //! The first version of the to-do list in `todo.rs`.
 
-use chinwag::{AppliedUpdate, Model, Request, RequestId, Service, model};
+use chinwag::{AppliedUpdate, Model, RequestId, Service, model, protocol::Request};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -61,5 +61,5 @@ impl Service for Todo {
 
 #[allow(dead_code, reason = "`todo.rs` uses the types of this file, and not its program")]
 fn main() -> ExitCode {
-    chinwag::program::<Todo>()
+    chinwag_cli::run::<Todo>()
 }

@@ -3,14 +3,13 @@
 use crate::data_types::a_history;
 use chinwag::{
     AppliedUpdate, MigrateFrom, Service,
-    data::{Data, Map, Register},
-    law::history::{Move, World},
+    services::data::{Data, Map, Register},
+    testing::commutativity::{history::Move, history::World},
 };
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, rc::Rc};
 
-#[cfg(feature = "program")]
 #[expect(dead_code, reason = "the test uses the service, and not its program")]
 #[path = "../examples/todo.rs"]
 mod todo;
@@ -102,7 +101,6 @@ proptest! {
         );
     }
 
-    #[cfg(feature = "program")]
     #[test]
     fn todo_list_can_migrate_at_any_point(moves in a_history()) {
         use todo::{Op, Todo, v1};

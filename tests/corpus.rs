@@ -1,7 +1,6 @@
 //! Decodes the corpus of the fuzzer. Each outcome has an input, and no input needs too much memory.
-#![cfg(feature = "runtime")]
 
-use chinwag::{Service, runtime::DecodeError, services::Store};
+use chinwag::{Service, services::Store, wire::DecodeError};
 use std::{collections::BTreeMap, fs, path::Path};
 
 #[path = "common/mutate.rs"]

@@ -1,14 +1,14 @@
-//! The types of `chinwag::data` behave like the standard collections, also if one update makes many changes.
+//! The types of `chinwag::services::data` behave like the standard collections, also if one update makes many changes.
 
 use crate::hosts::request;
 use chinwag::{
-    AppliedUpdate, FrontEndId, RequestId, Service, Timestamp,
-    data::{Data, List, Map, Place, Register, Set, Sum},
-    law::{
-        Law,
-        history::{Move, World},
+    AppliedUpdate, RequestId, Service, Timestamp,
+    protocol::FrontEndId,
+    services::{
+        OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
+        data::{Data, List, Map, Place, Register, Set, Sum},
     },
-    services::{OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    testing::commutativity::{Law, history::Move, history::World},
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,8 @@
 //! Power loss at every step of the storage, after which any part of the unsynced data can remain; failing and
 //! full disks.
-#![cfg(feature = "runtime")]
 
 use crate::journal::identity;
-use chinwag::runtime::{Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError};
+use chinwag::storage::{Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError};
 use proptest::prelude::*;
 
 /// An operation of the storage.

@@ -1,5 +1,4 @@
 //! The meaning of an acknowledgement at each durability level, and full and failing disks.
-#![cfg(feature = "runtime")]
 
 #[path = "durability/socket.rs"]
 mod socket;
@@ -8,12 +7,14 @@ mod space;
 
 use crate::hosts::{self, MS, address, open, request};
 use chinwag::{
-    Group, Message, ReplicaId, Sender, Timestamp,
-    runtime::{
-        ClusterId, Codec, Counters, Durability, FaultyDisk, FileStorage, Host, HostConfig,
-        HostError, Identity, Input, Level, MemoryStorage, Output, Packet, Storage, StorageError,
-    },
+    ReplicaId, Timestamp,
+    host::{Counters, Host, HostConfig, HostError, Input, Output},
+    protocol::{Group, Message, Sender},
     services::Counter,
+    storage::{
+        Durability, FaultyDisk, FileStorage, Identity, Level, MemoryStorage, Storage, StorageError,
+    },
+    wire::{ClusterId, Codec, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 
@@ -145,7 +146,8 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
 
     let held = Timestamp::from_iter([1, 0]);
     let (log, table) = (Vec::new(), Vec::new());
-    let gossip = chinwag::Gossip { log, ts: held, complete: true, asks: false, table, epoch: 0 };
+    let gossip =
+        chinwag::protocol::Gossip { log, ts: held, complete: true, asks: false, table, epoch: 0 };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
     let sent = send(&mut host, MS, &bytes).unwrap();

@@ -2,15 +2,20 @@
 
 use crate::hosts::{self, address};
 use chinwag::{
-    AppliedUpdate, Datum, Effects, Encoding, FrontEndId, Group, Message, Refusal, Replica,
-    ReplicaId, ReplicaManager, RequestId, Serial, Service, Timestamp, Update, WaitingQuery,
-    data::{List, Map, Register, Set, Sum},
+    AppliedUpdate, Client, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since,
+    Timestamp,
+    command::{AsJson, Syntax},
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
-    runtime::{
-        CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Client, ClientError, ClientSetup, Clock,
-        Counters, Host, HostError, Input, MemoryStorage, Schema, Since, Storage, Transport,
-        command::{AsJson, Syntax},
+    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Counters, Host, HostError, Input},
+    net::{Clock, Transport},
+    protocol::{
+        Effects, FrontEndId, Group, Message, Refusal, Replica, ReplicaManager, Serial, Update,
+        WaitingQuery,
     },
+    services::data::{List, Map, Register, Set, Sum},
+    session::ClientSetup,
+    storage::{MemoryStorage, Storage},
+    wire::Schema,
 };
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;

@@ -1,6 +1,5 @@
 //! `docs/faults.md` lists every fault once, and names only existing tests, models, seeded bugs and kinds of
 //! faults.
-#![cfg(feature = "runtime")]
 
 use chinwag_models::{catalogue, mutants::MUTANTS};
 use std::{fs, path::Path};

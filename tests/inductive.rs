@@ -9,7 +9,7 @@ mod invariants;
 #[path = "inductive/sample.rs"]
 mod sample;
 
-use chinwag::{FrontEndId, Input, Rules, rules::STANDARD};
+use chinwag::protocol::{FrontEndId, Input, Rules, rules::STANDARD};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Act, Case};
@@ -141,7 +141,7 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     for _ in 0..CASES {
         let replica = Case::arbitrary(&mut g).before.replica;
-        let waits = |r: &&std::sync::Arc<chinwag::LogRecord<sample::Ran>>| {
+        let waits = |r: &&std::sync::Arc<chinwag::protocol::LogRecord<sample::Ran>>| {
             !replica.value_ts().covers(&r.update.prev)
         };
         let waiting: Vec<_> = replica.log().filter(waits).collect();

@@ -1,14 +1,15 @@
 //! Storage: acknowledged data survives power loss, and damaged data is detected.
-#![cfg(feature = "runtime")]
 
 use crate::hosts::{self, address};
 use chinwag::{
-    FrontEndId, Group, ReplicaId, RequestId, Serial, Timestamp,
-    runtime::{
-        ClusterId, Counters, Disk, FaultyDisk, FileStorage, Host, HostError, Identity, Input,
-        MemoryStorage, Saved, Storage, StorageError,
-    },
+    ReplicaId, RequestId, Timestamp,
+    host::{Counters, Host, HostError, Input},
+    protocol::{FrontEndId, Group, Serial},
     services::Counter,
+    storage::{
+        Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage, StorageError,
+    },
+    wire::ClusterId,
 };
 use std::{fs, io, path::Path, time::Duration};
 
@@ -291,7 +292,7 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
     storage.append(b"before").unwrap();
-    let huge = vec![0; chinwag::runtime::FRAME_BYTES_MAX + 1];
+    let huge = vec![0; chinwag::storage::FRAME_BYTES_MAX + 1];
 
     assert!(matches!(storage.checkpoint(&huge), Err(StorageError::TooLarge { .. })));
     assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));

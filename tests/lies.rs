@@ -1,13 +1,14 @@
 //! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
-#![cfg(feature = "runtime")]
 
 use crate::hosts::{self, MemoryHost, config, open};
 use chinwag::{
-    FrontEndId, Group, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
-    runtime::{
-        Codec, DropReason, Input, MemoryStorage, MissingDependencies, Packet, WAITING_UPDATES_MAX,
-    },
+    ReplicaId, RequestId, Timestamp,
+    config::MissingDependencies,
+    host::{DropReason, Input, WAITING_UPDATES_MAX},
+    protocol::{FrontEndId, Group, Message, Refusal, Sender, Serial, Update},
     services::Counter,
+    storage::MemoryStorage,
+    wire::{Codec, Packet},
 };
 use std::time::Duration;
 

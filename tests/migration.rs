@@ -2,13 +2,16 @@
 //! modifies any data.
 
 use chinwag::{
-    AppliedUpdate, FrontEndId, Group, Message, MigrateFrom, Migrations, Refusal, ReplicaId,
-    RequestId, Sender, Serial, Service, ServiceTypes, Update,
-    runtime::{
-        Backup, ClientError, ClientSetup, Config, DecodeError, FileStorage, Host, HostConfig,
-        HostError, Input, Obstacle, Packet, ReplicaConfig, Session, StorageError, inspect,
-        replacement, udp,
+    AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service,
+    config::ReplicaConfig,
+    host::{Host, HostConfig, HostError, Input},
+    protocol::{
+        FrontEndId, Group, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
+    server::{self, replacement},
+    session::{ClientSetup, Session},
+    storage::{Backup, FileStorage, StorageError, inspect},
+    wire::{DecodeError, Obstacle, Packet},
 };
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
@@ -104,7 +107,7 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>
     replacement::record::<S>(&config)?;
     let storage = FileStorage::open(directory, &config.identity::<S>(ReplicaId(0)), init)?;
     let host = HostConfig {
-        node: udp::manager(&config, config.replica.as_ref().unwrap()),
+        node: server::manager(&config, config.replica.as_ref().unwrap()),
         codec: config.codec(),
         gossip_every: Duration::from_millis(100),
         grace: Duration::ZERO,

@@ -1,14 +1,13 @@
 //! Pacing: when a host repeats records for its peers, and which records it omits because they are in flight.
-#![cfg(feature = "runtime")]
 
 use crate::hosts::{self, GOSSIP_EVERY, MS, MemoryHost, address, codec, config, open, request};
 use chinwag::{
-    Group, Message, ReplicaId, Sender,
-    runtime::{
-        GOSSIP_FRAGMENTS_MAX, Input, MemoryStorage, Output, PULL_EVERY, PULLS_MAX, Packet,
-        SILENT_RECORDS_MAX, TELL_SILENT_EVERY,
-    },
+    ReplicaId,
+    host::{Input, Output, PULL_EVERY, PULLS_MAX, SILENT_RECORDS_MAX, TELL_SILENT_EVERY},
+    protocol::{Group, Message, Sender},
     services::Counter,
+    storage::MemoryStorage,
+    wire::{GOSSIP_FRAGMENTS_MAX, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 

@@ -1,15 +1,17 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
-#![cfg(feature = "runtime")]
 
 use crate::hosts::{self, GOSSIP_EVERY, MS, address};
 use chinwag::{
-    AppliedUpdate, FrontEndId, Group, Message, Order, Refusal, ReplicaId, RequestId, Rules, Sender,
-    Service, Timer, Timestamp, Update,
-    rules::STANDARD,
-    runtime::{
-        Client, ClientError, ClientSetup, Clock, Counters, FileStorage, Host, HostConfig, Identity,
-        Input, MemoryStorage, Packet, PanicReport, Route, Since, Transport,
+    AppliedUpdate, Client, ClientError, Order, ReplicaId, RequestId, Route, Service, Since,
+    Timestamp,
+    host::{Counters, Host, HostConfig, Input},
+    net::{Clock, Transport},
+    protocol::{
+        FrontEndId, Group, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
     },
+    session::ClientSetup,
+    storage::{FileStorage, Identity, MemoryStorage},
+    wire::{Packet, PanicReport},
 };
 use chinwag_models::mutants;
 use proptest::{

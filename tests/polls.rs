@@ -1,14 +1,14 @@
 //! A host in memory serves the polls of subscribers in other processes.
-#![cfg(feature = "runtime")]
 
 use crate::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
 use chinwag::{
-    Group, Refusal, Sender, Service, ServiceTypes,
-    runtime::{
-        Durability, HostConfig, Input, MemoryStorage, Notification, NotificationKind,
-        POLL_HELD_FOR, POLLS_MAX, Packet, Poll, command::AsJson,
-    },
+    Notification, NotificationKind, Service,
+    command::AsJson,
+    host::{HostConfig, Input, POLLS_MAX},
+    protocol::{Group, Refusal, Sender, ServiceTypes},
     services::Counter,
+    storage::{Durability, MemoryStorage},
+    wire::{POLL_HELD_FOR, Packet, Poll},
 };
 use std::time::Duration;
 

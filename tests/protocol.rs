@@ -1,7 +1,7 @@
 //! The corner cases of gossip (`docs/corner-cases.md`), and the required behaviour in each of them.
 //!
 //! Other tests cover the order of execution (`tests/seed/vectors.rs`), the order of timestamps
-//! (`tests/timestamps.rs`) and ordered updates (`simulator/tests/votes.rs`). Races within a replica and
+//! (`tests/timestamps.rs`) and ordered updates (`crates/simulator/tests/votes.rs`). Races within a replica and
 //! updates that read cannot occur, because a handler is one step and an update returns nothing.
 //! `Cluster::assert_converged` checks that idle replicas are equal.
 

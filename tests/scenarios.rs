@@ -1,6 +1,9 @@
 //! The scenarios of `models/scenarios`: on the model, on live hosts, and with the seeded bugs that they name.
 
-use chinwag::{Group, Input, ReplicaId, ReplicaManager, Timer};
+use chinwag::{
+    ReplicaId,
+    protocol::{Group, Input, ReplicaManager, Timer},
+};
 use chinwag_models::{
     catalogue,
     mutants::{Fate, MUTANTS},
@@ -134,7 +137,7 @@ fn every_observable_seeded_bug_has_a_scenario() {
         scripts.iter().flat_map(|s| &s.mutants).map(|(mutant, _)| &**mutant).collect();
     // The scenarios also run on hosts, and there they replace no replica.
     let replaces = |name| catalogue::find(name).is_some_and(|model| model.replaces);
-    // `models/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
+    // `models/src/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
     let orders = |name| catalogue::find(name).is_some_and(|model| model.serves.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.
     let shown = |model, by| !replaces(model) && !orders(model) && !is_of_a_step(by);
@@ -285,14 +288,16 @@ fn scenario_with_a_replacement_runs_only_on_the_model() {
 #[test]
 fn host_that_differs_from_the_model_is_found() {
     let node = ReplicaManager::new(ReplicaId(0), Group::of(2));
-    let empty = || node.start(chinwag::Replica::empty(2), &mut chinwag::Effects::default());
+    let empty = || {
+        node.start(chinwag::protocol::Replica::empty(2), &mut chinwag::protocol::Effects::default())
+    };
     let (mut live, input) = (Live::default(), Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
     let mut host = &mut live;
     host.begin(&node).expect("loopback works");
     assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));
 
-    let told = chinwag::Message::Tell { ts: node.group.zero(), body: Vec::new() };
-    let sends = [(chinwag::Destination::Replica(ReplicaId(1)), told)];
+    let told = chinwag::protocol::Message::Tell { ts: node.group.zero(), body: Vec::new() };
+    let sends = [(chinwag::protocol::Destination::Replica(ReplicaId(1)), told)];
     let why = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
     assert!(why.starts_with("the host of rm0 sent [], and the model ["), "{why}");
 

@@ -5,7 +5,10 @@
 //! `PROPTEST_CASES=20000 cargo test --release --test library schedules`.
 
 use crate::common;
-use chinwag::{Group, Message, ReplicaId, ReplicaManager, Request, Routing, Sender};
+use chinwag::{
+    ReplicaId,
+    protocol::{Group, Message, ReplicaManager, Request, Routing, Sender},
+};
 use common::*;
 use proptest::prelude::*;
 

@@ -1,9 +1,13 @@
 //! The shipped services obey the law of services, and the check of the law finds services that break it.
 
-use chinwag::{AppliedUpdate, FrontEndId, RequestId, Serial, Service, Timestamp, services::*};
 use chinwag::{
-    data::{self, Data},
-    law::{Law, UPDATES_BEFORE},
+    AppliedUpdate, RequestId, Service, Timestamp,
+    protocol::{FrontEndId, Serial},
+    services::{
+        data::{self, Data},
+        *,
+    },
+    testing::commutativity::{Law, UPDATES_BEFORE},
 };
 use serde::{Deserialize, Serialize};
 use std::{

@@ -1,8 +1,12 @@
 //! The simulator with the service of a user. This test is apart from the other tests of the simulator,
 //! because it selects the service for the whole process.
 
-use chinwag::runtime::command::{AsJson, Only};
-use chinwag::{AppliedUpdate, Model, Request, Service, model};
+use chinwag::{
+    AppliedUpdate, Model, Service,
+    command::{AsJson, Only},
+    model,
+    protocol::Request,
+};
 use chinwag_simulator::{Plan, users};
 use serde::{Deserialize, Serialize};
 

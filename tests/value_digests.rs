@@ -1,11 +1,13 @@
 //! The digests of values, and their cost for a replica. `comparison.rs` tests `doctor` with running replicas.
-#![cfg(feature = "runtime")]
 
 use crate::hosts;
 use chinwag::{
-    AppliedUpdate, Datum, FrontEndId, Group, Sender, Service, Timestamp,
+    AppliedUpdate, Datum, Service, Timestamp,
     encoding::{DEPTH_MAX, Likeness, ValueDigest},
-    runtime::{Counters, Host, Input, MemoryStorage, NoDigest, Packet, VALUE_DIGEST_REST_FACTOR},
+    host::{Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
+    protocol::{FrontEndId, Group, Sender},
+    storage::MemoryStorage,
+    wire::{NoDigest, Packet},
 };
 use proptest::{collection::vec, prelude::*};
 use serde::{Deserialize, Serialize, Serializer};
@@ -253,8 +255,9 @@ impl Bench {
     fn add(&mut self, op: i64) {
         self.updates += 1;
         let id = hosts::request(self.updates);
-        let update = chinwag::Update { id, acknowledged: id.serial, prev: GROUP.zero(), op };
-        self.send(&Packet::Message(chinwag::Message::Update(update)));
+        let update =
+            chinwag::protocol::Update { id, acknowledged: id.serial, prev: GROUP.zero(), op };
+        self.send(&Packet::Message(chinwag::protocol::Message::Update(update)));
     }
 
     fn digest_at(&mut self, count: Option<u64>) -> Result<ValueDigest, NoDigest> {

@@ -1,17 +1,17 @@
 //! Encoding and decoding are inverse, and no datagram from the network can do harm.
-#![cfg(feature = "runtime")]
 
 use crate::hosts;
 use chinwag::{
-    FrontEndId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Serial, Timestamp,
-    Update,
-    runtime::{
-        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart, Counters,
-        DATAGRAM_BYTES_MAX, DecodeError, Direction, GOSSIP_FRAGMENTS_MAX, Host, HostConfig,
-        HostError, Input, MARK_BYTES, MemoryStorage, Packet, QUERY_PATIENCE, Topic, Transfer,
+    ReplicaId, RequestId, Timestamp,
+    host::{Counters, Host, HostConfig, HostError, Input, MARK_BYTES, QUERY_PATIENCE},
+    protocol::{FrontEndId, Gossip, LogRecord, Message, Sender, Serial, Update},
+    services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
+    storage::MemoryStorage,
+    wire::{
+        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart,
+        DATAGRAM_BYTES_MAX, DecodeError, Direction, GOSSIP_FRAGMENTS_MAX, Packet, Topic, Transfer,
         TransferOffer,
     },
-    services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use proptest::{collection::vec, prelude::*};
 use sha2::{Digest, Sha256};

@@ -2,7 +2,7 @@
     rules. Meanwhile, all replicas continue, including those being replaced. When the last survivor has recorded it,
     the system is in the state [replaced], in which each survivor has the same state as here.
 
-    The rules are those of src/core/protocol/rules.rs: [accepts_epoch], [blocks_discard], [knows_at_start] and
+    The rules are those of src/protocol/rules.rs: [accepts_epoch], [blocks_discard], [knows_at_start] and
     [may_copy]. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.

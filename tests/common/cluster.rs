@@ -2,9 +2,11 @@
 
 use super::{Transcript, ghost::Ghost, rules};
 use chinwag::{
-    Change, Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Input,
-    ManagerState, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
-    Timer, Timestamp,
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Change, Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Input,
+        ManagerState, Message, Replica, ReplicaManager, Request, Routing, Sender, Timer,
+    },
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,8 +142,10 @@ impl Cluster {
     pub fn request(&mut self, client: usize, request: Request<Transcript>) -> RequestId {
         let Client { party, state, .. } = &self.clients[client];
         let queued = state.outbox.iter().filter(|r| !matches!(r, Request::Tell { .. })).count();
-        let serial =
-            chinwag::Serial { incarnation: party.incarnation, number: state.next + queued as u64 };
+        let serial = chinwag::protocol::Serial {
+            incarnation: party.incarnation,
+            number: state.next + queued as u64,
+        };
         let id = RequestId { front_end: party.id, serial };
         self.ghost.issued(client, id, &request);
         self.step_client(client, Input::Request(request));

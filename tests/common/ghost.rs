@@ -3,8 +3,11 @@
 
 use super::{Texts, Transcript, entries};
 use chinwag::{
-    Change, Effects, Event, FrontEndId, FrontEndState, Group, LogRecord, ManagerState, Message,
-    RecordKey, Replica, ReplicaId, ReplicaManager, Request, RequestId, Timestamp,
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Change, Effects, Event, FrontEndId, FrontEndState, Group, LogRecord, ManagerState, Message,
+        RecordKey, Replica, ReplicaManager, Request,
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},

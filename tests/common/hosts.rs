@@ -1,13 +1,12 @@
 //! Deployed hosts in memory, and the datagrams of their clients. Clusters run in the simulator.
-#![cfg(feature = "runtime")]
 
 use chinwag::{
-    ClusterSecret, FrontEndId, Group, Message, ReplicaId, ReplicaManager, RequestId, Sender,
-    Serial, Service, Timestamp, Update,
-    runtime::{
-        ClusterId, Codec, Counters, Durability, Host, HostConfig, MemoryStorage, Packet, Storage,
-    },
+    ReplicaId, RequestId, Service, Timestamp,
+    host::{Counters, Host, HostConfig},
+    protocol::{ClusterSecret, FrontEndId, Group, Message, ReplicaManager, Sender, Serial, Update},
     services::Counter,
+    storage::{Durability, MemoryStorage, Storage},
+    wire::{ClusterId, Codec, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 

@@ -10,11 +10,11 @@ mod ghost;
 mod slips;
 mod transcript;
 
-pub use cluster::*;
+pub use cluster::{Client, Cluster, Manager, Packet, Texts};
 pub use slips::rules;
-pub use transcript::*;
+pub use transcript::{Transcript, entries};
 
-use chinwag::{Group, ReplicaId, Timestamp};
+use chinwag::{ReplicaId, Timestamp, protocol::Group};
 
 /// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {

@@ -2,15 +2,19 @@
 //! decoder.
 
 use chinwag::{
-    FrontEndId, Gossip, Group, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Serial,
-    ServiceTypes, Timestamp, Update,
+    ReplicaId, RequestId, Timestamp,
     encoding::ValueDigest,
-    runtime::{
-        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, Level, LostPeer,
-        NoDigest, Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer,
-        ValueReport, Wanted,
+    protocol::{
+        FrontEndId, Gossip, Group, LogRecord, Message, Refusal, Sender, Serial, ServiceTypes,
+        Update,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    storage::Level,
+    wire::{
+        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, LostPeer, NoDigest,
+        Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport,
+        Wanted,
+    },
 };
 use std::sync::Arc;
 
@@ -201,9 +205,9 @@ pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
 }
 
 /// Returns a report of a peer in which all fields are set.
-fn report(replica_ts: Timestamp, number: u64) -> chinwag::runtime::PeerReport {
-    let key = chinwag::RecordKey { origin: ReplicaId(1), seq: number };
-    let promises = chinwag::runtime::Promises { barrier: number, ..Default::default() };
-    let secret = Some(chinwag::ClusterSecret::new([7; 24]));
-    chinwag::runtime::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
+fn report(replica_ts: Timestamp, number: u64) -> chinwag::wire::PeerReport {
+    let key = chinwag::protocol::RecordKey { origin: ReplicaId(1), seq: number };
+    let promises = chinwag::wire::Promises { barrier: number, ..Default::default() };
+    let secret = Some(chinwag::protocol::ClusterSecret::new([7; 24]));
+    chinwag::wire::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
 }

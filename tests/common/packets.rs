@@ -1,16 +1,18 @@
 //! Strategies of proptest for every packet that a node can send.
 
 use chinwag::{
-    Ballot, ClusterSecret, FrontEndId, Gossip, Group, LogRecord, Message, RecordKey, Refusal,
-    ReplicaId, RequestId, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Timestamp,
-    Update, View,
-    runtime::{
-        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, Level, LostPeer, NoDigest, Obstacle, Packet, PanicReport, PeerReport,
-        Poll, Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport,
-        Wanted,
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Ballot, ClusterSecret, FrontEndId, Gossip, Group, LogRecord, Message, RecordKey, Refusal,
+        Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    storage::Level,
+    wire::{
+        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
+        CopyPart, Direction, LostPeer, NoDigest, Obstacle, Packet, PanicReport, PeerReport, Poll,
+        Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport, Wanted,
+    },
 };
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
@@ -108,7 +110,7 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
                     update,
                 })
             });
-            Arc::new(chinwag::Proposal { ballot, records: records.collect() })
+            Arc::new(chinwag::protocol::Proposal { ballot, records: records.collect() })
         })
     };
     prop_oneof![

@@ -3,7 +3,7 @@
 //! `CHINWAG_BUG="looks only into the log" cargo test --test library protocol` uses the rules of this seeded
 //! bug in every cluster of the tests. `check --list` lists the bugs.
 
-use chinwag::rules::{Rules, STANDARD};
+use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::mutants;
 use std::sync::LazyLock;
 

@@ -2,12 +2,12 @@
 
 use super::{address, config, is_reply, open, update};
 use chinwag::{
-    ReplicaId,
-    runtime::{
-        DropReason, MemoryStorage, Transport,
-        udp::{RECEIVE_FAILURES_MAX, ServeError, SystemClock, serve},
-    },
+    ReplicaId, ServeError,
+    host::DropReason,
+    net::{SystemClock, Transport},
+    server::{RECEIVE_FAILURES_MAX, serve},
     services::Counter,
+    storage::MemoryStorage,
 };
 use std::{
     collections::VecDeque,

@@ -1,7 +1,10 @@
 //! The behaviour of a replica with a full disk, and its recovery.
 
 use super::*;
-use chinwag::{Gossip, LogRecord, Refusal, Update, runtime::SPACE_RETRY_EVERY};
+use chinwag::{
+    host::SPACE_RETRY_EVERY,
+    protocol::{Gossip, LogRecord, Refusal, Update},
+};
 use std::sync::Arc;
 
 /// Room for the reserve, one extent of the journal and a little more.

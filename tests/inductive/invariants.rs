@@ -1,7 +1,10 @@
 //! The inductive invariants, and for each of them a seeded bug that violates it.
 
 use super::sample::{Act, Ran};
-use chinwag::{Input, ManagerState, Message, RecordKey, ReplicaId, ReplicaManager, RequestId};
+use chinwag::{
+    ReplicaId, RequestId,
+    protocol::{Input, ManagerState, Message, RecordKey, ReplicaManager},
+};
 use std::collections::BTreeSet;
 
 /// A step of one replica. To judge a single state, `before` and `after` are equal and nothing happens.

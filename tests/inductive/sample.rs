@@ -10,9 +10,12 @@
 
 use super::invariants::{has_told_of_what_is_gone, peers};
 use chinwag::{
-    AppliedUpdate, Change, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState,
-    Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Serial, Service, Timer,
-    Timestamp, Update, WaitingQuery, rules::STANDARD,
+    AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
+    protocol::{
+        Change, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState, Message,
+        Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update, WaitingQuery,
+        rules::STANDARD,
+    },
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Copies of a directory that is in use, and the second copy of its checkpoint.
 
 use super::{HEADER, directory_with, open};
-use chinwag::runtime::{FileStorage, Saved, Storage, StorageError};
+use chinwag::storage::{FileStorage, Saved, Storage, StorageError};
 use std::fs;
 
 /// Copies the files of a live directory one by one, in each order, with `between` after each.

@@ -1,10 +1,13 @@
 //! Repeated requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
 
 use crate::common::*;
-use chinwag::rules::{Known, Repeat};
 use chinwag::{
-    Effects, Event, FrontEndId, Gossip, Group, ManagerState, Message, Refusal, Replica,
-    ReplicaManager, RequestId, Serial, Timestamp, Update,
+    RequestId, Timestamp,
+    protocol::{
+        Effects, Event, FrontEndId, Gossip, Group, ManagerState, Message, Refusal, Replica,
+        ReplicaManager, Serial, Update,
+        rules::{Known, Repeat},
+    },
 };
 
 /// Creates an update that two replicas have recorded, because the first reply was lost.
@@ -50,8 +53,10 @@ fn reply_to_a_copy_covers_all_records() {
     cluster.gossip(rm(0), rm(1));
     let acknowledged = Serial::default();
     let update = Update { id, acknowledged, prev: ts([0, 0, 0]), op: "a".into() };
-    let input =
-        chinwag::Input::Message(chinwag::Sender::FrontEnd(FrontEndId(0)), Message::Update(update));
+    let input = chinwag::protocol::Input::Message(
+        chinwag::protocol::Sender::FrontEnd(FrontEndId(0)),
+        Message::Update(update),
+    );
 
     cluster.step_manager(rm(1), input);
 
@@ -167,7 +172,7 @@ fn a_query_waits_behind_the_updates_of_its_session() {
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
 
-    cluster.request(ann, chinwag::Request::Query(()));
+    cluster.request(ann, chinwag::protocol::Request::Query(()));
     cluster.turn_to(ann, rm(1));
     assert_eq!(cluster.network.len(), 1, "only the update");
     cluster.settle();
@@ -181,7 +186,7 @@ fn an_independent_update_waits_for_nothing() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
-    let id = cluster.request(ann, chinwag::Request::Independent("b".into()));
+    let id = cluster.request(ann, chinwag::protocol::Request::Independent("b".into()));
 
     assert_eq!(cluster.network.len(), 2);
     cluster.deliver(1);
@@ -255,7 +260,7 @@ fn outstanding_query_gets_no_new_dependencies() {
     let mut cluster = Cluster::of(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b");
-    let id = cluster.request(ann, chinwag::Request::Query(()));
+    let id = cluster.request(ann, chinwag::protocol::Request::Query(()));
     cluster.tell(bob, ann, "b is out");
     cluster.deliver_where(|p| p.is("tell"));
 

@@ -2,8 +2,11 @@
 
 use crate::common::*;
 use chinwag::{
-    Effects, FrontEndId, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Group, Input, ManagerState, Message,
-    Replica, ReplicaManager, RequestId, Routing, Sender, Serial, Timer, Update,
+    RequestId,
+    protocol::{
+        Effects, FrontEndId, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Group, Input, ManagerState,
+        Message, Replica, ReplicaManager, Routing, Sender, Serial, Timer, Update,
+    },
 };
 
 /// An answer must not claim records that the replica holds but has not applied.

@@ -2,10 +2,13 @@
 
 use crate::hosts::{codec, request};
 use chinwag::{
-    Ballot, Effects, Group, Input, LogRecord, ManagerState, Message, Phase, Proposal, Replica,
-    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, Timer, Update, View,
-    runtime::{DATAGRAM_BYTES_MAX, Packet},
+    ReplicaId, RequestId, Service,
+    protocol::{
+        Ballot, Effects, Group, Input, LogRecord, ManagerState, Message, Phase, Proposal, Replica,
+        ReplicaManager, Sender, Sequencing, Timer, Update, View,
+    },
     services::{BankAccount, BankOp},
+    wire::{DATAGRAM_BYTES_MAX, Packet},
 };
 use std::sync::Arc;
 

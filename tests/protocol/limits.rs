@@ -3,9 +3,12 @@
 
 use crate::common::*;
 use chinwag::{
-    Change, Effects, FrontEnd, FrontEndId, Group, LogRecord, ManagerState, Message,
-    PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Serial,
-    Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
+    RequestId,
+    protocol::{
+        Change, Effects, FrontEnd, FrontEndId, Group, LogRecord, ManagerState, Message,
+        PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, Routing, Serial, Update,
+        WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
+    },
 };
 use chinwag_models::mutants;
 use std::sync::Arc;

@@ -2,9 +2,11 @@
 
 use crate::common::*;
 use chinwag::{
-    Destination, Effects, FrontEnd, FrontEndId, Gossip, Group, Input, LogRecord, Message, Node,
-    NodeState, Refusal, ReplicaManager, Request, RequestId, Routing, Sender, Serial, Timestamp,
-    Update,
+    RequestId, Timestamp,
+    protocol::{
+        Destination, Effects, FrontEnd, FrontEndId, Gossip, Group, Input, LogRecord, Message, Node,
+        NodeState, Refusal, ReplicaManager, Request, Routing, Sender, Serial, Update,
+    },
 };
 use std::{cmp::Ordering, sync::Arc};
 

@@ -5,9 +5,12 @@
 
 use crate::common::*;
 use chinwag::{
-    AppliedUpdate, Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord,
-    ManagerState, Message, REPLACEABLE_MAX, Replica, ReplicaManager, RequestId, Rules, Sender,
-    Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
+    AppliedUpdate, RequestId, Service, Timestamp,
+    protocol::{
+        Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState,
+        Message, REPLACEABLE_MAX, Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update,
+        rules::STANDARD,
+    },
 };
 use chinwag_models::mutants;
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,11 @@
 
 use crate::common::*;
 use chinwag::{
-    FrontEndId, Group, Input, ManagerState, Message, RESTORES_MAX, Replica, ReplicaId,
-    ReplicaManager, RequestId, Sender, Serial, Service, Timestamp, Update,
-    rules::STANDARD,
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{
+        FrontEndId, Group, Input, ManagerState, Message, RESTORES_MAX, Replica, ReplicaManager,
+        Sender, Serial, Update, rules::STANDARD,
+    },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
 };
 

@@ -5,9 +5,11 @@
 //! action, because a poll changes nothing at the replica.
 
 use chinwag::{
-    Effects, Feed, FrontEndId, Group, Input, ManagerState, Message, Replica, ReplicaId,
-    ReplicaManager, RequestId, Sender, Serial, Service, Timer, Timestamp, Unseen, Update,
-    rules::{Rules, STANDARD},
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{
+        Effects, Feed, FrontEndId, Group, Input, ManagerState, Message, Replica, ReplicaManager,
+        Rules, Sender, Serial, Timer, Unseen, Update, rules::STANDARD,
+    },
     services::Counter,
 };
 use chinwag_models::mutants::rules_of;
@@ -205,8 +207,8 @@ fn feed_returns_operations_of_different_sizes() {
     for seq in 1..500_u64 {
         let (id, op) = request(seq);
         let update = Update { id, acknowledged: id.serial, prev: zero.clone(), op };
-        let record = chinwag::LogRecord::new(origin, ts(seq), update).into();
-        feed.note(&[chinwag::ProcessedRecord { record, is_first: true }]);
+        let record = chinwag::protocol::LogRecord::new(origin, ts(seq), update).into();
+        feed.note(&[chinwag::protocol::ProcessedRecord { record, is_first: true }]);
         feed.forget_while(&STANDARD, |feed| feed.len() > 7);
 
         let seen = seq.saturating_sub(7);

@@ -1,7 +1,10 @@
 //! Statements 22 to 50, without the costs: the communication between replicas.
 
 use crate::common::*;
-use chinwag::{Event, Group, LogRecord, Message, RecordKey, Refusal, RequestId, Sender, Update};
+use chinwag::{
+    RequestId,
+    protocol::{Event, Group, LogRecord, Message, RecordKey, Refusal, Sender, Update},
+};
 use std::sync::Arc;
 
 /// Statement 22 of `docs/protocol.md`.
@@ -55,7 +58,8 @@ fn update_carries_operation_dependencies_and_identifier() {
 #[test]
 fn an_update_sent_to_two_replicas_is_applied_once() {
     let mut cluster = Cluster::of(2);
-    let ann = cluster.client_with(chinwag::Routing::Home(rm(0)), |party| party.copies = 2);
+    let ann =
+        cluster.client_with(chinwag::protocol::Routing::Home(rm(0)), |party| party.copies = 2);
     let id = cluster.update(ann, "a");
     let identifiers = cluster.network.iter().map(|p| match &p.message {
         Message::Update(update) => update.id,

@@ -1,0 +1,374 @@
+//! The command line.
+
+use crate::numbers::{parse_number, parse_seconds, parse_size, parse_some, parse_threads};
+use chinwag_history::formats::Format;
+use chinwag_models::shard::Shard;
+use clap::{
+    ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    error::{ContextKind, ErrorKind},
+    parser::ValueSource,
+};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
+
+/// `check` is replaced by the words that start the program.
+const EXAMPLES: &str = "\
+Examples:
+  check
+      verify all models that take seconds
+  check --model MODEL --mutant \"answers too early\"
+      one model with a seeded bug
+  check history FILE
+      judge the reads and writes of any store
+  check explore MODEL
+      click through the states in a browser
+
+Exit codes:
+  0  as expected            3  cut off by a limit, or not decided
+  1  violation              4  internal error, or output not written
+  2  wrong command or file  130  interrupted twice";
+
+/// Verifies models, recorded runs and histories.
+#[derive(Debug, Parser)]
+#[command(name = "check", no_binary_name = true, version, max_term_width = 110)]
+#[command(allow_negative_numbers = true)]
+pub struct Cli {
+    /// Without a command, `check` verifies the models.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// List models, properties and seeded bugs
+    #[arg(long, conflicts_with_all = [
+        "only", "deep", "pin", "json", "report", "threads", "timeout", "memory_limit", "trace_dir", "quiet",
+        "ascii", "width",
+    ])]
+    pub list: bool,
+    /// Verify this model only; may be repeated
+    #[arg(long = "model", alias = "only", value_name = "MODEL")]
+    pub only: Vec<String>,
+    /// Verify the large models too: minutes and gigabytes
+    #[arg(long)]
+    pub deep: bool,
+    /// Verify with this seeded bug
+    #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "pin"])]
+    pub mutant: Option<String>,
+    /// Verify only a share of the models, to split the work over machines; see `check merge`
+    #[arg(long, value_name = "I/N")]
+    pub shard: Option<Shard>,
+    /// Print the numbers of states for the catalogue
+    #[arg(long = "print-expected")]
+    pub pin: bool,
+    /// Options of several commands.
+    #[command(flatten)]
+    pub common: Common,
+}
+
+/// Options of several commands. [`IGNORED`] lists where each has no effect.
+#[derive(Args, Debug)]
+pub struct Common {
+    /// Threads of a search; 0: one per processor
+    #[arg(long, global = true, default_value_t = 0, value_name = "N", value_parser = parse_threads)]
+    pub threads: usize,
+    /// Stop after this time
+    #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub timeout: Option<f64>,
+    /// Stop a search that needs more, such as 12GiB
+    #[arg(long, global = true, value_name = "SIZE", value_parser = parse_size,
+        allow_hyphen_values = true)]
+    pub memory_limit: Option<u64>,
+    /// Write the result as JSON; `-`: standard output
+    #[arg(long, global = true, value_name = "FILE")]
+    pub json: Option<PathBuf>,
+    /// Write violations as text, pictures and more
+    #[arg(long, global = true, value_name = "DIR")]
+    pub trace_dir: Option<PathBuf>,
+    /// Write the result as a web page
+    #[arg(long, global = true, value_name = "DIR")]
+    pub report: Option<PathBuf>,
+    /// No progress and no diagrams
+    #[arg(long, short, global = true)]
+    pub quiet: bool,
+    /// No colours
+    #[arg(long, global = true)]
+    pub no_color: bool,
+    /// Draw diagrams with ASCII characters only
+    #[arg(long, global = true)]
+    pub ascii: bool,
+    /// Columns of diagrams; otherwise those of the terminal
+    #[arg(long, global = true, value_name = "N", value_parser = parse_some::<usize>)]
+    pub width: Option<usize>,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Check that the properties find each seeded bug
+    #[command(allow_negative_numbers = true)]
+    Mutants {
+        /// Show how this one is found; a part of its name is enough
+        name: Option<String>,
+        /// Stop the search for a bug after this number of states
+        #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_some::<u64>,
+            conflicts_with = "name")]
+        states_max: u64,
+        /// List every property that finds a bug, not only the first
+        #[arg(long, conflicts_with = "name")]
+        keep_going: bool,
+    },
+    /// Show the shortest run to a violation or to a reachability check
+    #[command(allow_negative_numbers = true)]
+    Show {
+        /// The model
+        model: String,
+        /// The property or reachability check, or a part of its name; otherwise the first violation
+        property: Option<String>,
+        /// Enable this seeded bug
+        #[arg(long, value_name = "BUG")]
+        mutant: Option<String>,
+    },
+    /// Judge the recorded reads and writes of any store
+    #[command(allow_negative_numbers = true)]
+    History(HistoryArgs),
+    /// Check that a recorded cluster behaved like the model
+    #[command(allow_negative_numbers = true)]
+    Conformance {
+        /// The directory of `chinwag cluster --record DIR`
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
+    /// Repeat counterexamples and other scenarios, and compare their output with their texts
+    #[command(allow_negative_numbers = true)]
+    Scenario(ScenarioArgs),
+    /// Give one verdict for all reports of `--shard I/N --json FILE`
+    #[command(allow_negative_numbers = true)]
+    Merge {
+        /// The reports
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// Walk through a model at random and judge each state
+    #[command(allow_negative_numbers = true, alias = "walk")]
+    Random(WalkArgs),
+    /// Click through the states of a model or a run in a browser
+    #[command(allow_negative_numbers = true)]
+    Explore(ExploreArgs),
+}
+
+impl Command {
+    /// The word on the command line.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Mutants { .. } => "mutants",
+            Command::Show { .. } => "show",
+            Command::History(_) => "history",
+            Command::Conformance { .. } => "conformance",
+            Command::Scenario(_) => "scenario",
+            Command::Merge { .. } => "merge",
+            Command::Random(_) => "random",
+            Command::Explore(_) => "explore",
+        }
+    }
+}
+
+/// Scenarios.
+#[derive(Args, Debug)]
+pub struct ScenarioArgs {
+    /// A NAME.scenario.txt of --trace-dir, or another text in the language of models/scenarios/README.md;
+    /// `-`: standard input
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Enable this seeded bug
+    #[arg(long, value_name = "BUG")]
+    pub mutant: Option<String>,
+}
+
+/// Options of `check explore`.
+#[derive(Args, Debug)]
+pub struct ExploreArgs {
+    /// A model, a file of --trace-dir, a scenario (NAME.txt) or a directory of `chinwag cluster --record`;
+    /// otherwise the model `pair`
+    #[arg(value_name = "MODEL | FILE | DIR")]
+    pub what: Option<String>,
+    /// Enable this seeded bug
+    #[arg(long, value_name = "BUG")]
+    pub mutant: Option<String>,
+    /// The port on 127.0.0.1; 0: any
+    #[arg(long, default_value_t = 3000, value_parser = parse_number::<u16>)]
+    pub port: u16,
+}
+
+/// Options of `check history`.
+#[derive(Args, Debug)]
+pub struct HistoryArgs {
+    /// Histories in a format of crates/history/tests/histories/README.md; `-`: standard input
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// lines, itf, elle, dbcop or plume; otherwise detected from the content
+    #[arg(long)]
+    pub format: Option<Format>,
+    /// The value of all keys before the first write, such as 0
+    #[arg(long, value_name = "VALUE")]
+    pub initial: Option<String>,
+    /// Judge only this; may be repeated: cc (causal consistency), cm (causal memory), ccv (causal
+    /// convergence), sessions (the four session guarantees)
+    #[arg(long, value_name = "QUESTION", hide_possible_values = true)]
+    pub ask: Vec<Asked>,
+}
+
+/// A question about a history.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Asked {
+    /// Causal consistency.
+    Cc,
+    /// Causal memory.
+    Cm,
+    /// Causal convergence.
+    Ccv,
+    /// The four session guarantees.
+    Sessions,
+}
+
+/// A random walk.
+#[derive(Args, Debug)]
+pub struct WalkArgs {
+    /// The model
+    pub model: String,
+    /// Enable this seeded bug
+    #[arg(long, value_name = "BUG")]
+    pub mutant: Option<String>,
+    /// Repeat the walks of this seed; otherwise a new one is chosen and printed
+    #[arg(long, value_parser = parse_number::<u64>)]
+    pub seed: Option<u64>,
+    /// Steps of each walk
+    #[arg(long, default_value_t = 200, value_parser = parse_some::<usize>)]
+    pub steps: usize,
+    /// Number of walks
+    #[arg(long, default_value_t = 1000, value_parser = parse_some::<u64>)]
+    pub walks: u64,
+    /// Show the last walk even if it violates nothing
+    #[arg(long)]
+    pub show: bool,
+}
+
+/// Common options without an effect on a command: its help leaves them out, and the program rejects them.
+const IGNORED: [(&str, &[&str]); 7] = [
+    ("mutants", &[]),
+    ("show", &["report"]),
+    ("history", &["threads", "timeout", "memory_limit", "report", "ascii", "width"]),
+    (
+        "conformance",
+        &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"],
+    ),
+    ("scenario", &["threads", "timeout", "memory_limit", "report"]),
+    ("merge", &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"]),
+    ("random", &["threads", "memory_limit", "report"]),
+];
+
+/// Common options that `explore` has, which serves pages until it is stopped.
+const EXPLORER: [&str; 2] = ["threads", "no_color"];
+
+/// Does a command ignore a common option?
+fn ignores(command: &str, option: &str) -> bool {
+    match IGNORED.iter().find(|(name, _)| *name == command) {
+        Some((_, ignored)) => ignored.contains(&option),
+        None => !EXPLORER.contains(&option),
+    }
+}
+
+impl Cli {
+    /// Parses the words after the name of the program; ends the process with help, or with exit code 2 and
+    /// the mistake.
+    pub fn read(program: &str, words: impl IntoIterator<Item = OsString>) -> Self {
+        // `--help` is as short as `-h`, so that it fits on one screen.
+        let help = clap::Arg::new("help").short('h').long("help").global(true).help("Print help");
+        let mut command = Cli::command()
+            .bin_name(program)
+            .after_help(EXAMPLES.replace("\n  check", &format!("\n  {program}")))
+            .disable_help_flag(true)
+            .arg(help.action(ArgAction::HelpShort));
+        let common: Vec<clap::Arg> =
+            command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
+        let names: Vec<String> =
+            command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
+        for name in names {
+            let ignored = common.iter().filter(|option| ignores(&name, option.get_id().as_str()));
+            let hidden: Vec<_> = ignored.map(|option| option.clone().hide(true)).collect();
+            command = command.mut_subcommand(name, |command| command.args(hidden));
+        }
+        let parsed = command.try_get_matches_from_mut(words).and_then(|matches| {
+            ignored_option(&matches, &common)?;
+            Cli::from_arg_matches(&matches)
+        });
+        parsed.unwrap_or_else(|error| {
+            let is_seed = |argument: String| argument == "--seed" || argument.starts_with("--seed=");
+            let context = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+            if error.kind() == ErrorKind::UnknownArgument && context.is_some_and(is_seed) {
+                let why = "only `check random` has a --seed: everything else is deterministic; to look at a \
+                           run of the simulator, `simulate --seed N --record DIR`, then \
+                           `check explore DIR`";
+                command.error(ErrorKind::UnknownArgument, why).exit()
+            }
+            error.format(&mut command).exit()
+        })
+    }
+
+    /// A combination of options that has no effect, or a file that cannot be written in the end.
+    pub fn mistake(&self) -> Option<String> {
+        let options = [
+            ("--list", self.list),
+            ("--model", !self.only.is_empty()),
+            ("--deep", self.deep),
+            ("--shard", self.shard.is_some()),
+            ("--print-expected", self.pin),
+            ("--mutant before a command", self.mutant.is_some()),
+        ];
+        if self.command.is_some()
+            && let Some((option, _)) = options.into_iter().find(|(_, is_given)| *is_given)
+        {
+            return Some(format!("{option} cannot be used with a command"));
+        }
+        if self.common.report.is_some()
+            && matches!(self.command, Some(Command::Mutants { name: Some(_), .. }))
+        {
+            return Some("`check mutants NAME` has no --report, only `check mutants`".to_owned());
+        }
+        let directories =
+            [("--trace-dir", &self.common.trace_dir), ("--report", &self.common.report)];
+        let is_stream = |directory: &Option<PathBuf>| directory.as_deref() == Some(Path::new("-"));
+        if let Some((option, _)) =
+            directories.into_iter().find(|(_, directory)| is_stream(directory))
+        {
+            return Some(format!("{option} needs a directory, and `-` is standard output"));
+        }
+        let file = self.common.json.as_deref()?;
+        let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+        match parent {
+            Some(parent) if !parent.is_dir() => Some(format!(
+                "--json {}: there is no directory {}",
+                file.display(),
+                parent.display()
+            )),
+            _ if file.is_dir() => Some(format!("--json {}: it is a directory", file.display())),
+            _ => None,
+        }
+    }
+}
+
+/// Fails if a common option was given to a command that ignores it.
+fn ignored_option(matches: &ArgMatches, common: &[clap::Arg]) -> Result<(), clap::Error> {
+    let Some((name, _)) = matches.subcommand() else { return Ok(()) };
+    let is_given = |option: &&clap::Arg| {
+        matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
+    };
+    let mut ignored = common.iter().filter(|option| ignores(name, option.get_id().as_str()));
+    match ignored.find(is_given) {
+        Some(option) => {
+            let option = option.get_long().unwrap_or_default();
+            let why =
+                format!("`check {name}` has no option --{option}, because it would have no effect");
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, why))
+        }
+        None => Ok(()),
+    }
+}

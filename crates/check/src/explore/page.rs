@@ -1,0 +1,108 @@
+//! Serves the page and answers its requests, over HTTP on the loopback.
+//!
+//! Any program that can reach the port can send requests. So a request must name this host, which excludes
+//! pages of other sites with a name for 127.0.0.1, and only scripts of this page can send JSON.
+
+use super::{
+    explorer::Explorer,
+    place::{Place, Walk},
+    recorded::{self, Opened, Spot},
+};
+use crate::{
+    Complaint,
+    lab::{self, Panicked},
+};
+use chinwag::{
+    http::page_server::{self as http, Request},
+    telemetry::{
+        live,
+        pages::{JSON, Response},
+    },
+};
+use chinwag_models::model::Model;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::json;
+use std::{io, net::TcpListener};
+
+const BAD_REQUEST: u16 = 400;
+
+/// The settings of the page.
+pub struct Setting {
+    /// The port of stateright's explorer.
+    pub beside: u16,
+    /// The default content: the last part of an address.
+    pub opening: String,
+    /// The model of stateright's explorer.
+    pub model: &'static Model,
+    /// The run that the command line named.
+    pub opened: Option<Opened>,
+}
+
+/// Serves on this socket, on threads that end with the process.
+pub fn serve(listener: TcpListener, setting: Setting, explorer: Explorer) -> io::Result<()> {
+    http::serve(listener, move |request| reply(request, &setting, &explorer))
+}
+
+fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response {
+    if let Some(refusal) = request.stranger() {
+        return refusal;
+    }
+    match (request.method(), request.path()) {
+        ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
+        ("GET", "/page.css") => Response::ok("text/css", live::STYLE),
+        ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
+        ("GET", "/cards.js") => Response::ok("text/javascript", live::CARDS),
+        ("GET", "/api/catalogue") => {
+            let mut all = explorer.catalogue();
+            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.beside));
+            all["stateright_model"] = json!(setting.model.name);
+            all["opening"] = json!(setting.opening);
+            Response::ok(JSON, all.to_string())
+        }
+        // A form of another site cannot send this type.
+        ("POST", _) if request.header("content-type") != Some(JSON) => {
+            Response::text(415, "the body must be application/json")
+        }
+        ("POST", path) => match str::from_utf8(request.body()) {
+            Ok(body) => asked(path, body, setting, explorer),
+            Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
+        },
+        _ => Response::not_found(),
+    }
+}
+
+/// A place and the format of the file that is wanted.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Export {
+    place: Place,
+    format: String,
+}
+
+fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Response {
+    let answered = lab::caught(|| match path {
+        "/api/state" => explorer.state(&read(body)?),
+        "/api/find" => explorer.find(&read(body)?),
+        "/api/nearest" => explorer.nearest(&read(body)?),
+        "/api/run" => recorded::answer(setting.opened.as_ref(), &read::<Spot>(body)?),
+        "/api/walk" => explorer.walk(&read::<Walk>(body)?),
+        "/api/export" => {
+            let export: Export = read(body)?;
+            explorer.export(&export.place, &export.format)
+        }
+        _ => Err(Complaint("there is no such request".to_owned())),
+    });
+    match answered {
+        Ok(Ok(value)) => Response::ok(JSON, value.to_string()),
+        Ok(Err(Complaint(text))) => Response::text(BAD_REQUEST, &text),
+        Err(Panicked(text)) => {
+            explorer.forget();
+            let text = format!("an assertion failed: {text}");
+            Response::text(500, &text)
+        }
+    }
+}
+
+fn read<T: DeserializeOwned>(body: &str) -> Result<T, Complaint> {
+    serde_json::from_str(body).map_err(|error| Complaint(format!("the request: {error}")))
+}

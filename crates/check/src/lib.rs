@@ -1,0 +1,146 @@
+//! `check`: verifies the models of chinwag and the seeded bugs, and shows the results.
+//!
+//! The program starts searches in the engine, compares the results with the expectations in the catalogue,
+//! and reports them. `check --help` lists the exit codes.
+
+mod cli;
+mod console;
+mod explore;
+mod history;
+mod input;
+mod json;
+mod lab;
+mod list;
+mod matrix;
+mod merge;
+mod mutants;
+mod names;
+mod numbers;
+mod progress;
+mod report;
+mod scenario;
+mod show;
+mod steps;
+mod studied;
+mod subject;
+mod summary;
+mod table;
+mod trace;
+mod vacuity;
+mod verified;
+mod verify;
+mod walk;
+
+use chinwag::command::Services;
+use cli::{Cli, Command};
+use console::Console;
+use lab::Wanted;
+use std::{env, ffi::OsString, panic, process::ExitCode};
+use subject::Subject;
+
+/// How a command ended: the exit code of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// All as the catalogue expects, within the bounds and exhaustively.
+    AsExpected = 0,
+    /// A property is violated, or something else is not as expected.
+    Violation = 1,
+    /// The command line, or a file that it names, is invalid.
+    Usage = 2,
+    /// A limit on time, memory or states was met, so there is no verdict.
+    CutOff = 3,
+    /// A bug of the checker, a failed assertion of the protocol, or a result that could not be written.
+    Internal = 4,
+}
+
+/// Why a command could not begin: said on stderr, exit code 2.
+#[derive(Debug)]
+pub struct Complaint(pub String);
+
+/// How a command ended, or why it could not begin.
+pub type Ended = Result<Exit, Complaint>;
+
+/// Runs the program `check`, and returns the exit code of the process.
+pub fn main() -> ExitCode {
+    execute(&Cli::read("check", env::args_os().skip(1)))
+}
+
+/// Runs the commands of `check` for the services of another program: `words` are those that follow its word
+/// `check`.
+pub fn check<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let cli = Cli::read(&format!("{program} check"), words);
+    match Subject::of::<P>(program, cli.command.as_ref()) {
+        Ok(subject) => subject.install(),
+        Err(Complaint(why)) => {
+            Console::of(&cli.common).error(&why);
+            return ExitCode::from(Exit::Usage as u8);
+        }
+    }
+    execute(&cli)
+}
+
+fn execute(cli: &Cli) -> ExitCode {
+    let console = Console::of(&cli.common);
+    progress::mind_interrupts();
+    if cfg!(debug_assertions) {
+        console.warn("built without --release: searches take about five times as long");
+    }
+    lab::remember_panics();
+    let ended = panic::catch_unwind(|| run(cli, &console));
+    let exit = match ended {
+        Ok(Ok(exit)) => exit,
+        Ok(Err(Complaint(text))) => {
+            console.error(&text);
+            Exit::Usage
+        }
+        Err(_) => {
+            console.error(&format!("internal: {}", lab::last_panic()));
+            Exit::Internal
+        }
+    };
+    match (exit, console.lost()) {
+        (Exit::AsExpected, Some(why)) => {
+            console.error(&why);
+            ExitCode::from(Exit::Internal as u8)
+        }
+        _ => ExitCode::from(exit as u8),
+    }
+}
+
+fn run(cli: &Cli, console: &Console) -> Ended {
+    let common = &cli.common;
+    if let Some(mistake) = cli.mistake() {
+        return Err(Complaint(mistake));
+    }
+    if let Some(dir) = &common.trace_dir {
+        // Report this error before the search, which can take minutes.
+        let cannot = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
+        std::fs::create_dir_all(dir).map_err(cannot)?;
+    }
+    report::prepare(common)?;
+    let exit = command(cli, console)?;
+    json::write_end(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
+    Ok(exit)
+}
+
+fn command(cli: &Cli, console: &Console) -> Ended {
+    let common = &cli.common;
+    match &cli.command {
+        None if cli.list => list::list(console, common),
+        None => verify::verify(cli, console),
+        Some(Command::Mutants { name: None, states_max, keep_going }) => {
+            let wanted = Wanted { keep_going: *keep_going, states_max: Some(*states_max) };
+            mutants::all(wanted, common, console)
+        }
+        Some(Command::Mutants { name: Some(name), .. }) => mutants::one(name, common, console),
+        Some(Command::Show { model, property, mutant }) => {
+            show::show(model, property.as_deref(), mutant.as_deref(), common, console)
+        }
+        Some(Command::History(args)) => history::history(args, common, console),
+        Some(Command::Conformance { directory }) => trace::trace(directory, common, console),
+        Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
+        Some(Command::Merge { files }) => merge::merge(files, common, console),
+        Some(Command::Random(walk)) => walk::walk(walk, common, console),
+        Some(Command::Explore(args)) => explore::explore(args, common, console),
+    }
+}

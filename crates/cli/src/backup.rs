@@ -1,0 +1,234 @@
+//! `chinwag backup` and `chinwag restore`.
+
+use crate::{Failure, config_with, contents, read_config, status, with};
+use chinwag::{
+    Config, ReplicaId,
+    command::{Services, Syntax, WithService},
+    storage::{Backup, BackupError, is_empty, restore_start},
+    wire::{Condition, Status},
+};
+use clap::Args;
+use serde_json::json;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The end of the help of `backup`.
+pub const ABOUT: &str =
+    "The backup has everything that any client had seen at that replica. The replica keeps serving.
+`chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
+
+/// The end of the help of `restore`.
+pub const STEPS: &str = "To restore a cluster that is lost:
+  1  stop its remaining replicas, and move its data directories away
+  2  restore each replica from the same backup, each with its own configuration
+  3  start them all, without --init; they take requests once all have started
+To replace one replica of a cluster that still works, use `chinwag replace`.";
+
+/// Options of `chinwag backup`.
+#[derive(Args)]
+pub struct BackupArgs {
+    /// The new file; `-` stands for standard output.
+    file: PathBuf,
+    /// The configuration of the cluster or of any of its replicas.
+    #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+    config: PathBuf,
+    /// The key ring, instead of the configuration's.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    keys: Option<PathBuf>,
+    /// The replica to back up. The default is the one with the most updates.
+    #[arg(long = "replica", value_name = "NUMBER")]
+    at: Option<u16>,
+    /// How long to wait for data, in milliseconds.
+    #[arg(long, default_value_t = 10_000)]
+    timeout_ms: u64,
+    /// Print a JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Options of `chinwag restore`.
+#[derive(Args)]
+pub struct RestoreArgs {
+    /// A backup, or a copy of a data directory.
+    backup: PathBuf,
+    /// The configuration of a replica, or those of several. Each data directory must be empty or
+    /// missing.
+    #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE", num_args = 1.., required = true)]
+    config: Vec<PathBuf>,
+    /// Print a JSON object for each replica.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Takes a backup.
+pub fn backup<P: Services>(args: &BackupArgs) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    if args.file.symlink_metadata().is_ok() {
+        let file = args.file.display();
+        return Err(Failure::operator(format!("{file}: already exists; name another file")));
+    }
+    let service = config.service.clone();
+    with::<P, _, _>(&args.config, &service, Take { args, config })
+}
+
+struct Take<'a> {
+    args: &'a BackupArgs,
+    config: Config,
+}
+
+impl WithService for Take<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { args, config } = self;
+        let wait = Duration::from_millis(args.timeout_ms);
+        let mut client = status::data_client::<S>(&config, wait)?;
+        let at = match args.at {
+            Some(at) if at < config.group().replicas => ReplicaId(at),
+            Some(at) => {
+                let most = config.group().replicas - 1;
+                return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
+            }
+            None => fullest(&client.statuses(wait.min(Duration::from_secs(1))))?,
+        };
+        let backup = client.backup(&config, at, wait).map_err(|error| failed(&error))?;
+        let to_output = args.file == Path::new("-");
+        match to_output {
+            true => {
+                backup.write(&mut io::stdout().lock()).map_err(|error| Failure::new(1, error))?
+            }
+            false => backup.save(&args.file).map_err(|error| failed(&error))?,
+        }
+        let (file, header) = (args.file.display(), &backup.header);
+        let said = match args.json {
+            true => json!({ "file": file.to_string(), "backup": header }).to_string(),
+            false => {
+                format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
+            }
+        };
+        match to_output {
+            true => eprintln!("{said}"),
+            false => println!("{said}"),
+        }
+        Ok(())
+    }
+}
+
+/// Returns the ready replica that holds the most updates.
+fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
+    let found = (0..).map(ReplicaId).zip(statuses);
+    let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
+    let ready = found.filter(|(_, status)| status.condition() != Condition::Recovering);
+    let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
+    most.map(|(id, _)| id)
+        .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))
+}
+
+fn failed(error: &BackupError) -> Failure {
+    let code = match error {
+        BackupError::Silent(_) | BackupError::Host(_) => 1,
+        _ => 2,
+    };
+    Failure::new(code, error)
+}
+
+/// Makes the data directories of a new cluster. If anything is wrong with one of them, none is made.
+pub fn restore<P: Services>(args: &RestoreArgs) -> Result<(), Failure> {
+    let configs: Vec<_> =
+        args.config.iter().map(|path| read_config(path)).collect::<Result<_, _>>()?;
+    for (path, config) in args.config.iter().zip(&configs) {
+        let Some(replica) = &config.replica else {
+            let path = path.display();
+            let problem = "replica: missing; name the configuration of a replica";
+            return Err(Failure::operator(format!("{path}: {problem}")));
+        };
+        is_empty(&replica.data_dir).map_err(Failure::operator)?;
+    }
+    let service = configs[0].service.clone();
+    with::<P, _, _>(&args.config[0], &service, Restore { args, configs })
+}
+
+struct Restore<'a> {
+    args: &'a RestoreArgs,
+    configs: Vec<Config>,
+}
+
+impl WithService for Restore<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { args, configs } = self;
+        let backup = read::<S>(&args.backup)?;
+        for config in &configs {
+            backup.is_of(config).map_err(|error| failed(&error))?;
+        }
+        backup.replica::<S>().map_err(|error| failed(&error))?;
+        let start = restore_start();
+        for config in &configs {
+            backup.restore::<S>(config, start).map_err(|error| failed(&error))?;
+            let replica = config.replica.as_ref().expect("it was just looked at");
+            let (id, path) = (ReplicaId(replica.id), replica.data_dir.display());
+            match args.json {
+                true => {
+                    let (id, path) = (id.0, path.to_string());
+                    println!(
+                        "{}",
+                        json!({ "replica": id, "data_dir": path, "backup": backup.header })
+                    );
+                }
+                false => println!(
+                    "{path}: {id:?} of cluster {:?}, with {:?}",
+                    config.cluster, backup.header.holds
+                ),
+            }
+        }
+        if !args.json {
+            println!("Restore all replicas from this backup, then start them without --init.");
+        }
+        Ok(())
+    }
+}
+
+/// A backup from a file, or made of a copy of a data directory.
+fn read<S: Syntax>(path: &Path) -> Result<Backup, Failure> {
+    let backup = if path.is_dir() { Backup::of_directory::<S>(path) } else { Backup::read(path) };
+    backup.map_err(|error| failed(&error))
+}
+
+/// Checks a backup and prints its content.
+pub fn look<P: Services>(path: &Path, json: bool, all: bool) -> Result<(), Failure> {
+    let backup = Backup::read(path).map_err(|error| match error {
+        BackupError::Damaged(..) => Failure::new(1, error),
+        error => Failure::operator(error),
+    })?;
+    let service = backup.header.service.clone();
+    with::<P, _, _>(path, &service, Look { backup, json, all })
+}
+
+struct Look {
+    backup: Backup,
+    json: bool,
+    all: bool,
+}
+
+impl WithService for Look {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { backup, json, all } = self;
+        let header = &backup.header;
+        contents::print(json, "backup", &json!(header), || {
+            let (of, cluster) = (ReplicaId(header.replica), &header.cluster);
+            format!(
+                "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
+                header.service, header.made
+            )
+        });
+        let replica = backup.replica::<S>().map_err(|error| Failure::new(1, error))?;
+        contents::tell(&replica, json, all);
+        Ok(())
+    }
+}

@@ -1,0 +1,204 @@
+//! Measures the cost of gossip, and how soon all replicas have an update.
+
+use super::{
+    cluster::{Cluster, Gossiping},
+    load::Target,
+    sessions::Sessions,
+};
+use chinwag::{
+    ReplicaId, Route, SessionToken, client,
+    net::{self, Transport},
+    protocol::Request,
+    services::{Store, StoreOp, StoreQuery},
+    wire::DATAGRAM_BYTES_MAX,
+};
+use hdrhistogram::Histogram;
+use serde::Serialize;
+use std::{
+    error::Error,
+    path::Path,
+    sync::atomic::Ordering,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Clients that write at a time.
+const CLIENTS: usize = 16;
+
+/// Rounds of gossip for which an idle cluster is watched.
+const IDLE_ROUNDS: u32 = 10;
+
+/// How long to wait for a reply on loopback before it is taken for lost.
+const LOST_AFTER: Duration = Duration::from_millis(500);
+
+/// The results.
+#[derive(Debug, Serialize)]
+pub struct Spread {
+    /// Replicas.
+    pub replicas: u16,
+    /// Updates between two messages of gossip.
+    pub batch: u32,
+    /// The gossip interval, in milliseconds.
+    pub gossip_interval_ms: u64,
+    /// The median time in microseconds of an update and of one query at each other replica. The queries run
+    /// one after the other, and each must see the update.
+    pub visible_p50_us: u64,
+    /// The 99th percentile of the same time.
+    pub visible_p99_us: u64,
+    /// Updates that one replica took before it knew its peers.
+    pub backlog: u64,
+    /// Milliseconds from connecting the replicas until clients saw the whole backlog at every replica.
+    pub converged_ms: f64,
+    /// Updates taken under load.
+    pub updates: u64,
+    /// Messages per update: the request, the reply, and a share of all gossip until the cluster was idle.
+    pub messages_per_update: f64,
+    /// 2 + (R - 1) / G: the number of messages according to the paper. `None` if gossip goes by time only.
+    pub formula: Option<f64>,
+    /// Bytes between replicas, per update and receiving replica.
+    pub bytes_per_update_and_receiver: f64,
+    /// Datagrams between replicas in a round of gossip with nothing new.
+    pub idle_datagrams_per_round: f64,
+}
+
+/// Runs all measurements, with temporary files in the directory.
+pub fn measure(
+    gossip: Gossiping,
+    updates: u64,
+    directory: &Path,
+) -> Result<Spread, Box<dyn Error>> {
+    let scratch = directory.join(format!("chinwag-bench-{}", std::process::id()));
+    let result = (|| {
+        let visible = visible(gossip, &scratch.join("visible"))?;
+        let converged = converge(gossip, updates, &scratch.join("converge"))?;
+        let (messages, bytes, idle) = load(gossip, updates, &scratch.join("load"))?;
+        let others = f64::from(gossip.replicas - 1);
+        Ok(Spread {
+            replicas: gossip.replicas,
+            batch: gossip.batch,
+            gossip_interval_ms: gossip.every.as_millis() as u64,
+            visible_p50_us: visible.value_at_quantile(0.5),
+            visible_p99_us: visible.value_at_quantile(0.99),
+            backlog: updates,
+            converged_ms: converged.as_secs_f64() * 1e3,
+            updates,
+            messages_per_update: messages as f64 / updates as f64,
+            formula: (gossip.batch > 0).then(|| 2.0 + others / f64::from(gossip.batch)),
+            bytes_per_update_and_receiver: bytes as f64 / (updates as f64 * others.max(1.0)),
+            idle_datagrams_per_round: idle,
+        })
+    })();
+    let _ = std::fs::remove_dir_all(&scratch);
+    result
+}
+
+fn put(client: usize) -> StoreOp {
+    // 32 bytes when it is encoded.
+    StoreOp::Put { key: format!("key-{client:05}"), value: "abcdefghijklmnopqrst".into() }
+}
+
+fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dyn Error>> {
+    let cluster = Cluster::start(gossip, directory)?;
+    cluster.connect();
+    let mut client = cluster.client()?;
+    let mut found = Histogram::new(3)?;
+    for trial in 0..200 {
+        let start = Instant::now();
+        client.set_route(Route::Only(ReplicaId(0)));
+        client.update(put(0))?;
+        for replica in cluster.codec.group.members().skip(1) {
+            client.set_route(Route::Only(replica));
+            client.query(StoreQuery::Get("key-00000".into()))?;
+        }
+        // The first trials are a warm-up, in which the peers find each other.
+        if trial >= 20 {
+            found.record(start.elapsed().as_micros() as u64)?;
+        }
+    }
+    cluster.stop()?;
+    Ok(found)
+}
+
+fn converge(gossip: Gossiping, updates: u64, directory: &Path) -> Result<Duration, Box<dyn Error>> {
+    let cluster = Cluster::start(gossip, directory)?;
+    fill(&cluster, updates)?;
+    let mut client = cluster.client()?;
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.update(put(0))?;
+    let everything = client.token();
+    let start = Instant::now();
+    cluster.connect();
+    let see = |replica| see_all(&cluster, replica, &everything).map_err(|e| e.to_string());
+    thread::scope(|scope| {
+        let others = cluster.codec.group.members().skip(1);
+        let all: Vec<_> = others.map(|replica| scope.spawn(move || see(replica))).collect();
+        all.into_iter().try_for_each(|one| one.join().map_err(|_| "a client panicked")?)
+    })?;
+    let elapsed = start.elapsed();
+    cluster.stop()?;
+    Ok(elapsed)
+}
+
+fn see_all(
+    cluster: &Cluster,
+    replica: ReplicaId,
+    everything: &SessionToken,
+) -> Result<(), Box<dyn Error>> {
+    let mut client = cluster.client()?;
+    client.merge_token(everything)?;
+    client.set_route(Route::Only(replica));
+    client.query(StoreQuery::Get("key-00000".into()))?;
+    Ok(())
+}
+
+/// Messages, bytes between replicas, and datagrams in a round without news.
+fn load(
+    gossip: Gossiping,
+    updates: u64,
+    directory: &Path,
+) -> Result<(u64, u64, f64), Box<dyn Error>> {
+    let cluster = Cluster::start(gossip, directory)?;
+    cluster.connect();
+    fill(&cluster, updates)?;
+    cluster.settle()?;
+    let counts = &cluster.counts;
+    let (datagrams, bytes) =
+        (counts.datagrams.load(Ordering::Relaxed), counts.bytes.load(Ordering::Relaxed));
+    thread::sleep(gossip.every * IDLE_ROUNDS);
+    let idle = counts.datagrams.load(Ordering::Relaxed) - datagrams;
+    cluster.stop()?;
+    Ok((2 * updates + datagrams, bytes, idle as f64 / f64::from(IDLE_ROUNDS)))
+}
+
+/// Sends this number of updates to the first replica.
+fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
+    let mut transport = net::client_transport(&cluster.addresses)?;
+    let work = (0..CLIENTS).map(|client| Request::Update(put(client))).collect();
+    let to = vec![cluster.addresses[0]];
+    let first = client::random_front_end()?.0;
+    let mut sessions: Sessions<Store> = Sessions::new(cluster.codec, to, work, first);
+    let mut under_way: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
+    let mut asked = CLIENTS as u64;
+    let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+    for (to, bytes) in &under_way {
+        transport.send(*to, bytes)?;
+    }
+    let mut answered = 0;
+    while answered < updates {
+        let Some((length, _)) = transport.receive(&mut buffer, LOST_AFTER)? else {
+            for (to, bytes) in &under_way {
+                transport.send(*to, bytes)?;
+            }
+            continue;
+        };
+        let Some(client) = sessions.reply(&buffer[..length]) else { continue };
+        answered += 1;
+        if asked < updates {
+            asked += 1;
+            under_way[client] = sessions.request(client);
+            let (to, bytes) = &under_way[client];
+            transport.send(*to, bytes)?;
+        }
+    }
+    Ok(())
+}

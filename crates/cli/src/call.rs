@@ -1,0 +1,340 @@
+//! `chinwag update` and `chinwag query`.
+
+use crate::{Failure, config_with, output::program_name, stop_flag, with};
+use chinwag::{
+    ClientError, Config, NotificationKind, Order, ReplicaId, Route, SessionError, SessionToken,
+    Since,
+    client::{self, Acknowledged, UdpClient},
+    command::{Services, Syntax, WithService},
+    protocol::Refusal,
+    server,
+    wire::{MESSAGE_BYTES_MAX, SessionFile},
+};
+use clap::Args;
+use serde_json::json;
+use std::{
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::atomic::Ordering,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How much of standard input is read. No update may be that long, so the rest makes no difference.
+const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
+
+/// How often to look whether another process has released a session file.
+const SESSION_POLL: Duration = Duration::from_millis(5);
+
+/// Options of `chinwag update`, `query` and `watch`.
+#[derive(Args)]
+pub struct CallArgs {
+    /// The configuration of the cluster or of any of its replicas.
+    #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+    config: PathBuf,
+    /// The key ring, instead of the configuration's.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    keys: Option<PathBuf>,
+    /// Continue the session in this file, or start one in it. A session reads its own writes, and
+    /// its reads never go back in time.
+    #[arg(long)]
+    session: Option<PathBuf>,
+    /// Continue after the session with this token, which --json prints.
+    #[arg(long)]
+    token: Option<String>,
+    /// Send the request to this replica only.
+    #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
+    at: Option<u16>,
+    /// How long to wait before giving up, in milliseconds.
+    #[arg(long, default_value_t = 10_000)]
+    timeout_ms: u64,
+    /// Print a JSON object. `token` contains the updates that the session has seen.
+    #[arg(long)]
+    json: bool,
+    /// The request, in one of the forms below. `-` stands for the text on standard input. Put `--` before
+    /// other words that begin with `-` and are not numbers.
+    #[arg(allow_negative_numbers = true)]
+    words: Vec<String>,
+}
+
+/// Options of `chinwag query` and `watch` only.
+#[derive(Args, Default)]
+pub struct QueryArgs {
+    /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
+    #[arg(long)]
+    fresh: bool,
+    /// Query only keys that begin with this.
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// Query only keys after this one, usually the last key of the previous page.
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Query at most this number of keys.
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<u32>,
+}
+
+/// The kind of request.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Kind {
+    /// An update.
+    Update,
+    /// One answer.
+    Query,
+    /// Each new answer.
+    Watch(Since),
+}
+
+/// Sends the request and prints the result.
+pub fn call<P: Services>(args: &CallArgs, reading: &QueryArgs, kind: Kind) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let service = config.service.clone();
+    with::<P, _, _>(&args.config, &service, Call { args, reading, config, kind })
+}
+
+/// Returns the help on the requests of each service, without the lines that only concern the other kind.
+pub fn requests<P: Services>(kind: &Kind) -> String {
+    let (heading, own, other) = match kind {
+        Kind::Update => ("Updates", "update ", "query "),
+        Kind::Query | Kind::Watch(_) => ("Queries", "query ", "update "),
+    };
+    let of_service = |name| {
+        let lines = P::with(name, Usage)?.lines();
+        let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
+        let lines: Vec<_> = lines.collect();
+        Some(format!("{heading} of the service {name}:\n  {}", lines.join("\n  ")))
+    };
+    P::names().into_iter().filter_map(of_service).collect::<Vec<_>>().join("\n\n")
+}
+
+struct Usage;
+
+impl WithService for Usage {
+    type Output = &'static str;
+
+    fn run<S: Syntax>(self) -> &'static str {
+        S::USAGE
+    }
+}
+
+struct Call<'a> {
+    args: &'a CallArgs,
+    reading: &'a QueryArgs,
+    config: Config,
+    kind: Kind,
+}
+
+impl WithService for Call<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { args, reading, config, kind } = self;
+        let mut words = with_input(&args.words, io::stdin())?;
+        let limit = reading.limit.map(|limit| limit.to_string());
+        let options =
+            [("--prefix", &reading.prefix), ("--after", &reading.after), ("--limit", &limit)];
+        for (name, value) in options {
+            words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
+        }
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        let (op, query) = match kind {
+            Kind::Update => (Some(S::parse_update(&words).map_err(Failure::operator)?), None),
+            _ => (None, Some(S::parse_query(&words).map_err(Failure::operator)?)),
+        };
+        let (mut client, session) = session::<S>(args, &config)?;
+        let mut result = Ok(());
+        if let Some(op) = op {
+            result = result.and_then(|()| self::update(&mut client, op, args.json));
+        }
+        if let Some(query) = query {
+            if reading.fresh {
+                // The selected replica may be read-only, so any replica can take the fence.
+                client.set_route(Route::Fastest);
+                client.synchronize().map_err(|error| failed(&error))?;
+                client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
+            }
+            // Otherwise, a query directly after an update could miss it.
+            else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
+                client.catch_up().map_err(|error| failed(&error))?;
+            }
+            result = result.and_then(|()| match kind {
+                Kind::Watch(since) => watch(&mut client, &query, since, args.json),
+                _ => self::query(&mut client, query, args.json),
+            });
+        }
+        // A false token of `--token` must not enter the file.
+        if let Some(session) = session.filter(|_| client.check_tokens().is_ok()) {
+            let saved = session.save(&client.token());
+            saved.map_err(|error| {
+                Failure::new(
+                    1,
+                    format!("the request succeeded, but the session was not saved: {error}"),
+                )
+            })?;
+        }
+        result
+    }
+}
+
+/// The words, with the text of `input` in the place of a `-`.
+fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, Failure> {
+    let mut words = words.to_vec();
+    let mut places = words.iter_mut().filter(|word| *word == "-");
+    let (Some(place), None) = (places.next(), places.next()) else { return Ok(words) };
+    place.clear();
+    let read = input.take(INPUT_BYTES_MAX).read_to_string(place);
+    read.map_err(|error| Failure::operator(format!("-: cannot read standard input: {error}")))?;
+    // The final newline comes from the shell and is not part of the value.
+    if place.ends_with('\n') {
+        place.pop();
+    }
+    Ok(words)
+}
+
+fn update<S: Syntax>(client: &mut UdpClient<S>, op: S::Op, as_json: bool) -> Result<(), Failure> {
+    let Acknowledged { id, ts } = client.update(op.clone()).map_err(|error| failed(&error))?;
+    // The update is recorded, so an error of this query does not matter.
+    let answer = S::afterthought(&op).and_then(|query| client.query(query).ok());
+    let remark = answer.and_then(|answer| S::remark(&op, &answer));
+    let position = (S::order(&op) != Order::Causal).then(|| ts.ordered());
+    match (as_json, position) {
+        (true, _) => {
+            let token = client.token();
+            let done = json!({
+                "id": id, "ts": ts, "position": position, "remark": remark, "token": token
+            });
+            println!("{done}");
+        }
+        (false, Some(position)) => println!("recorded at {ts:?}, position {position}"),
+        (false, None) => println!("recorded at {ts:?}"),
+    }
+    if let Some(remark) = remark.filter(|_| !as_json) {
+        eprintln!("{}: {remark}", program_name());
+    }
+    Ok(())
+}
+
+fn query<S: Syntax>(
+    client: &mut UdpClient<S>,
+    query: S::Query,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let (mut next, mut is_first) = (Some(query), true);
+    while let Some(query) = next {
+        let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
+        match as_json {
+            true => {
+                // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
+                let answer = serde_json::to_value(&answer)
+                    .map(|value| value.to_string())
+                    .or_else(|_| serde_json::to_string(&answer))
+                    .map_err(|error| Failure::new(1, format!("--json: {error}")))?;
+                println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
+            }
+            // Print this to standard error, because a line of output would look like a value.
+            false if S::is_nothing(&answer) && is_first => {
+                eprintln!("{}: no value found", program_name())
+            }
+            false if S::is_nothing(&answer) => {}
+            false => println!("{}", S::render(&answer)),
+        }
+        (next, is_first) = (S::next_page(&query, &answer), false);
+    }
+    Ok(())
+}
+
+/// Prints each notification until the process is asked to stop.
+fn watch<S: Syntax>(
+    client: &mut UdpClient<S>,
+    query: &S::Query,
+    since: Since,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let stop = stop_flag()?;
+    client.subscribe(query, since).map_err(Failure::operator)?;
+    while !stop.load(Ordering::Relaxed) {
+        let next = client.next_notification(server::STOP_POLL).map_err(|error| failed(&error))?;
+        let Some(news) = next else { continue };
+        if as_json {
+            let line = serde_json::to_string(&news);
+            println!("{}", line.map_err(|error| Failure::new(1, format!("--json: {error}")))?);
+        } else if let Some(answer) = &news.answer {
+            if news.kind == NotificationKind::TooOld {
+                eprintln!(
+                    "{}: some changes are skipped; this is the current answer",
+                    program_name()
+                );
+            }
+            println!("{}", S::render(answer));
+        }
+    }
+    Ok(())
+}
+
+fn failed(error: &ClientError) -> Failure {
+    let code = match error {
+        ClientError::OutcomeUnknown { .. } => 3,
+        ClientError::TooLarge(_)
+        | ClientError::UnencodableRequest(_)
+        | ClientError::Invalid(_)
+        | ClientError::Refused(Refusal::Invalid) => 2,
+        ClientError::DependencyUnavailable(_)
+        | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
+        _ => 1,
+    };
+    Failure::new(code, error)
+}
+
+fn session<S: Syntax>(
+    args: &CallArgs,
+    config: &Config,
+) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
+    let fresh = client::random_front_end().map_err(|error| Failure::new(1, error))?;
+    let (seen, file) = match &args.session {
+        None => (None, None),
+        Some(path) => {
+            let patience = Duration::from_millis(args.timeout_ms);
+            let (file, seen) = open_session(path, config, patience)?;
+            (Some(seen), Some(file))
+        }
+    };
+    let give_up = Duration::from_millis(args.timeout_ms);
+    let mut client = client::connect(config, (fresh, 0), config.group().zero(), give_up)
+        .map_err(Failure::operator)?;
+    if let Some(seen) = &seen {
+        client
+            .merge_token(seen)
+            .map_err(|error| Failure::operator(format!("--session: {error}")))?;
+    }
+    if let Some(token) = &args.token {
+        let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
+        joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
+    }
+    if let Some(at) = args.at {
+        if at >= config.group().replicas {
+            let most = config.group().replicas - 1;
+            return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
+        }
+        client.set_route(Route::Only(ReplicaId(at)));
+    }
+    Ok((client, file))
+}
+
+/// Opens a session file, and waits while other processes use it.
+fn open_session(
+    path: &Path,
+    config: &Config,
+    patience: Duration,
+) -> Result<(SessionFile, SessionToken), Failure> {
+    let start = Instant::now();
+    loop {
+        match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {
+            Err(SessionError::InUse) if start.elapsed() < patience => thread::sleep(SESSION_POLL),
+            Err(error) => {
+                let code = if matches!(error, SessionError::InUse) { 1 } else { 2 };
+                return Err(Failure::new(code, format!("{}: {error}", path.display())));
+            }
+            Ok(opened) => return Ok(opened),
+        }
+    }
+}

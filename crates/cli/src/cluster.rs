@@ -1,0 +1,347 @@
+//! A cluster on this machine, each replica a process.
+
+use crate::{
+    Failure, keys, live, output::program_name, paths::replica_config, read_config, reload_flag,
+    stop_flag,
+};
+use chinwag::{
+    Config, ReplicaId,
+    command::Services,
+    config::{REPLICAS_MAX, ReplicaConfig},
+    net::{self, Clock, SystemClock},
+    protocol::Group,
+    server,
+    storage::{create_private_directory, replace_file},
+    wire::WRITABLE_MAX,
+};
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use std::{
+    io::{self, IsTerminal},
+    net::{SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+/// How long to wait for the replicas before their addresses are printed anyway.
+const START_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a replica that was asked to stop may take.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+
+/// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
+/// reach it.
+const KEYS: &str = "keys.toml";
+
+/// Replicas of a new cluster by default.
+const REPLICAS: u16 = 3;
+
+/// Options of `chinwag cluster`.
+#[derive(Args)]
+pub struct ClusterArgs {
+    /// Number of replicas that accept updates. The default is 3, or the number in an existing cluster.
+    #[arg(long)]
+    replicas: Option<u16>,
+    /// Number of additional read-only replicas.
+    #[arg(long)]
+    read_only: Option<u16>,
+    /// The service, if this program has several. The default is that of an existing cluster, or the
+    /// first one.
+    #[arg(long)]
+    service: Option<String>,
+    /// Directory for configurations and data. An existing cluster in it continues.
+    #[arg(long, default_value = "chinwag-cluster")]
+    dir: PathBuf,
+    /// Record every step of every replica in this directory, for `check conformance`.
+    #[arg(long, value_name = "DIR")]
+    record: Option<PathBuf>,
+    /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
+    /// ports are chosen. Only for a new cluster.
+    #[arg(long, value_name = "PORT")]
+    api: Option<u16>,
+    /// Serve a web page on this machine that shows the cluster live.
+    #[arg(long)]
+    watch: bool,
+    /// Print a JSON object when all processes have started.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the cluster until the process is asked to stop.
+pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
+    let stop = stop_flag()?;
+    let reload = reload_flag()?;
+    let configs = cluster_configs::<P>(args)?;
+    let io = |error: io::Error| Failure::new(1, error);
+    let program = std::env::current_exe().map_err(io)?;
+    let mut children: Vec<(ReplicaId, Child)> = Vec::new();
+    for (id, path) in &configs {
+        let mut command = Command::new(&program);
+        // The pipe closes when this process ends for any reason, and the replica then stops, too.
+        command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
+        let data = read_config(path)?.replica.map(|replica| replica.data_dir);
+        if !data.unwrap_or_default().join("identity").exists() {
+            command.arg("--init");
+        }
+        if let Some(directory) = &args.record {
+            command.arg("--record").arg(directory);
+        }
+        children.push((*id, command.spawn().map_err(io)?));
+    }
+    wait_for_apis(&configs, &mut children, &stop)?;
+    let main = args.dir.join("cluster.toml");
+    let main = main.canonicalize().map_err(io)?;
+    let watch = match args.watch {
+        true => Some(live::serve(&main).map_err(io)?),
+        false => None,
+    };
+    match args.json {
+        true => {
+            let mut started = started(&main, &configs, &children)?;
+            if let Some(at) = watch {
+                started["watch"] = json!(format!("http://{at}/"));
+            }
+            println!("{started}");
+        }
+        false => {
+            println!(
+                "{} replicas, each a process; Ctrl-C stops them. In another terminal:",
+                children.len()
+            );
+            println!("  export CHINWAG_CONFIG={}", main.display());
+            let program = program_name();
+            println!("  {program} status");
+            println!("  {program} top");
+            // In the cluster's directory, so that both are deleted together.
+            let session = main.with_file_name("me");
+            let (update, query) = example(&read_config(&main)?.service);
+            println!("  {program} update --session {} {update}", session.display());
+            println!("  {program} query --session {} {query}", session.display());
+            let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
+            let replica = first.and_then(|config| config.replica);
+            if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
+                println!("HTTP API: http://{at}/v1/");
+            }
+            if let Some(at) = watch {
+                println!("In a browser: http://{at}/");
+            }
+        }
+    }
+    supervise(&mut children, &args.dir, &stop, &reload)?;
+    match stop.load(Ordering::Relaxed) {
+        true => Ok(()),
+        false => Err(Failure::new(1, nobody_left(args, children.len()))),
+    }
+}
+
+/// Waits until each replica accepts connections or has ended, so that scripts can use the printed addresses.
+fn wait_for_apis(
+    configs: &[(ReplicaId, PathBuf)],
+    children: &mut [(ReplicaId, Child)],
+    stop: &AtomicBool,
+) -> Result<(), Failure> {
+    let clock = SystemClock::default();
+    for ((_, path), (_, child)) in configs.iter().zip(children) {
+        let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
+        while api.is_some_and(|api| TcpStream::connect_timeout(&api, server::STOP_POLL).is_err())
+            && matches!(child.try_wait(), Ok(None))
+            && clock.now() < START_WITHIN
+            && !stop.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the running processes as JSON.
+fn started(
+    main: &Path,
+    configs: &[(ReplicaId, PathBuf)],
+    children: &[(ReplicaId, Child)],
+) -> Result<Value, Failure> {
+    let replica = |((replica, path), (_, child)): (&(ReplicaId, PathBuf), &(_, Child))| {
+        let config = read_config(path)?;
+        let http = config.replica.as_ref().and_then(ReplicaConfig::http_address);
+        let api = config.replica.as_ref().and_then(ReplicaConfig::api_address);
+        Ok(json!({
+            "replica": replica.0,
+            "address": config.replicas[replica.index()],
+            "http": http.map(|address| address.to_string()),
+            "api": api.map(|address| format!("http://{address}/v1")),
+            "pid": child.id(),
+        }))
+    };
+    let replicas =
+        configs.iter().zip(children).map(replica).collect::<Result<Vec<_>, Failure>>()?;
+    Ok(json!({ "config": main, "replicas": replicas }))
+}
+
+fn example(service: &str) -> (&'static str, &'static str) {
+    match service {
+        "counter" => ("add 5", "value"),
+        "set" => ("add milk", "elements"),
+        "board" => ("post 'Lost: my dog'", "posts"),
+        "bank" => ("deposit 100", "balance"),
+        "kv" => ("put door open", "get door"),
+        _ => ("'UPDATE AS JSON'", "'QUERY AS JSON'"),
+    }
+}
+
+fn nobody_left(args: &ClusterArgs, count: usize) -> String {
+    let dir = args.dir.display();
+    format!(
+        "all {count} replicas have ended; see their errors above. Their data is in {dir}: \
+         `chinwag cluster --dir {dir}` serves it again"
+    )
+}
+
+/// Explains the end of a replica process, and how to start it again.
+fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
+    let why = match status.code() {
+        None => "killed".to_string(),
+        Some(0) => "asked to stop".to_string(),
+        Some(2) => "fix the error above first".to_string(),
+        Some(4) => "its disk failed; see the error above".to_string(),
+        Some(5) => "it had lost state that its peers know of; see docs/recovery.md".to_string(),
+        Some(_) => "see the error above".to_string(),
+    };
+    let config = dir.join(format!("rm{}.toml", replica.0));
+    let again = format!("`chinwag serve --config {}` starts it again", config.display());
+    format!("{replica:?}: ended ({status}): {why}. {again}")
+}
+
+/// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop. Until then,
+/// passes SIGHUP on to the replicas.
+fn supervise(
+    children: &mut [(ReplicaId, Child)],
+    dir: &Path,
+    stop: &AtomicBool,
+    reload: &AtomicBool,
+) -> Result<(), Failure> {
+    let had_terminal = io::stderr().is_terminal();
+    let mut gone = vec![false; children.len()];
+    while !stop.load(Ordering::Relaxed) && gone.contains(&false) {
+        let must_reload = reload.swap(false, Ordering::Relaxed);
+        // A terminal that closes also sends SIGHUP, and its cluster must not stay behind.
+        if must_reload && had_terminal && !io::stderr().is_terminal() {
+            stop.store(true, Ordering::Relaxed);
+        }
+        for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
+            if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
+                eprintln!("{}", epitaph(*replica, dir, status));
+                *gone = true;
+            }
+            // A child keeps its process ID until `try_wait` has reported its end.
+            if must_reload && !*gone {
+                let _ = kill_process(Pid::from_child(child), Signal::HUP);
+            }
+        }
+        std::thread::sleep(server::STOP_POLL);
+    }
+    // Close the pipes instead of sending signals, because the system can give the process ID of a replica
+    // that ended to another process.
+    children.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
+    let clock = SystemClock::default();
+    for (replica, child) in children {
+        while child.try_wait().is_ok_and(|status| status.is_none()) {
+            if clock.now() > STOP_WITHIN {
+                eprintln!("{replica:?}: does not stop; killed");
+                let _ = child.kill();
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the configuration files of the members. Creates them with free loopback ports if they do not
+/// exist.
+fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, Failure> {
+    let main = args.dir.join("cluster.toml");
+    let paths = |group: Group| {
+        group.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
+    };
+    if main.exists() {
+        let found = read_config(&main)?;
+        if let Some(wanted) = args.service.as_ref().filter(|wanted| **wanted != found.service) {
+            let there = format!("{}: serves {}", main.display(), found.service);
+            return Err(Failure::operator(format!(
+                "{there}, not {wanted}. Name another --dir or that --service"
+            )));
+        }
+        let group = found.group();
+        let there = [group.writable, group.replicas - group.writable];
+        for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
+            if let Some(wanted) =
+                wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
+            {
+                return Err(Failure::operator(format!(
+                    "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
+                     the number",
+                    main.display()
+                )));
+            }
+        }
+        return Ok(paths(group));
+    }
+    let io = |error: io::Error| Failure::operator(format!("{}: {error}", args.dir.display()));
+    let names = P::names();
+    let service = args.service.as_deref().unwrap_or(names[0]);
+    if !names.contains(&service) {
+        return Err(Failure::operator(format!("--service: use one of {}", names.join(", "))));
+    }
+    let count = size(args)?;
+    create_private_directory(&args.dir).map_err(io)?;
+    let addresses = net::free_addresses(count).map_err(io)?;
+    let http = net::free_addresses(2 * count).map_err(io)?;
+    let ring = keys::new_ring().map_err(Failure::operator)?;
+    ring.write(&args.dir.join(KEYS)).map_err(Failure::operator)?;
+    let mut config = Config {
+        // The name is random, so that a session file of an earlier one is recognised.
+        cluster: format!("local-{:08x}", getrandom::u32().map_err(Failure::operator)?),
+        service: service.into(),
+        replicas: addresses.iter().map(SocketAddr::to_string).collect(),
+        replaced: Vec::new(),
+        value_bytes_max: None,
+        writable_replicas: Some(args.replicas.unwrap_or(REPLICAS)),
+        key_file: Some(KEYS.into()),
+        replica: None,
+        client: Default::default(),
+    };
+    let write = |path: &Path, config: &Config| {
+        let text = toml::to_string(config).expect("a configuration can be written");
+        Config::parse(path, &text).map_err(Failure::operator)?;
+        replace_file(path, text.as_bytes()).map_err(io)
+    };
+    let paths = paths(config.group());
+    for (id, path) in &paths {
+        let api = match args.api {
+            Some(first) => first.saturating_add(id.0).to_string(),
+            None => http[usize::from(count) + id.index()].to_string(),
+        };
+        let (http, api) = (Some(http[id.index()].to_string()), Some(api));
+        let replica = ReplicaConfig::new(id.0, format!("{id:?}").into());
+        config.replica = Some(ReplicaConfig { http_listen: http, api, ..replica });
+        write(path, &config)?;
+    }
+    config.replica = None;
+    write(&main, &config)?;
+    Ok(paths)
+}
+
+/// Returns the number of replicas, if it is valid.
+fn size(args: &ClusterArgs) -> Result<u16, Failure> {
+    let (replicas, read_only) = (args.replicas.unwrap_or(REPLICAS), args.read_only.unwrap_or(0));
+    if !(1..=WRITABLE_MAX).contains(&replicas.into()) {
+        return Err(Failure::operator(format!("--replicas: use 1 to {WRITABLE_MAX}")));
+    }
+    let most = REPLICAS_MAX - usize::from(replicas);
+    if usize::from(read_only) > most {
+        return Err(Failure::operator(format!("--read-only: use 0 to {most}")));
+    }
+    Ok(replicas + read_only)
+}

@@ -1,0 +1,48 @@
+//! Prints the contents of a replica. `directory.rs` and `backup.rs` read it.
+
+use chinwag::{command::Syntax, protocol::Replica};
+use serde_json::{Value, json};
+
+/// Prints the content of an intact replica.
+pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
+    self::print(json, "replica", &of_replica(replica, all), || {
+        format!(
+            "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
+            replica.replica_ts(),
+            replica.value_ts(),
+            replica.log().len(),
+            replica.executed().len()
+        )
+    });
+    if all && !json {
+        println!("value {:?}", replica.value());
+    }
+}
+
+fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
+    let mut value = json!({
+        "replica_ts": replica.replica_ts(),
+        "value_ts": replica.value_ts(),
+        "discarded": replica.discarded(),
+        "log": replica.log().len(),
+        "dedup_entries": replica.executed().len(),
+    });
+    if all {
+        value["log"] = replica.log().map(json_or_text).collect();
+        value["dedup_entries"] = json!(replica.executed().iter().collect::<Vec<_>>());
+        value["value"] = json_or_text(replica.value());
+    }
+    value
+}
+
+/// Returns data as JSON, or as text if JSON cannot represent them, such as a map with tuples as keys.
+pub fn json_or_text(data: &impl chinwag::Datum) -> Value {
+    serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
+}
+
+pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
+    match as_json {
+        true => println!("{}", json!({ kind: value })),
+        false => println!("{}", words()),
+    }
+}

@@ -1,0 +1,140 @@
+//! `chinwag verify` and `chinwag dump`: read a data directory without changing it.
+
+use crate::{
+    Failure, backup,
+    contents::{print, tell},
+    unknown_service,
+};
+use chinwag::{
+    command::{Services, Syntax, WithService},
+    protocol::Change,
+    storage::{Inspection, inspect},
+};
+use clap::Args;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The end of the help of `verify` and `dump`.
+pub const EXIT_CODES: &str = "Exit codes:
+  0  intact; the next start discards an incomplete last write
+  1  damaged: the replica does not start from it
+  2  cannot be checked: not a data directory, in use, or of another version";
+
+/// Options of `chinwag verify` and `chinwag dump`.
+#[derive(Args)]
+pub struct DirectoryArgs {
+    /// The data directory, or a backup. No replica may be using the directory. It is not changed.
+    directory: PathBuf,
+    /// Print JSON objects, one per line.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Checks a directory for damage.
+pub fn verify<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
+    look::<P>(args, false)
+}
+
+/// Prints the readable content of a directory.
+pub fn dump<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
+    look::<P>(args, true)
+}
+
+fn look<P: Services>(args: &DirectoryArgs, all: bool) -> Result<(), Failure> {
+    if args.directory.is_file() {
+        return backup::look::<P>(&args.directory, args.json, all);
+    }
+    let found = inspect(&args.directory).map_err(Failure::operator)?;
+    let name = found.identity.service.clone();
+    let unknown = || Failure::operator(unknown_service::<P>(&name));
+    let look = Look { found, json: args.json, all };
+    P::with(&name, look).unwrap_or_else(|| Err(unknown()))
+}
+
+struct Look {
+    found: Inspection,
+    json: bool,
+    all: bool,
+}
+
+impl WithService for Look {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { found, json, all } = self;
+        self::print(json, "directory", &summary(&found), || words(&found));
+        if all {
+            dump_all::<S>(&found, json)?;
+        }
+        if let Some(damage) = &found.damage {
+            return Err(Failure::new(1, damage));
+        }
+        let replica = found.replica::<S>().map_err(|error| Failure::new(1, error))?;
+        tell(&replica, json, all);
+        Ok(())
+    }
+}
+
+fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
+    for batch in &found.batches {
+        let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
+        let (sequence, offset) = (batch.sequence, batch.offset);
+        let as_json = crate::contents::json_or_text(&changes);
+        let value = json!({ "number": sequence, "offset": offset, "changes": as_json });
+        print(json, "batch", &value, || {
+            let mut lines = vec![format!("batch {sequence} at byte {offset}")];
+            lines.extend(changes.iter().flat_map(describe));
+            lines.join("\n")
+        });
+    }
+    Ok(())
+}
+
+fn describe<S: Syntax>(change: &Change<S>) -> Vec<String> {
+    let (first, records) = match change {
+        Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
+        Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),
+        Change::Join { view } => (format!("join {view:?}"), &[][..]),
+        Change::RaiseBarrier { position } => (format!("barrier at {position}"), &[][..]),
+        Change::Accept { proposal } => {
+            (format!("accept under {:?}", proposal.ballot), &proposal.records[..])
+        }
+    };
+    let records = records.iter().map(|record| format!("    {record:?}"));
+    [format!("  {first}")].into_iter().chain(records).collect()
+}
+
+fn summary(found: &Inspection) -> Value {
+    let identity = &found.identity;
+    json!({
+        "cluster": identity.cluster,
+        "cluster_id": identity.cluster_id.to_string(),
+        "service": identity.service,
+        "replica": identity.replica.0,
+        "replicas": identity.group.replicas,
+        "writable": identity.group.writable,
+        "image": found.image.as_ref().map(|(number, image)| {
+            json!({ "number": number, "bytes": image.len() })
+        }),
+        "batches": found.batches.len(),
+        "last_batch": found.batches.last().map(|batch| batch.sequence),
+        "torn_bytes": found.torn_bytes,
+        "damage": found.damage.as_ref().map(ToString::to_string),
+    })
+}
+
+fn words(found: &Inspection) -> String {
+    let image = match &found.image {
+        None => "no readable checkpoint".into(),
+        Some((_, image)) if image.is_empty() => "no checkpoint yet".into(),
+        Some((number, image)) => format!("checkpoint {number} of {} bytes", image.len()),
+    };
+    let batches = match (found.batches.first(), found.batches.last()) {
+        (Some(first), Some(last)) => {
+            format!("batches {} to {} in the journal", first.sequence, last.sequence)
+        }
+        _ => "no batch in the journal".into(),
+    };
+    let torn = found.torn_bytes;
+    format!("{}\n{image}, {batches}, {torn} bytes of a torn end", found.identity.describe())
+}

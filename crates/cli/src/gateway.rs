@@ -1,0 +1,85 @@
+//! `chinwag gateway`: the HTTP API without a replica.
+
+use crate::{Failure, config_with, reload_flag, stop_flag, with};
+use chinwag::http::Settings;
+use chinwag::{
+    Config,
+    command::{Services, Syntax, WithService},
+    host::Subscriptions,
+    server::STOP_POLL,
+};
+use clap::Args;
+use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::atomic::Ordering, thread};
+
+/// Options of `chinwag gateway`.
+#[derive(Args)]
+pub struct GatewayArgs {
+    /// The configuration of the cluster or of any of its replicas.
+    #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+    config: PathBuf,
+    /// The key ring, instead of the configuration's.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    keys: Option<PathBuf>,
+    /// The address for HTTP.
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8080")]
+    listen: SocketAddr,
+    /// The file with the tokens of clients. Without it, only this machine can use the API.
+    #[arg(long, value_name = "FILE")]
+    api_tokens: Option<PathBuf>,
+    /// The certificate for TLS, as PEM.
+    #[arg(long, value_name = "FILE", requires = "api_private_key")]
+    api_certificate: Option<PathBuf>,
+    /// The private key of the certificate, as PEM.
+    #[arg(long, value_name = "FILE", requires = "api_certificate")]
+    api_private_key: Option<PathBuf>,
+}
+
+/// Serves until the process is asked to stop.
+pub fn run<P: Services>(args: &GatewayArgs) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let (service, stop) = (config.service.clone(), stop_flag()?);
+    with::<P, _, _>(&args.config, &service, Gateway { args, config })?;
+    while !stop.load(Ordering::Relaxed) {
+        thread::sleep(STOP_POLL);
+    }
+    Ok(())
+}
+
+struct Gateway<'a> {
+    args: &'a GatewayArgs,
+    config: Config,
+}
+
+impl WithService for Gateway<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let settings = Settings {
+            address: self.args.listen,
+            tokens: self.args.api_tokens.clone(),
+            certificate: self.args.api_certificate.clone(),
+            private_key: self.args.api_private_key.clone(),
+            reload: reload_flag()?,
+        };
+        start::<S>(self.config, &settings, None, "--listen")
+    }
+}
+
+/// Serves the API on threads that end with the process. `setting` names its address in errors.
+pub fn start<S: Syntax>(
+    config: Config,
+    api: &Settings,
+    subscriptions: Option<Subscriptions<S>>,
+    setting: &str,
+) -> Result<(), Failure> {
+    let url = chinwag::http::serve(config, api, subscriptions).map_err(|error| {
+        let code = if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData) {
+            2
+        } else {
+            1
+        };
+        Failure::new(code, format!("{setting}: {error}"))
+    })?;
+    tracing::info!("the HTTP API is at {url}");
+    Ok(())
+}

@@ -1,0 +1,339 @@
+//! `chinwag members` and `chinwag doctor`.
+
+use crate::{
+    Failure,
+    comparison::{Comparison, Verdict},
+    config_with,
+    output::named,
+    status::{self, StatusArgs, StatusClient},
+};
+use chinwag::{
+    ReplicaId, Timestamp,
+    host::kept_for,
+    net,
+    protocol::Group,
+    wire::{LostPeer, Obstacle, PanicReport, Status},
+};
+use clap::Args;
+use serde_json::json;
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How long `doctor` waits at least for replicas that compute the digests of their values.
+const DIGEST_WITHIN: Duration = Duration::from_secs(20);
+
+/// The pause between two attempts to find replicas with equal value timestamps.
+const COMPARE_EVERY: Duration = Duration::from_millis(5);
+
+/// Options of `chinwag doctor`.
+#[derive(Args)]
+pub struct DoctorArgs {
+    #[command(flatten)]
+    status: StatusArgs,
+    /// How long to look for replicas with equal timestamps to compare their values, in milliseconds.
+    ///
+    /// A comparison pauses the replicas for a time that grows with their data. 0 compares nothing.
+    #[arg(long, default_value_t = 2_000)]
+    compare_ms: u32,
+}
+
+/// Prints the members of a cluster, without asking them.
+pub fn members(args: &StatusArgs) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let group = config.group();
+    let places = group.places().zip(&config.replicas);
+    for (replica, name) in places.filter(|(replica, _)| group.is_member(*replica)) {
+        let address = net::lookup(name).map(|address| address.to_string());
+        let takes = if group.is_writable(replica) { "updates" } else { "queries only" };
+        let at = address.as_deref().unwrap_or("no address");
+        match args.json {
+            true => println!(
+                "{}",
+                json!({
+                    "replica": replica.0, "name": name, "address": address, "takes": takes,
+                })
+            ),
+            false if at == name => println!("{replica:?} {name} takes {takes}"),
+            false => println!("{replica:?} {name} ({at}) takes {takes}"),
+        }
+    }
+    Ok(())
+}
+
+/// Finds the problems of a cluster, and prints their remedies.
+pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
+    let mut client = status::client(&config, wait)?;
+    let group = config.group();
+    let places = group.places().zip(&config.replicas);
+    let members: Vec<_> = places.filter(|(replica, _)| group.is_member(*replica)).collect();
+    let asked = members.into_iter().map(|(replica, name)| {
+        let start = Instant::now();
+        Asked { replica, name, status: client.status(replica, wait), took: start.elapsed() }
+    });
+    let asked: Vec<_> = asked.collect();
+    let mut problems = Vec::new();
+    for one in &asked {
+        let found = one.problems(&asked, wait);
+        if !json && found.is_empty() {
+            println!("{:?} is healthy, and answers in {:.1?}", one.replica, one.took);
+        }
+        if let Some(note) = one.note() {
+            let who = format!("{:?}", one.replica);
+            if json {
+                println!("{}", json!({ "of": who, "note": note }));
+            } else {
+                println!("{who}: note: {note}");
+            }
+        }
+        problems.extend(found.into_iter().map(|problem| (Some(one.replica), problem)));
+    }
+    let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
+    let statuses: Vec<_> = statuses.collect();
+    problems.extend(minority(group, &statuses).map(|problem| (None, problem)));
+    problems.extend(among(&statuses).map(|problem| (None, problem)));
+    problems.extend(behind(&statuses).map(|(replica, problem)| (Some(replica), problem)));
+    for (replica, problem) in &problems {
+        let who = replica.map_or("all".into(), |replica| format!("{replica:?}"));
+        match json {
+            true => println!("{}", json!({ "of": who, "problem": problem })),
+            false => println!("{who}: {}", named(problem)),
+        }
+    }
+    let verdicts = compare(&mut client, &asked, wait, Duration::from_millis((*compare_ms).into()));
+    for verdict in &verdicts {
+        print_verdict(verdict, json);
+    }
+    let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
+    match problems.len() + differences.count() {
+        0 => Ok(()),
+        1 => Err(Failure::new(1, "1 problem")),
+        n => Err(Failure::new(1, format!("{n} problems"))),
+    }
+}
+
+/// Compares the values of the replicas. No step begins after `within`.
+fn compare(
+    client: &mut StatusClient,
+    asked: &[Asked<'_>],
+    wait: Duration,
+    within: Duration,
+) -> Vec<Verdict> {
+    let members = asked.iter().map(|one| one.replica);
+    if within.is_zero() {
+        return vec![Verdict::NotCompared(members.collect(), "--compare-ms is 0".into())];
+    }
+    let mut comparison = Comparison::new(members);
+    let answering = asked.iter().filter(|one| one.status.is_some());
+    let mut candidates: Vec<_> = answering.map(|one| one.replica).collect();
+    let end = Instant::now() + within;
+    loop {
+        comparison.on_reports(&candidates, None, &client.value_reports(&candidates, None, wait));
+        if let Some((group, at)) = comparison.next() {
+            let reports = client.value_reports(&group, Some(&at), wait.max(DIGEST_WITHIN));
+            comparison.on_reports(&group, Some(&at), &reports);
+        }
+        if comparison.is_complete() || Instant::now() >= end {
+            return comparison.verdicts();
+        }
+        candidates = comparison.candidates();
+        thread::sleep(COMPARE_EVERY);
+    }
+}
+
+fn print_verdict(verdict: &Verdict, json: bool) {
+    let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let (text, object) = match verdict {
+        Verdict::Equal(ids) => (
+            format!("equal on {}", names(ids)),
+            json!({ "values": "equal", "replicas": numbers(ids) }),
+        ),
+        Verdict::NotCompared(ids, reason) => (
+            format!("not compared on {}: {reason}", names(ids)),
+            json!({ "values": "not compared", "replicas": numbers(ids), "reason": reason }),
+        ),
+        Verdict::Different(at, groups) => {
+            let problem = difference(at, groups);
+            let object = json!({
+                "values": "different", "replicas": numbers(&groups.concat()),
+                "groups": groups.iter().map(|group| numbers(group)).collect::<Vec<_>>(),
+                "of": "all", "problem": problem,
+            });
+            (problem, object)
+        }
+    };
+    if json {
+        println!("{object}");
+    } else {
+        println!("values: {}", named(&text));
+    }
+}
+
+/// Explains that these groups of replicas have different values.
+fn difference(at: &Timestamp, groups: &[Vec<ReplicaId>]) -> String {
+    let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
+    format!(
+        "different after the same updates {at:?}: one value on {}. Likely causes are updates that do not \
+         commute, a clock, chance or the order of a hash table in `apply`, a field with `serde(skip)`, or a \
+         wrong migration. Correct the service, stop the clients, save a replica with the right data with \
+         `chinwag backup --replica N`, and give all replicas this backup with `chinwag restore`. If the \
+         replicas only store the same answers in other ways, implement `Service::comparable` instead",
+        groups.join("; another on ")
+    )
+}
+
+fn names(replicas: &[ReplicaId]) -> String {
+    replicas.iter().map(|replica| format!("{replica:?}")).collect::<Vec<_>>().join(", ")
+}
+
+/// A replica that was asked for its status.
+struct Asked<'a> {
+    replica: ReplicaId,
+    name: &'a str,
+    status: Option<Status>,
+    took: Duration,
+}
+
+impl Asked<'_> {
+    /// Returns the last panic that has failed a request. It is no problem of the replica.
+    fn note(&self) -> Option<String> {
+        let report = self.status.as_ref()?.panic.as_deref()?;
+        matches!(report, PanicReport::Request(_)).then(|| report.to_string())
+    }
+
+    fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
+        let Some(status) = &self.status else { return vec![self.silence(all, wait)] };
+        let mut found = Vec::new();
+        if status.full || status.was_full {
+            let since = if status.full { "is full" } else { "was full within the last minute" };
+            found.push(format!(
+                "its disk {since}, and it refuses updates while there is no space. Free some space; a \
+                 restart is not necessary"
+            ));
+        }
+        found.extend(status.data_problem.clone());
+        let lasting =
+            status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
+        found.extend(lasting.map(PanicReport::to_string));
+        // If all peers answer, recovering takes only a moment and is no problem.
+        if status.recovering && all.iter().any(|one| one.status.is_none()) {
+            found.push(
+                "it takes no updates yet, because it waits until its peers have said which updates they know \
+                 from it. Start the peers that do not run"
+                    .into(),
+            );
+        }
+        if status.log_full {
+            let lags: Vec<_> = status.lag.iter().copied().map(u64::from).collect();
+            found.extend(kept_for(&lags).into_iter().map(|absent| {
+                let (log, place) = (status.log, absent.0);
+                format!(
+                    "it takes no updates, because its log is full: it keeps {log} updates that {absent:?} \
+                     lacks. Start {absent:?}; if its data directory is lost, replace it with \
+                     `chinwag replace {place}`"
+                )
+            }));
+        }
+        // The silence of a replica that does not answer here either is reported once, by `silence`.
+        let answers = |lost: &&LostPeer| {
+            all.iter().any(|one| one.replica == lost.peer && one.status.is_some())
+        };
+        found.extend(status.lost.iter().filter(answers).map(|lost| {
+            match status.lag.get(lost.peer.index()) {
+                None | Some(0) => lost.to_string(),
+                Some(lag) => format!("{lost}. Updates that wait here for {:?}: {lag}", lost.peer),
+            }
+        }));
+        found.extend(status.conflicts.iter().map(|(peer, conflict)| conflict.explain(*peer)));
+        if matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. })) {
+            return found;
+        }
+        // No contact can help if all replicas answer, and none has further records.
+        let has_no_more = |one: &Self| {
+            one.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
+        };
+        if status.pending > 0 && all.iter().all(has_no_more) {
+            found.push(format!(
+                "{} updates are blocked, and no replica has the updates that they depend on, for example \
+                 because these were lost with a replaced replica. Only the sessions of the blocked updates \
+                 are affected. A backup and a restore apply them without their dependencies",
+                status.pending
+            ));
+        } else if status.pending > 0 || status.waiting > 0 {
+            let Status { pending, waiting, .. } = status;
+            found.push(format!(
+                "{pending} updates and {waiting} queries wait for updates that have not arrived; \
+                 if that lasts, check its contact to its peers"
+            ));
+        }
+        found
+    }
+
+    /// Explains why the replica does not answer, and for how long it has not answered its peers.
+    fn silence(&self, all: &[Self], wait: Duration) -> String {
+        let name = self.name;
+        if net::lookup(name).is_none() {
+            return format!(
+                "its name {name:?} has no address here. Correct `replicas` or the name server"
+            );
+        }
+        let statuses = all.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
+        let reports =
+            statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
+        let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
+        // A peer that hears something of the replica knows more than one that hears nothing.
+        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.obstacle != Obstacle::Silent;
+        if let Some((by, lost)) = reports.iter().find(knows) {
+            return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
+        }
+        let since = reports.first().map_or(String::new(), |(by, lost)| {
+            format!(", and has not answered {by:?} for {} s", lost.seconds)
+        });
+        format!(
+            "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
+             this command uses the right key ring, and that no firewall drops UDP in between"
+        )
+    }
+}
+
+/// Finds out whether a cluster that uses ordered updates has too few replicas for them.
+fn minority(group: Group, answers: &[(ReplicaId, &Status)]) -> Option<String> {
+    let voters = group.members().filter(|replica| group.is_writable(*replica)).count();
+    let present = answers.iter().filter(|(replica, _)| group.is_writable(*replica)).count();
+    let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
+    let needed = voters / 2 + 1;
+    (has_order && present < needed).then(|| {
+        format!(
+            "ordered updates and fresh reads need {needed} of the {voters} writable replicas, and have only \
+             {present}. Start the others"
+        )
+    })
+}
+
+/// Finds differences between the replicas.
+fn among(all: &[(ReplicaId, &Status)]) -> Option<String> {
+    let levels = |(_, status): &(_, &Status)| (status.durability, status.ack_replicas);
+    let first = all.first().map(levels)?;
+    let differs = all.iter().any(|status| levels(status) != first);
+    differs.then(|| {
+        "the replicas have different durability levels; give each the same `[replica.durability]`"
+            .into()
+    })
+}
+
+/// Finds replicas that were not upgraded.
+fn behind(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (ReplicaId, String)> {
+    let version = |(_, status): &(_, &Status)| status.service_version;
+    let newest = all.iter().map(version).max().unwrap_or_default();
+    let older = all.iter().filter(move |(_, status)| status.service_version < newest);
+    older.map(move |(replica, status)| {
+        let version = status.service_version;
+        (
+            *replica,
+            format!("runs version {version} of the service, and others {newest}: upgrade it"),
+        )
+    })
+}

@@ -1,0 +1,215 @@
+//! `chinwag keygen` and `chinwag keys`: the file of pre-shared keys.
+
+use crate::Failure;
+use chinwag::net::{Key, KeyRing, KeyUse, NamedKey};
+use clap::{Args, Subcommand, ValueEnum};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// The end of the help of `keys`.
+pub const ROTATION: &str =
+    "To change a key without downtime, do each step everywhere before the next one:
+  1  chinwag keys add RING client, and copy the file over all others
+  2  chinwag keys activate RING ID, and copy the file again
+  3  chinwag keys remove RING OLD-ID, and copy the file again
+Replicas and gateways read the file again on SIGHUP; clients when they start.
+Give clients only the file
+from `chinwag keys for-clients RING FILE`, because the peers' keys would let them gossip.
+Clients with named keys need `chinwag keys issue` again between steps 2 and 3.";
+
+/// Options of `chinwag keygen`.
+#[derive(Args)]
+pub struct KeygenArgs {
+    /// The new file.
+    ring: PathBuf,
+    /// Print a JSON object for each key.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Options of `chinwag keys`.
+#[derive(Args)]
+pub struct KeysArgs {
+    #[command(subcommand)]
+    action: Action,
+    /// Print a JSON object for each key in the file, or only for the new one.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Print the keys, without their secrets.
+    List {
+        /// The key ring.
+        ring: PathBuf,
+    },
+    /// Add a random key. It is accepted, but not used for sending yet.
+    Add {
+        /// The key ring.
+        ring: PathBuf,
+        /// The users of the key.
+        used_by: Use,
+    },
+    /// Use this key for sending.
+    #[command(alias = "primary")]
+    Activate {
+        /// The key ring.
+        ring: PathBuf,
+        /// The key's number.
+        id: u16,
+    },
+    /// Remove a key that is not primary.
+    Remove {
+        /// The key ring.
+        ring: PathBuf,
+        /// The key's number.
+        id: u16,
+    },
+    /// Write the client keys to a file for clients.
+    ForClients {
+        /// The key ring.
+        ring: PathBuf,
+        /// The file to write.
+        file: PathBuf,
+    },
+    /// Write a key for one client to a file. Replicas accept it when they have read the changed ring.
+    Issue {
+        /// The key ring.
+        ring: PathBuf,
+        /// The name of the client.
+        name: String,
+        /// The file to write.
+        file: PathBuf,
+    },
+    /// Revoke the keys of one client. Replicas refuse them when they have read the changed ring.
+    Revoke {
+        /// The key ring.
+        ring: PathBuf,
+        /// The name of the client.
+        name: String,
+    },
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Use {
+    /// Replicas.
+    Peer,
+    /// Clients.
+    Client,
+}
+
+/// Creates a key ring with one peer key and one client key.
+pub fn new_ring() -> Result<KeyRing, String> {
+    let mut ring = KeyRing::default();
+    ring.add(KeyUse::Peer)?;
+    ring.add(KeyUse::Client)?;
+    Ok(ring)
+}
+
+/// Makes a ring.
+pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
+    let KeygenArgs { ring: path, json } = args;
+    if path.exists() {
+        let path = path.display();
+        let why = format!("{path}: already exists. `chinwag keys add` adds a key to it");
+        return Err(Failure::operator(why));
+    }
+    let ring = new_ring().map_err(Failure::operator)?;
+    ring.write(path).map_err(Failure::operator)?;
+    if *json {
+        list(ring.keys(), true);
+        return Ok(());
+    }
+    println!("{}: {:?}. Copy it to every replica; clients need", path.display(), ring.keys());
+    println!("only the ring that `chinwag keys for-clients` writes");
+    Ok(())
+}
+
+/// Lists or changes a ring.
+pub fn run(args: &KeysArgs) -> Result<(), Failure> {
+    let (Action::List { ring: path }
+    | Action::Add { ring: path, .. }
+    | Action::Activate { ring: path, .. }
+    | Action::Remove { ring: path, .. }
+    | Action::Issue { ring: path, .. }
+    | Action::Revoke { ring: path, .. }
+    | Action::ForClients { ring: path, .. }) = &args.action;
+    let mut ring = KeyRing::read(path).map_err(Failure::operator)?;
+    let problem = |why: String| Failure::operator(format!("{}: {why}", path.display()));
+    let mut added = None;
+    match &args.action {
+        Action::List { .. } => {
+            list(ring.keys(), args.json);
+            list_named(ring.named_keys(), args.json);
+            return Ok(());
+        }
+        Action::ForClients { file, .. } => {
+            let clients = ring.for_clients();
+            if clients.keys().is_empty() {
+                return Err(problem("there is no client key; `chinwag keys add` makes one".into()));
+            }
+            return written(&clients, file, args.json, None);
+        }
+        Action::Issue { name, file, .. } => {
+            if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
+                let why =
+                    format!("{}: has the keys of replicas; name another file", file.display());
+                return Err(Failure::operator(why));
+            }
+            let own = ring.issue(name).map_err(problem)?;
+            ring.write(path).map_err(Failure::operator)?;
+            return written(&own, file, args.json, own.keys().first().map(|key| key.id));
+        }
+        Action::Revoke { name, .. } => {
+            ring.revoke(name).map_err(problem)?;
+            ring.write(path).map_err(Failure::operator)?;
+            list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
+            return Ok(());
+        }
+        Action::Add { used_by, .. } => {
+            let used_by = match used_by {
+                Use::Peer => KeyUse::Peer,
+                Use::Client => KeyUse::Client,
+            };
+            added = Some(ring.add(used_by).map_err(problem)?);
+        }
+        Action::Activate { id, .. } => ring.make_primary(*id).map_err(problem)?,
+        Action::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
+    }
+    written(&ring, path, args.json, added)
+}
+
+/// Writes the key ring, and prints the new key.
+fn written(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), Failure> {
+    ring.write(path).map_err(Failure::operator)?;
+    match added {
+        Some(id) if !json => println!("key {id}"),
+        _ if !json => {}
+        added => {
+            list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), true);
+        }
+    }
+    Ok(())
+}
+
+fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
+    for key in keys {
+        match as_json {
+            false => println!("{key:?}"),
+            true => {
+                let used_by = key.used_by.to_string();
+                println!("{}", json!({ "id": key.id, "use": used_by, "primary": key.primary }));
+            }
+        }
+    }
+}
+
+fn list_named<'a>(keys: impl IntoIterator<Item = &'a NamedKey>, as_json: bool) {
+    for key in keys {
+        match as_json {
+            false => println!("{key:?}"),
+            true => println!("{}", json!(key)),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! `chinwag cluster --watch`: a page on loopback that shows the live state of the local replicas.
+//!
+//! The server queries the replicas over HTTP on demand, and keeps only the latest result.
+
+use crate::paths::replica_config;
+use chinwag::{
+    Config, ReplicaId,
+    config::ReplicaConfig,
+    http::page_server::{self as http, Request},
+    net::{Clock, SystemClock},
+    telemetry::{
+        live::{CARDS, SHOW_EVERY, STYLE},
+        pages::{JSON, Response},
+    },
+};
+use serde_json::{Value, json};
+use std::{
+    io::{self, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+/// How long a replica may take to answer before it is shown as silent.
+const ANSWER_WITHIN: Duration = Duration::from_millis(400);
+
+/// Maximum number of bytes to read from an answer. A valid answer is shorter, because its lists are bounded.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// The last snapshot and its time. All open pages share it, so that more pages cost the replicas nothing.
+struct Looks {
+    main: PathBuf,
+    clock: SystemClock,
+    last: Mutex<Option<(Duration, String)>>,
+}
+
+/// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
+/// cluster, in the same directory as those of the replicas.
+pub fn serve(main: &Path) -> io::Result<SocketAddr> {
+    let clock = SystemClock::default();
+    let looks = Looks { main: main.into(), clock, last: Mutex::default() };
+    let respond = move |request: &Request| respond(request, &looks);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let at = listener.local_addr()?;
+    http::serve(listener, respond)?;
+    Ok(at)
+}
+
+fn respond(request: &Request, looks: &Looks) -> Response {
+    if let Some(refusal) = request.stranger() {
+        return refusal;
+    }
+    match request.page() {
+        Err(refusal) => refusal,
+        Ok("/") => Response::ok("text/html; charset=utf-8", include_str!("live/page.html")),
+        Ok("/page.css") => Response::ok("text/css", STYLE),
+        Ok("/live.css") => Response::ok("text/css", include_str!("live/live.css")),
+        Ok("/cards.js") => Response::ok("text/javascript", CARDS),
+        Ok("/live.js") => Response::ok("text/javascript", include_str!("live/live.js")),
+        Ok("/links.js") => Response::ok("text/javascript", include_str!("live/links.js")),
+        Ok("/state") => Response::ok(JSON, looks.look()),
+        Ok(_) => Response::not_found(),
+    }
+}
+
+impl Looks {
+    fn look(&self) -> String {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.clock.now();
+        match &*last {
+            Some((at, text)) if now.saturating_sub(*at) < SHOW_EVERY => text.clone(),
+            _ => {
+                let text = cluster(&self.main, &self.clock).to_string();
+                *last = Some((now, text.clone()));
+                text
+            }
+        }
+    }
+}
+
+/// Returns a snapshot of the cluster. Reads the configurations each time, because `chinwag replace` changes
+/// them.
+fn cluster(main: &Path, clock: &SystemClock) -> Value {
+    let config = match Config::read(main) {
+        Ok(config) => config,
+        Err(error) => return json!({ "problem": error.to_string() }),
+    };
+    let members: Vec<_> = config.group().members().collect();
+    let replicas: Vec<Value> = thread::scope(|scope| {
+        let ask = |id: &ReplicaId| {
+            let (id, path) = (*id, replica_config(main, *id));
+            scope.spawn(move || replica(id, &path, clock))
+        };
+        let asked: Vec<_> = members.iter().map(ask).collect();
+        asked.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
+    });
+    let replaced: Vec<_> = config.replaced.iter().map(|place| format!("rm{place}")).collect();
+    json!({
+        "cluster": config.cluster, "service": config.service, "replicas": replicas, "replaced": replaced,
+    })
+}
+
+/// Returns the snapshot of a replica (`live`), or the reason why there is none (`why`).
+fn replica(id: ReplicaId, path: &Path, clock: &SystemClock) -> Value {
+    let config = Config::read(path).ok().and_then(|config| config.replica);
+    let data = config.as_ref().and_then(ReplicaConfig::api_address);
+    let data = data.map(|api| format!("http://{api}/"));
+    match state(path, clock) {
+        Ok(live) => json!({ "name": format!("{id:?}"), "live": live, "data": data }),
+        Err(why) => json!({ "name": format!("{id:?}"), "why": why }),
+    }
+}
+
+fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
+    let config = Config::read(path).map_err(|error| error.to_string())?;
+    let Some(mut at) = config.replica.as_ref().and_then(ReplicaConfig::http_address) else {
+        return Err(format!("{}: the live view needs `http_listen` in [replica]", path.display()));
+    };
+    if at.ip().is_unspecified() {
+        at.set_ip(Ipv4Addr::LOCALHOST.into()); // It listens at all addresses, that of this machine too.
+    }
+    let answer = request_state(at, clock);
+    let (code, body) = answer.map_err(|_| "does not answer".to_string())?;
+    match code {
+        200 => serde_json::from_str(&body).map_err(|_| format!("{at}: no answer of this program")),
+        _ => Err(format!("{at}: {code}: {}", body.trim())),
+    }
+}
+
+/// Returns the status code and the body of a replica's page `/state`.
+fn request_state(at: SocketAddr, clock: &SystemClock) -> io::Result<(u16, String)> {
+    let mut stream = TcpStream::connect_timeout(&at, ANSWER_WITHIN)?;
+    let end = clock.now() + ANSWER_WITHIN;
+    write!(stream, "GET /state HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
+    let (mut answer, mut buffer) = (Vec::new(), [0; 4_096]);
+    while answer.len() < ANSWER_BYTES_MAX {
+        // This fails if no time is left.
+        stream.set_read_timeout(Some(end.saturating_sub(clock.now())))?;
+        match stream.read(&mut buffer)? {
+            0 => break,
+            length => answer.extend_from_slice(&buffer[..length]),
+        }
+    }
+    let answer = String::from_utf8_lossy(&answer);
+    let code = answer.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
+    let parts = code.zip(answer.split_once("\r\n\r\n"));
+    let (code, (_, body)) = parts.ok_or(io::ErrorKind::InvalidData)?;
+    Ok((code, body.to_string()))
+}

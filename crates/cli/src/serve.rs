@@ -1,0 +1,189 @@
+//! `chinwag serve`: serves as one replica until it is asked to stop.
+
+use crate::{Failure, gateway, logs, read_config, reload_flag, stop_flag, with};
+use chinwag::http::Settings;
+use chinwag::{
+    Config, ServeError, Server, Start,
+    command::{Services, Syntax, WithService},
+    config::ReplicaConfig,
+    host::HostError,
+    storage::StorageError,
+};
+use clap::Args;
+use sd_notify::NotifyState;
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+/// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
+/// share the file of the cluster.
+#[derive(Args)]
+pub struct ReplicaArgs {
+    /// The configuration file.
+    #[arg(long, env = "CHINWAG_CONFIG")]
+    config: PathBuf,
+    /// Create the data directory. Only for the first start of this replica.
+    #[arg(long)]
+    init: bool,
+    /// Record every step in this directory, for `check conformance`.
+    #[arg(long, value_name = "DIR")]
+    record: Option<PathBuf>,
+    /// The number of this replica, instead of `id` in the file.
+    #[arg(long, value_name = "NUMBER")]
+    id: Option<u16>,
+    /// The data directory, instead of `data_dir` in the file.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The address for UDP, instead of `listen` in the file.
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
+    /// The address for metrics and health pages, instead of `http_listen` in the file.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    http: Option<String>,
+    /// The address for the HTTP API, instead of `api` in the file.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    api: Option<String>,
+    /// The key ring, instead of `key_file` in the file.
+    #[arg(long, value_name = "RING")]
+    keys: Option<PathBuf>,
+    /// Stop when standard input ends, for example because the parent process has ended.
+    #[arg(long)]
+    stop_on_eof: bool,
+}
+
+/// Serves until the process is asked to stop.
+pub fn serve<P: Services>(args: &ReplicaArgs) -> Result<(), Failure> {
+    let (path, stop, reload) = (&args.config, stop_flag()?, reload_flag()?);
+    // A file that is not there yet can come later, for example with a mount: not exit code 2.
+    File::open(path).map_err(|error| Failure::new(1, format!("{}: {error}", path.display())))?;
+    let config = args.applied_to(read_config(path)?)?;
+    let service = config.service.clone();
+    if args.stop_on_eof {
+        let stop = Arc::clone(&stop);
+        std::thread::spawn(move || {
+            let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            stop.store(true, Ordering::Relaxed);
+        });
+    }
+    let tell = Some((|state: &str| logs::tell_supervisor(&NotifyState::Status(state))) as fn(&str));
+    let start = Start { init: args.init, stop, reload, tell };
+    with::<P, _, _>(path, &service, Serve { path, config, start })
+}
+
+impl ReplicaArgs {
+    fn applied_to(&self, mut config: Config) -> Result<Config, Failure> {
+        if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
+            config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
+        }
+        config.key_file = self.keys.clone().or(config.key_file);
+        if let Some(replica) = &mut config.replica {
+            replica.id = self.id.unwrap_or(replica.id);
+            let text =
+                |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
+            text(&self.listen, &mut replica.listen);
+            text(&self.http, &mut replica.http_listen);
+            text(&self.api, &mut replica.api);
+            replica.record = self.record.clone().or(replica.record.take());
+            if let Some(data_dir) = &self.data_dir {
+                replica.data_dir = data_dir.clone();
+            }
+        }
+        config.check(&self.config).map_err(Failure::operator)?;
+        Ok(config)
+    }
+}
+
+struct Serve<'a> {
+    path: &'a Path,
+    config: Config,
+    start: Start,
+}
+
+impl WithService for Serve<'_> {
+    type Output = Result<(), Failure>;
+
+    fn run<S: Syntax>(self) -> Result<(), Failure> {
+        let Self { path, config, start } = self;
+        let reload = reload_flag()?;
+        let api = config
+            .replica
+            .as_ref()
+            .and_then(|replica| api(replica, reload))
+            .map(|api| (config.clone(), api));
+        let server = Server::<S>::start(config, start).map_err(|error| failed(path, error))?;
+        if let Some((config, api)) = api {
+            let setting = format!("{}: replica.api", path.display());
+            gateway::start::<S>(config, &api, Some(server.subscriptions()), &setting)?;
+        }
+        // Report readiness before the replica accepts updates, because that may need peers which start later.
+        logs::tell_supervisor(&NotifyState::Ready);
+        let served = server.run();
+        logs::tell_supervisor(&NotifyState::Stopping);
+        served.map_err(|error| failed(path, error))
+    }
+}
+
+fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
+    Some(Settings {
+        address: replica.api_address()?,
+        tokens: replica.api_tokens.clone(),
+        certificate: replica.api_certificate.clone(),
+        private_key: replica.api_private_key.clone(),
+        reload,
+    })
+}
+
+fn failed(path: &Path, error: ServeError) -> Failure {
+    match error {
+        ServeError::Host(error) => Failure::new(exit_code(&error), error),
+        ServeError::Socket(error) => {
+            let code = match error.kind() {
+                ErrorKind::InvalidInput | ErrorKind::InvalidData => 2,
+                // For example, an address or a key ring that is not there yet.
+                _ => 1,
+            };
+            Failure::new(code, format!("{}: {error}", path.display()))
+        }
+    }
+}
+
+/// The exit code for the end of a replica. packaging/chinwag.service never restarts a replica that exits with
+/// 2 or 5, so these are only for conditions that cannot pass by themselves.
+fn exit_code(error: &HostError) -> u8 {
+    match error {
+        HostError::Storage(error) => match error {
+            // Another process that still stops, a full disk, a disk that is not mounted yet.
+            StorageError::Locked { .. }
+            | StorageError::NoSpace { .. }
+            | StorageError::TooLarge { .. }
+            | StorageError::Uninitialised { .. } => 1,
+            StorageError::Corrupt { .. }
+            | StorageError::Initialised { .. }
+            | StorageError::Foreign { .. }
+            | StorageError::NotEmpty { .. }
+            | StorageError::NoReplica { .. }
+            | StorageError::Types { .. }
+            | StorageError::Version { .. } => 2,
+            StorageError::Io { .. } | StorageError::FailedBefore { .. } => 4,
+        },
+        HostError::Unreadable { .. }
+        | HostError::OtherVersion { .. }
+        | HostError::ChangedTypes { .. }
+        | HostError::OpaqueType(_) => 2,
+        HostError::Unwritable(_) | HostError::Panicked { .. } | HostError::ServiceFailed(_) => 4,
+        // The other process may be about to end, so a supervisor should try again.
+        HostError::SecondProcess { .. } => 1,
+        HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,
+        HostError::OtherDirectory { accepted: false, .. }
+        | HostError::Replaced
+        | HostError::NumbersReused { .. }
+        | HostError::VotesLost { .. }
+        | HostError::StateLost { .. } => 5,
+    }
+}

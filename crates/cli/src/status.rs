@@ -1,0 +1,107 @@
+//! `chinwag status`: prints the status that each replica reports.
+
+use crate::{Failure, config_with};
+use chinwag::{
+    Config, Service,
+    client::{self, UdpClient},
+    services::Counter,
+    wire::Status,
+};
+use clap::Args;
+use std::{path::PathBuf, time::Duration};
+
+/// Options of `chinwag status` and similar commands.
+#[derive(Args)]
+pub struct StatusArgs {
+    /// The configuration of the cluster or of any of its replicas.
+    #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+    pub config: PathBuf,
+    /// The key ring, instead of the configuration's.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    pub keys: Option<PathBuf>,
+    /// How long to wait for all replicas, in milliseconds.
+    #[arg(long, default_value_t = 1_000)]
+    pub timeout_ms: u64,
+    /// Print a JSON object for each replica.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Asks all replicas for their status and prints it.
+pub fn status(args: &StatusArgs) -> Result<(), Failure> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
+    let statuses = client(&config, wait)?.statuses(wait);
+    let group = config.group();
+    let places = group.places().zip(&config.replicas).zip(&statuses);
+    let members: Vec<_> = places.filter(|((r, _), _)| group.is_member(*r)).collect();
+    for ((replica, address), status) in &members {
+        match status {
+            status if json => {
+                let replica = replica.0;
+                let line = serde_json::json!({
+                    "replica": replica, "address": address, "status": status,
+                });
+                println!("{line}");
+            }
+            None => println!("{replica:?} {address} does not answer"),
+            Some(s) => println!(
+                "{replica:?} {address} received {:?} applied {:?} on all replicas {:?} \
+                 log {} blocked updates {} blocked queries {} known requests {} ignored datagrams {} \
+                 acknowledges at {}{}{}{}{}{}{}{}",
+                s.replica_ts,
+                s.value_ts,
+                s.discarded,
+                s.log,
+                s.pending,
+                s.waiting,
+                s.dedup_entries,
+                s.dropped,
+                acknowledges(s),
+                if s.leads { " LEADER" } else { "" },
+                if s.recovering { " RECOVERING" } else { "" },
+                if s.full { " DISK FULL" } else { "" },
+                if s.log_full { " LOG FULL" } else { "" },
+                if s.conflicts.is_empty() {
+                    ""
+                } else {
+                    " IDENTITY CONFLICT (see `chinwag doctor`)"
+                },
+                match s.other_versions {
+                    0 => String::new(),
+                    count => format!(" ({count} ignored datagrams have another protocol version)"),
+                },
+                s.lost.iter().map(|lost| format!("; {lost}")).collect::<String>()
+            ),
+        }
+    }
+    let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
+    match members.iter().filter(|(_, status)| status.is_none()).count() {
+        0 if lost == 0 => Ok(()),
+        0 => Err(Failure::new(1, "some replicas have no contact; `chinwag doctor` says more")),
+        n => Err(Failure::new(1, format!("{n} of {} do not answer", members.len()))),
+    }
+}
+
+/// A client that asks for nothing but the status, which is the same for every service.
+pub type StatusClient = UdpClient<Counter>;
+
+/// Returns a client for the status of replicas with any service.
+pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, Failure> {
+    data_client(config, wait)
+}
+
+/// Returns a client with a new session.
+pub fn data_client<S: Service>(config: &Config, wait: Duration) -> Result<UdpClient<S>, Failure> {
+    let fresh = client::random_front_end().map_err(|error| Failure::new(1, error))?;
+    client::connect(config, (fresh, 0), config.group().zero(), wait)
+        .map_err(|error| Failure::new(1, error))
+}
+
+/// Describes the durability of acknowledged updates in a few words.
+pub fn acknowledges(status: &Status) -> String {
+    match status.ack_replicas {
+        1 => status.durability.to_string(),
+        count => format!("{} of {count}", status.durability),
+    }
+}

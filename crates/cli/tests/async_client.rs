@@ -1,0 +1,320 @@
+//! The asynchronous client: many sessions on one thread, dropped futures, and the same errors as in the
+//! blocking client.
+
+use crate::hosts;
+use chinwag::{
+    AsyncClient, ClientError, Config, ReplicaId, Route, SessionToken,
+    config::ClientConfig,
+    host::{Counters, Host, HostConfig, Input},
+    protocol::{FrontEndId, ReplicaManager},
+    services::Counter,
+    session::{IdempotencyKey, MissingUpdates},
+    storage::Durability,
+};
+use std::{
+    cell::Cell,
+    net::UdpSocket,
+    pin::pin,
+    rc::Rc,
+    task::{Context, Waker},
+    time::{Duration, Instant},
+};
+use tokio::task::{LocalSet, spawn_local};
+
+/// The time limit for every expected event. After it, the test fails.
+const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_EVERY: Duration = Duration::from_millis(1);
+
+/// Replicas in this thread that do not know each other. A test can stop the replies of each.
+#[derive(Clone)]
+struct Site {
+    config: Config,
+    open: Rc<[Cell<bool>; 2]>,
+}
+
+fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let sockets = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let config = Config {
+        cluster: "test".into(),
+        service: "counter".into(),
+        replicas: sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect(),
+        replaced: Vec::new(),
+        value_bytes_max: None,
+        writable_replicas: None,
+        key_file: None,
+        replica: None,
+        client: ClientConfig { retry_after_ms: 20, ..ClientConfig::default() },
+    };
+    let site = Site { config, open: Rc::new([Cell::new(true), Cell::new(true)]) };
+    LocalSet::new().block_on(&runtime, async {
+        for (id, socket) in (0..).zip(sockets) {
+            spawn_local(serve(site.clone(), id, socket));
+        }
+        test(site).await;
+    });
+}
+
+async fn serve(site: Site, id: u16, socket: UdpSocket) {
+    let node = ReplicaManager::new(ReplicaId(id), site.config.group());
+    let config = HostConfig {
+        node,
+        codec: site.config.codec(),
+        gossip_every: PATIENCE,
+        grace: Duration::ZERO,
+        durability: Durability::Fsync,
+        ack_replicas: 1,
+    };
+    let (storage, counters) = (hosts::founded::<Counter>(site.config.group()), Counters::default());
+    let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let start = Instant::now();
+    let mut buffer = [0; 2_000];
+    loop {
+        while site.open[usize::from(id)].get() {
+            let Ok((length, from)) = socket.recv_from(&mut buffer) else { break };
+            let input = Input::Datagram { from, bytes: &buffer[..length] };
+            for (to, bytes) in host.handle(start.elapsed(), input).unwrap().datagrams {
+                socket.send_to(&bytes, to).unwrap();
+            }
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+impl Site {
+    async fn client(&self, number: u64, give_up_after: Duration) -> AsyncClient<Counter> {
+        let (name, seen) = ((FrontEndId(number), 0), self.config.group().zero());
+        AsyncClient::connect(&self.config, name, seen, give_up_after).await.unwrap()
+    }
+
+    async fn client_of(&self, replica: u16, number: u64) -> AsyncClient<Counter> {
+        let mut client = self.client(number, PATIENCE).await;
+        client.set_route(Route::Only(ReplicaId(replica)));
+        client
+    }
+}
+
+/// Polls a future once, and drops it.
+fn poll_once<F: Future>(future: F) {
+    let polled = pin!(future).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(polled.is_pending(), "no replica answers");
+}
+
+async fn count_to_five(site: Site, number: u64) {
+    let mut client = site.client_of(0, number).await;
+    for own in 1..=5 {
+        client.update(1).await.unwrap();
+        assert!(client.query(()).await.unwrap() >= own);
+    }
+}
+
+#[test]
+fn many_sessions_share_one_thread() {
+    run(async |site| {
+        let start = |number| spawn_local(count_to_five(site.clone(), number));
+        let sessions: Vec<_> = (0..50).map(start).collect();
+        for session in sessions {
+            session.await.unwrap();
+        }
+        assert_eq!(site.client_of(0, 99).await.query(()).await.unwrap(), 250);
+    });
+}
+
+#[test]
+fn dropped_futures_leave_the_session_consistent() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
+        let mut total = 0;
+        for _ in 0..20 {
+            site.open[0].set(false);
+            poll_once(client.query(()));
+            poll_once(client.update(1)); // It was sent, so the session repeats it.
+            // This update is never sent, because its future is dropped while it waits for the first one.
+            poll_once(client.update(100));
+            poll_once(client.query(()));
+            site.open[0].set(true);
+
+            client.update(10).await.unwrap();
+            total += 11;
+            assert_eq!(client.query(()).await.unwrap(), total);
+        }
+    });
+}
+
+#[test]
+fn update_of_a_dropped_future_is_applied_once() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
+        for total in 1..=30 {
+            // The future is dropped before, while or after the answer arrives.
+            let cut = Duration::from_micros(300 * total);
+            let _ = tokio::time::timeout(cut, client.update(1)).await;
+            assert_eq!(client.query(()).await.unwrap(), i128::from(total));
+        }
+    });
+}
+
+#[test]
+fn flush_waits_for_all_posted_updates() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false); // So the first update is sent at once.
+        site.open[0].set(false);
+        for _ in 0..100 {
+            client.post(1).await.unwrap();
+        }
+        poll_once(client.flush());
+        site.open[0].set(true);
+
+        client.flush().await.unwrap();
+
+        let mut reader = site.client_of(0, 2).await;
+        assert_eq!(reader.query(()).await.unwrap(), 100);
+    });
+}
+
+#[test]
+fn posted_updates_need_no_further_call() {
+    run(async |site| {
+        let mut kept = site.client_of(0, 1).await;
+        let mut dropped = site.client_of(0, 2).await;
+
+        for _ in 0..10 {
+            kept.post(1).await.unwrap();
+            dropped.post(100).await.unwrap();
+        }
+        drop(dropped);
+
+        let mut reader = site.client_of(0, 3).await;
+        let all_arrived = async { while reader.query(()).await.unwrap() != 1_010 {} };
+        tokio::time::timeout(PATIENCE, all_arrived).await.unwrap();
+        kept.flush().await.unwrap();
+        assert!(kept.seen().weight() >= 10);
+    });
+}
+
+#[test]
+fn refused_post_is_reported_once() {
+    run(async |site| {
+        let unknown = site.config.group().zero().with(ReplicaId(0), 9);
+        let connected =
+            AsyncClient::<Counter>::connect(&site.config, (FrontEndId(1), 0), unknown, PATIENCE);
+        let mut client = connected.await.unwrap();
+        client.set_route(Route::Only(ReplicaId(0)));
+
+        let posted = client.post(1).await.unwrap();
+
+        let error = client.flush().await.unwrap_err();
+        assert!(
+            matches!(error, ClientError::PostFailed { id, further: 0, .. } if id == posted),
+            "{error}"
+        );
+        client.flush().await.unwrap();
+    });
+}
+
+#[test]
+fn late_replies_never_reach_the_next_session() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        client.build_on_latest(false);
+        poll_once(client.query(()));
+        poll_once(client.update(1));
+        site.client_of(0, 2).await.query(()).await.unwrap(); // Both replies are in the socket now.
+
+        client.restart();
+        client.set_route(Route::Only(ReplicaId(1)));
+        client.query(()).await.unwrap();
+
+        assert_eq!(client.seen().weight(), 0);
+    });
+}
+
+#[test]
+fn late_status_does_not_end_a_later_round() {
+    run(async |site| {
+        let mut client = site.client_of(0, 1).await;
+        poll_once(client.catch_up());
+        let done = site.client_of(0, 2).await.update(1).await.unwrap();
+
+        client.catch_up().await.unwrap();
+
+        assert_eq!(client.seen(), &done.ts);
+    });
+}
+
+#[test]
+fn identifier_of_a_key_covers_the_dependencies() {
+    run(async |site| {
+        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let mut first = site.client_of(0, 1).await;
+        let mut later = site.client_of(1, 2).await;
+        later.update(5).await.unwrap();
+
+        let original = first.update_with_key(&key, 1).await.unwrap();
+        first.restart();
+        let repeated = first.update_with_key(&key, 1).await.unwrap();
+        let changed = later.update_with_key(&key, 1).await.unwrap();
+
+        assert_eq!(repeated, original);
+        assert_ne!(changed.id, original.id);
+    });
+}
+
+#[test]
+fn dropped_update_with_key_leaves_no_identifier() {
+    run(async |site| {
+        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let mut client = site.client_of(0, 1).await;
+        let before = client.update(1).await.unwrap().id;
+
+        poll_once(client.update_with_key(&key, 1));
+
+        let after = client.update(1).await.unwrap().id;
+        assert!(after.front_end == before.front_end && after > before, "{after:?}");
+    });
+}
+
+#[test]
+fn errors_match_the_blocking_client() {
+    run(async |site| {
+        let mut writer = site.client_of(0, 1).await;
+        writer.update(1).await.unwrap();
+        let token: SessionToken = writer.token().to_string().parse().unwrap();
+        site.open[0].set(false);
+
+        let mut reader = site.client(3, Duration::from_secs(1)).await;
+        assert_eq!(reader.query(()).await.unwrap(), 0, "another one answers");
+        reader.merge_token(&token).unwrap();
+        let error = reader.query(()).await.unwrap_err();
+        let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
+        assert_eq!(past.missing, [MissingUpdates { origin: ReplicaId(0), from: 1, to: 1 }]);
+        assert_eq!(past.answered, [ReplicaId(1)]);
+        let statuses = reader.statuses(Duration::from_millis(200)).await;
+        assert!(statuses[0].is_none() && statuses[1].is_some());
+
+        site.open[1].set(false);
+        reader.set_timeout(Duration::from_millis(100));
+        assert!(matches!(reader.query(()).await, Err(ClientError::TimedOut)));
+        assert!(matches!(reader.update(1).await, Err(ClientError::OutcomeUnknown { .. })));
+        assert!(matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending)));
+
+        site.open[0].set(true);
+        reader.set_timeout(PATIENCE);
+        assert_eq!(reader.query(()).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn a_session_and_its_futures_may_move_between_threads() {
+    fn is_send<T: Send>(_: &T) {}
+    run(async |site| {
+        let mut client = site.client(1, PATIENCE).await;
+        is_send(&client);
+        is_send(&client.update(1));
+        is_send(&client.query(()));
+    });
+}

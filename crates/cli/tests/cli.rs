@@ -1,0 +1,427 @@
+//! Commands, messages and exit codes of the program, for people and for scripts.
+
+use chinwag::{Config, net::free_addresses, services::Counter, wire::Packet};
+use serde_json::{Value, json};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, UdpSocket},
+    path::PathBuf,
+    process::{Child, Command, Output, Stdio},
+    thread,
+};
+
+/// A cluster of one replica, with its files.
+struct One {
+    directory: tempfile::TempDir,
+    replica: Option<Child>,
+}
+
+impl One {
+    /// Writes the configuration without starting the replica.
+    fn absent(service: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let address = free_addresses(1).unwrap()[0];
+        let text = format!(
+            "cluster = 'cli'\nservice = '{service}'\nreplicas = ['{address}']\n\
+             [replica]\nid = 0\ndata_dir = 'rm0'\n"
+        );
+        fs::write(directory.path().join("one.toml"), text).unwrap();
+        Self { directory, replica: None }
+    }
+
+    fn serving(service: &str) -> Self {
+        let mut one = Self::absent(service);
+        let mut command = one.command(&["serve", "--init"]);
+        one.replica = Some(command.stderr(Stdio::null()).spawn().unwrap());
+        let up = (0..20).any(|_| one.run(&["status", "--timeout-ms", "1000"]).status.success());
+        assert!(up, "it does not answer");
+        one
+    }
+
+    fn stop(&mut self) {
+        if let Some(replica) = &mut self.replica {
+            let _ = replica.kill();
+            let _ = replica.wait();
+        }
+    }
+
+    /// Returns a configuration for a path to the counter's replica that loses every update.
+    fn behind_loss_of_updates(&self) -> String {
+        let config = Config::read(&self.config()).unwrap();
+        let replica: SocketAddr = config.replicas[0].parse().unwrap();
+        let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (path, address) = (self.path("lossy.toml"), relay.local_addr().unwrap());
+        fs::write(&path, format!("cluster = 'cli'\nservice = 'counter'\nreplicas = ['{address}']"))
+            .unwrap();
+        thread::spawn(move || {
+            let (mut buffer, mut client) = ([0; 2_000], replica);
+            while let Ok((length, from)) = relay.recv_from(&mut buffer) {
+                let bytes = &buffer[..length];
+                if from == replica {
+                    relay.send_to(bytes, client).unwrap();
+                } else if let Ok((_, Packet::StatusRequest { .. })) =
+                    config.codec().of_service::<Counter>().decode::<Counter>(bytes)
+                {
+                    client = from;
+                    relay.send_to(bytes, replica).unwrap();
+                }
+            }
+        });
+        path
+    }
+
+    fn config(&self) -> PathBuf {
+        self.directory.path().join("one.toml")
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+        command.args(words).env("CHINWAG_CONFIG", self.config());
+        command
+    }
+
+    fn run(&self, words: &[&str]) -> Output {
+        self.command(words).output().unwrap()
+    }
+
+    /// Runs a command. Returns its exit code, its output and its errors.
+    fn says(&self, words: &[&str]) -> (i32, String, String) {
+        let Output { status, stdout, stderr } = self.run(words);
+        let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_string();
+        (status.code().unwrap(), text(stdout), text(stderr))
+    }
+}
+
+impl Drop for One {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+fn options_may_follow_words_and_numbers_may_be_negative() {
+    let one = One::serving("counter");
+
+    let (code, _, said) = one.says(&["update", "add", "-5", "--timeout-ms", "5000"]);
+    assert_eq!((code, said.as_str()), (0, ""));
+    assert_eq!(one.says(&["query", "value"]), (0, "-5".into(), "".into()));
+}
+
+#[test]
+fn number_out_of_range_is_rejected_with_the_limits() {
+    let one = One::absent("counter");
+
+    let (code, _, said) = one.says(&["update", "add", "9223372036854775808"]);
+
+    assert_eq!(code, 2);
+    let limits = "-9223372036854775808 to 9223372036854775807";
+    assert!(said.contains("\"9223372036854775808\" is not a whole number"), "{said}");
+    assert!(said.contains(limits), "{said}");
+}
+
+#[test]
+fn absent_key_differs_from_an_empty_value() {
+    let one = One::serving("kv");
+    assert_eq!(one.says(&["update", "put", "empty", ""]).0, 0);
+
+    let nothing = "chinwag: no value found";
+    assert_eq!(one.says(&["query", "get", "empty"]), (0, "".into(), "".into()));
+    assert_eq!(one.says(&["query", "get", "absent"]), (0, "".into(), nothing.into()));
+}
+
+#[test]
+fn update_without_session_replaces_the_value() {
+    let kv = One::serving("kv");
+    for value in ["open", "closed"] {
+        assert_eq!(kv.says(&["update", "put", "door", value]).0, 0);
+    }
+    assert_eq!(kv.says(&["query", "get", "door"]).1, "closed");
+    assert_eq!(kv.says(&["update", "delete", "door"]).0, 0);
+    assert_eq!(kv.says(&["query", "keys"]).1, "");
+
+    let set = One::serving("set");
+    assert_eq!(set.says(&["update", "add", "milk"]).0, 0);
+    assert_eq!(set.says(&["update", "remove", "milk"]).0, 0);
+    assert_eq!(set.says(&["query", "elements"]).1, "");
+}
+
+#[test]
+fn dash_stands_for_standard_input() {
+    let one = One::serving("kv");
+    let text = "open\nwide".repeat(20_000);
+    let mut put = one.command(&["update", "put", "door", "-"]);
+    let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    put.stdin.take().unwrap().write_all(format!("{text}\n").as_bytes()).unwrap();
+    assert!(put.wait().unwrap().success());
+
+    assert!(one.says(&["query", "get", "door"]).1 == text);
+}
+
+#[test]
+fn parallel_calls_with_one_session_wait_for_each_other() {
+    let one = One::serving("counter");
+    let session = one.path("ann");
+    let add = || {
+        one.command(&["update", "add", "1", "--session", &session]).stdout(Stdio::null()).spawn()
+    };
+    let calls: Vec<_> = (0..10).map(|_| add().unwrap()).collect();
+    for mut call in calls {
+        assert!(call.wait().unwrap().success());
+    }
+
+    assert_eq!(one.says(&["query", "value", "--session", &session]).1, "10");
+}
+
+#[test]
+fn reply_to_an_unknown_post_is_reported() {
+    let one = One::serving("board");
+    let session = one.directory.path().join("ann");
+    let session = session.to_str().unwrap();
+    assert_eq!(one.says(&["update", "--session", session, "post", "Lost: my dog"]).0, 0);
+    let (_, shown, _) = one.says(&["query", "--session", session]);
+    let (_, id) = shown.rsplit_once('(').unwrap();
+
+    let (code, _, said) = one.says(&["update", "reply", "1.0.0", "Where?"]);
+    assert_eq!(code, 0);
+    assert!(said.contains("does not have post 1.0.0 yet"), "{said}");
+    let known = id.trim_end_matches(')');
+    let (code, _, said) = one.says(&["update", "reply", known, "Here", "--session", session]);
+    assert_eq!((code, said.as_str()), (0, ""));
+    let (code, _, said) = one.says(&["update", "reply", "nonsense", "Where?"]);
+    assert_eq!(code, 2);
+    assert!(said.contains("\"nonsense\" names no post"), "{said}");
+}
+
+#[test]
+fn exit_code_distinguishes_failure_from_unknown_outcome() {
+    let mut one = One::serving("counter");
+    let session = one.path("ann");
+    assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
+    let lossy = one.behind_loss_of_updates();
+
+    let again = ["update", "add", "1", "--timeout-ms", "3000", "--session", &session];
+    let (code, _, said) = one.says(&[&again[..], &["--config", &lossy]].concat());
+    assert_eq!(code, 3, "an update without a reply may or may not take effect: {said}");
+    one.stop();
+    let (code, _, said) =
+        one.says(&["update", "add", "1", "--timeout-ms", "100", "--session", &session]);
+    assert_eq!(code, 1, "no replica has verified the session, so no update was sent: {said}");
+    let (code, _, said) = one.says(&["update", "add", "1", "--timeout-ms", "100"]);
+    assert_eq!(code, 1, "no replica was there, so no update was sent: {said}");
+    let (code, _, said) = one.says(&["query", "value", "--timeout-ms", "100"]);
+    assert_eq!(code, 1, "a query has no effect: {said}");
+    let (code, _, said) = one.says(&["status", "--timeout-ms", "50"]);
+    assert_eq!(code, 1, "{said}");
+    let (code, _, said) = one.says(&["query", "wrong"]);
+    assert_eq!(code, 2, "{said}");
+    let (code, _, said) = one.says(&["update", "add", "1", "--replica", "1"]);
+    assert_eq!(code, 2, "{said}");
+    assert_eq!(one.says(&["no-such-command"]).0, 2);
+    assert_eq!(one.says(&["members"]).0, 0);
+}
+
+#[test]
+fn name_without_address_is_named_at_once() {
+    let one = One::absent("kv");
+    // No resolver sends a label of this length to a name server.
+    let name = format!("{}.invalid:7400", "x".repeat(64));
+    let text = format!("cluster = 'cli'\nservice = 'kv'\nreplicas = ['{name}']\n");
+    fs::write(one.config(), text).unwrap();
+
+    for words in [vec!["update", "put", "k", "v"], vec!["query", "keys"]] {
+        let (code, _, said) = one.says(&words);
+        assert!(code == 1 && said.contains(&name), "{code} {said}");
+    }
+}
+
+#[test]
+fn doctor_names_an_unreachable_replica_and_a_remedy() {
+    let sick = One::absent("kv");
+    let (code, found, said) = sick.says(&["doctor", "--timeout-ms", "50"]);
+    assert_eq!((code, said.as_str()), (1, "chinwag: 1 problem"));
+    assert!(found.contains("does not answer") && found.contains("chinwag serve"), "{found}");
+
+    let (code, found, said) = One::serving("kv").says(&["doctor"]);
+    assert_eq!((code, said.as_str()), (0, ""));
+    assert!(found.contains("is healthy"), "{found}");
+}
+
+#[test]
+fn program_prints_completions_and_manual_pages() {
+    let one = One::absent("kv");
+    for shell in ["bash", "zsh", "fish"] {
+        let (code, script, _) = one.says(&["completions", shell]);
+        assert!(code == 0 && script.contains("doctor"), "{shell}");
+    }
+
+    let pages = one.directory.path().to_str().unwrap();
+    assert_eq!(one.says(&["man", pages]).0, 0);
+    let page = fs::read_to_string(one.directory.path().join("chinwag.1")).unwrap();
+    assert!(page.contains("Exit codes:"), "{page}");
+    for page in ["update", "cluster", "keygen", "keys-add", "bench-update", "verify", "top"] {
+        let path = one.directory.path().join(format!("chinwag-{page}.1"));
+        let page = fs::read_to_string(path).unwrap();
+        assert!(page.contains("\\-\\-json"), "{page}");
+    }
+}
+
+/// Runs a command that must succeed. Returns the JSON object in each line of its output.
+fn objects(one: &One, words: &[&str]) -> Vec<Value> {
+    let (code, printed, said) = one.says(words);
+    assert_eq!(code, 0, "{words:?}: {said}");
+    let read =
+        |line: &str| serde_json::from_str(line).unwrap_or_else(|_| panic!("{words:?}: {line}"));
+    printed.lines().map(read).collect()
+}
+
+/// Returns the names of the object's fields.
+fn fields(object: &Value) -> Vec<&str> {
+    object.as_object().unwrap().keys().map(String::as_str).collect()
+}
+
+/// `docs/client.md` lists the fields.
+#[test]
+fn every_command_prints_its_result_as_json() {
+    let mut one = One::serving("kv");
+    let put = ["update", "put", "k", "v", "--json"];
+    let updated = objects(&one, &put).remove(0);
+    assert_eq!(fields(&updated), ["id", "position", "remark", "token", "ts"]);
+    assert_eq!(updated["ts"], json!([1]));
+    let token = updated["token"].as_str().unwrap();
+    let [answer] = &objects(&one, &["query", "get", "k", "--token", token, "--json"])[..] else {
+        panic!()
+    };
+    assert_eq!(answer, &json!({ "answer": { "values": [{ "text": "v" }] }, "token": token }));
+    let (code, _, said) = one.says(&["query", "get", "k", "--token", "nonsense"]);
+    assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
+
+    for (words, expected) in [
+        (vec!["status"], vec!["address", "replica", "status"]),
+        (vec!["members"], vec!["address", "name", "replica", "takes"]),
+        (vec!["top", "--once", "--interval-ms", "100"], vec!["cluster", "replicas"]),
+    ] {
+        let found = objects(&one, &[words.as_slice(), &["--json"]].concat());
+        assert_eq!(fields(&found[0]), expected, "{words:?}");
+    }
+    let reason = "no other replica is available";
+    let alone = json!({ "values": "not compared", "replicas": [0], "reason": reason });
+    assert_eq!(objects(&one, &["doctor", "--json"]), [alone], "all is well");
+    let load = ["bench", "update", "--clients", "1", "--seconds", "0.1", "--json"];
+    if cfg!(feature = "bench") {
+        assert!(fields(&objects(&one, &load)[0]).contains(&"per_second"));
+    }
+
+    one.stop();
+    let data = one.directory.path().join("rm0");
+    let verified = objects(&one, &["verify", data.to_str().unwrap(), "--json"]);
+    assert_eq!(verified.iter().map(fields).collect::<Vec<_>>(), [["directory"], ["replica"]]);
+    let dumped = objects(&one, &["dump", data.to_str().unwrap(), "--json"]);
+    assert!(dumped.iter().any(|line| fields(line) == ["batch"]), "{dumped:?}");
+    let (code, found, _) = one.says(&["doctor", "--json", "--timeout-ms", "50"]);
+    assert_eq!(code, 1);
+    let problem = found.lines().next().unwrap();
+    assert_eq!(fields(&serde_json::from_str(problem).unwrap()), ["of", "problem"]);
+}
+
+#[test]
+fn keys_are_printed_as_json_without_secrets() {
+    let one = One::absent("kv");
+    let file = |name| one.directory.path().join(name).to_str().unwrap().to_owned();
+    let (ring, clients) = (file("ring"), file("clients"));
+    let key = |id: u16, used_by: &str, primary: bool| json!({ "id": id, "use": used_by, "primary": primary });
+    let made = objects(&one, &["keygen", &ring, "--json"]);
+    let old = made[1]["id"].as_u64().unwrap() as u16;
+    assert_eq!(
+        made,
+        [key(made[0]["id"].as_u64().unwrap() as u16, "peer", true), key(old, "client", true)]
+    );
+
+    let added = objects(&one, &["keys", "add", &ring, "client", "--json"]);
+    let new = added[0]["id"].as_u64().unwrap() as u16;
+    assert_eq!(added, [key(new, "client", false)]);
+    let all = objects(&one, &["keys", "activate", &ring, &new.to_string(), "--json"]);
+    assert_eq!(all, [made[0].clone(), key(old, "client", false), key(new, "client", true)]);
+    let left = objects(&one, &["keys", "remove", &ring, &old.to_string(), "--json"]);
+    assert_eq!(left, objects(&one, &["keys", "--json", "list", &ring]));
+    let given = objects(&one, &["keys", "for-clients", &ring, &clients, "--json"]);
+    assert_eq!(given, [key(new, "client", true)]);
+}
+
+/// Runs `chinwag cluster` in this directory, calls `meanwhile`, and stops the cluster.
+fn with_cluster(one: &One, dir: &str, meanwhile: impl FnOnce(&Value)) {
+    let mut cluster = one.command(&["cluster", "--replicas", "2", "--json", "--dir", dir]);
+    let mut cluster = cluster.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(cluster.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    meanwhile(&serde_json::from_str(&line).unwrap());
+    assert!(Command::new("kill").arg(cluster.id().to_string()).status().unwrap().success());
+    assert!(cluster.wait().unwrap().success());
+}
+
+#[test]
+fn cluster_prints_its_addresses_as_json() {
+    let one = One::absent("kv");
+    with_cluster(&one, one.directory.path().join("c").to_str().unwrap(), |started| {
+        assert_eq!(fields(started), ["config", "replicas"]);
+        assert!(PathBuf::from(started["config"].as_str().unwrap()).exists());
+        let replicas = started["replicas"].as_array().unwrap();
+        assert_eq!(replicas.len(), 2);
+        assert_eq!(fields(&replicas[1]), ["address", "api", "http", "pid", "replica"]);
+    });
+}
+
+#[test]
+fn sessions_of_a_deleted_cluster_are_refused() {
+    let one = One::absent("kv");
+    let dir = one.directory.path().join("demo");
+    let (demo, config) = (dir.to_str().unwrap(), dir.join("cluster.toml"));
+    let [inside, outside] = [dir.join("ann"), one.directory.path().join("ann")];
+    let put = |session: &PathBuf| {
+        let files = ["--config", config.to_str().unwrap(), "--session", session.to_str().unwrap()];
+        one.says(&[&["update"], &files[..], &["put", "door", "open"]].concat())
+    };
+    let serve = |expected: [i32; 2]| {
+        with_cluster(&one, demo, |_| {
+            let said = [&inside, &outside].map(put);
+            assert_eq!(said.clone().map(|(code, ..)| code), expected, "{said:?}");
+            assert!(expected[1] == 0 || said[1].2.contains("delete its file"), "{said:?}");
+        });
+    };
+
+    serve([0, 0]);
+    serve([0, 0]);
+    fs::remove_dir_all(&dir).unwrap();
+    serve([0, 2]);
+}
+
+#[test]
+fn help_lists_only_the_commands_requests_and_options() {
+    let one = One::absent("kv");
+    let texts = ["put KEY TEXT", "deposit NUMBER", "get KEY", "--fresh", "--prefix", "--limit"];
+
+    let listed = |command| {
+        let (_, help, _) = one.says(&[command, "--help"]);
+        texts.into_iter().filter(|text| help.contains(text)).collect::<Vec<_>>()
+    };
+
+    assert_eq!(listed("update"), texts[..2]);
+    assert_eq!(listed("query"), texts[2..]);
+    assert_eq!(listed("watch"), texts[2..]);
+}
+
+#[test]
+fn copies_of_a_session_file_lose_no_update() {
+    let one = One::serving("kv");
+    let add = |file| one.says(&["update", "--session", &one.path(file), "add", "visits", "1"]).0;
+    assert_eq!(add("first"), 0);
+    fs::copy(one.path("first"), one.path("copy")).unwrap();
+
+    assert_eq!([add("first"), add("copy")], [0, 0]);
+
+    assert_eq!(one.says(&["query", "get", "visits"]).1, "3");
+}

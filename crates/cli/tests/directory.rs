@@ -1,0 +1,222 @@
+//! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
+
+use chinwag::{
+    ReplicaId, RequestId,
+    host::{Host, HostConfig, Input, SPACE_RETRY_EVERY},
+    protocol::{FrontEndId, Group, Message, Refusal, ReplicaManager, Sender, Serial, Update},
+    services::Counter,
+    storage::{FileStorage, Identity},
+    wire::{ClusterId, Codec, Packet},
+};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::Path,
+    process::{Command, Output},
+    time::Duration,
+};
+
+const GROUP: Group = Group::of(1);
+const HEADER: usize = 36;
+
+type DiskHost = Host<Counter, FileStorage>;
+
+fn codec() -> Codec {
+    Codec::new(ClusterId::of("test", "counter", GROUP), GROUP)
+}
+
+fn open(directory: &Path, init: bool) -> DiskHost {
+    let (cluster, service, replica) = ("test".into(), "counter".into(), ReplicaId(0));
+    let identity = Identity {
+        cluster,
+        service,
+        cluster_id: codec().cluster,
+        group: GROUP,
+        replica,
+        types: Default::default(),
+    };
+    let config = HostConfig {
+        node: ReplicaManager::new(ReplicaId(0), GROUP),
+        codec: codec(),
+        gossip_every: Duration::from_millis(100),
+        grace: Duration::ZERO,
+        durability: Default::default(),
+        ack_replicas: 1,
+    };
+    let storage = FileStorage::open(directory, &identity, init).unwrap();
+    Host::open(config, storage, (), Duration::ZERO).unwrap()
+}
+
+fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
+    let (front_end, serial) = (FrontEndId(5), Serial { incarnation: 0, number });
+    let id = RequestId { front_end, serial };
+    let update = Update::<Counter> { id, acknowledged: serial, prev: GROUP.zero(), op: 7 };
+    let packet = Packet::Message(Message::Update(update));
+    let bytes = codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let from: SocketAddr = ([127, 0, 0, 1], 9).into();
+    let output = host.handle(now, Input::Datagram { from, bytes: &bytes }).unwrap();
+    match codec().decode(&output.datagrams[0].1).unwrap().1 {
+        Packet::Message(message) => message,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Creates a data directory with a checkpoint of two batches, and three later batches.
+fn directory() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let mut host = open(directory.path(), true);
+    (1..=2).for_each(|number| drop(add(&mut host, Duration::ZERO, number)));
+    host.checkpoint().unwrap();
+    (3..=5).for_each(|number| drop(add(&mut host, Duration::ZERO, number)));
+    directory
+}
+
+fn chinwag(words: &[&str], directory: &Path) -> (i32, String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+    let Output { status, stdout, stderr } = command.args(words).arg(directory).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (status.code().unwrap(), text(stdout), text(stderr))
+}
+
+#[test]
+fn verify_and_dump_do_not_change_a_directory() {
+    let directory = directory();
+    let before = fs::read(directory.path().join("journal")).unwrap();
+
+    let (code, out, _) = chinwag(&["verify"], directory.path());
+    assert_eq!(code, 0);
+    assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 4 of"), "{out}");
+    assert!(out.contains("batches 5 to 7 in the journal, 0 bytes of a torn end"), "{out}");
+    assert!(out.contains("intact: received [5], applied [5]"), "{out}");
+
+    let (code, out, _) = chinwag(&["dump"], directory.path());
+    assert_eq!(code, 0);
+    assert!(
+        out.contains("batch 6 at byte") && out.contains("rm0:4 [4] fe5#4 7 after [0]"),
+        "{out}"
+    );
+
+    let (code, out, _) = chinwag(&["dump", "--json"], directory.path());
+    assert_eq!(code, 0);
+    let lines: Vec<serde_json::Value> =
+        out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(lines[0]["directory"]["image"]["number"], 4);
+    assert_eq!(lines[1]["batch"]["number"], 5);
+    assert_eq!(lines.last().unwrap()["replica"]["value"], 35);
+
+    assert_eq!(fs::read(directory.path().join("journal")).unwrap(), before);
+    drop(open(directory.path(), false));
+}
+
+#[test]
+fn incomplete_last_batch_is_no_damage() {
+    let directory = directory();
+    let journal = directory.path().join("journal");
+    let mut bytes = fs::read(&journal).unwrap();
+    let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    bytes[last] ^= 1;
+    fs::write(&journal, bytes).unwrap();
+
+    let (code, out, _) = chinwag(&["verify"], directory.path());
+    assert_eq!(code, 0);
+    assert!(out.contains("batches 5 to 6 in the journal") && !out.contains(" 0 bytes of"), "{out}");
+    assert!(out.contains("intact: received [4]"), "{out}");
+}
+
+#[test]
+fn damage_is_located_and_earlier_data_stay_readable() {
+    let directory = directory();
+    let path = |name| directory.path().join(name);
+    let journal = fs::read(path("journal")).unwrap();
+    let length = |at: usize| u32::from_le_bytes(*journal[at..].first_chunk().unwrap()) as usize;
+    let first = HEADER + 24 + length(HEADER);
+    let second = first + 24 + length(first);
+    let mut damaged = journal.clone();
+    damaged[second + 30] ^= 0x40;
+    fs::write(path("journal"), damaged).unwrap();
+
+    for words in [vec!["verify"], vec!["dump"], vec!["dump", "--json"]] {
+        let (code, out, why) = chinwag(&words, directory.path());
+        assert_eq!(code, 1);
+        assert!(why.contains(&format!("journal: corrupt at byte {second}")), "{why}");
+        assert!(words == ["verify"] || out.contains("batch 5") || out.contains("\"number\":5"));
+    }
+
+    let mut damaged = journal.clone();
+    damaged[HEADER + 25] ^= 1;
+    fs::write(path("journal"), &damaged).unwrap();
+    let (code, out, why) = chinwag(&["verify"], directory.path());
+    assert!(code == 0 && out.contains("intact: received [5]"), "one copy is intact: {why}");
+    fs::remove_file(path("image")).unwrap();
+    let (code, _, why) = chinwag(&["verify"], directory.path());
+    assert!(code == 1 && why.contains("corrupt at byte 36: the checkpoint is damaged"), "{why}");
+    fs::remove_file(path("journal")).unwrap();
+    let (code, _, why) = chinwag(&["verify"], directory.path());
+    assert!(code == 1 && why.contains("journal: corrupt at byte 0: the file is missing"), "{why}");
+}
+
+#[test]
+fn foreign_and_used_directories_are_rejected() {
+    let empty = tempfile::tempdir().unwrap();
+    let (code, _, why) = chinwag(&["verify"], empty.path());
+    assert!(
+        code == 2 && why.contains("is neither a backup nor the data directory of a replica"),
+        "{why}"
+    );
+    let directory = directory();
+    let serving = open(directory.path(), false);
+    let (code, _, why) = chinwag(&["dump"], directory.path());
+    assert!(code == 2 && why.contains("another process uses this directory"), "{why}");
+    drop(serving);
+}
+
+/// A separate file system, if the test may mount one.
+struct Mounted(tempfile::TempDir);
+
+impl Mounted {
+    fn new(options: &str) -> Option<Self> {
+        let directory = tempfile::tempdir().unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(directory.path());
+        let mounted = mount.output().is_ok_and(|output| output.status.success());
+        mounted.then_some(Self(directory))
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(self.0.path()).status();
+    }
+}
+
+#[test]
+fn real_full_disk_refuses_updates_until_space_returns() {
+    let Some(mounted) = Mounted::new("size=3m") else {
+        return eprintln!("not tried: only root may mount");
+    };
+    let directory = mounted.0.path().join("rm0");
+    let mut host = open(&directory, true);
+    let filler = mounted.0.path().join("filler");
+    fs::write(&filler, vec![1; 2_500_000]).unwrap();
+
+    let refused = add(&mut host, Duration::ZERO, 1);
+    assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
+    fs::remove_file(&filler).unwrap();
+    let taken = add(&mut host, SPACE_RETRY_EVERY, 1);
+    assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
+    drop(host);
+    assert_eq!(open(&directory, false).state().replica.replica_ts().weight(), 1);
+}
+
+#[test]
+fn directory_can_be_reopened_while_child_processes_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Command::new("true").status().unwrap();
+    let starter = std::thread::spawn(move || (0..200).all(|_| start().success()));
+
+    while !starter.is_finished() {
+        chinwag::storage::DirectoryDisk::open(directory.path(), true).unwrap();
+    }
+
+    assert!(starter.join().unwrap());
+}

@@ -1,0 +1,110 @@
+//! The blocking and the asynchronous client of the library.
+
+use super::{Client, Reply, Request};
+use crate::failures::{chance::Chance, cluster::PATIENCE};
+use chinwag::{
+    AsyncClient, ClientError, Config,
+    client::{self, UdpClient},
+    protocol::Refusal,
+    services::Store,
+};
+use std::{path::Path, time::Duration};
+use tokio::runtime::{Builder, Runtime};
+
+/// A blocking client, which sends some updates with `post` and `flush`.
+pub struct Blocking {
+    client: UdpClient<Store>,
+    chance: Chance,
+}
+
+impl Blocking {
+    pub fn new(config: &Path, chance: Chance) -> Self {
+        Self { client: client::session(config).unwrap(), chance }
+    }
+
+    fn call(&mut self, request: Request) -> Result<Reply, ClientError> {
+        match request {
+            Request::Update(op) if self.chance.permille(300) => {
+                self.client.post(op)?;
+                // An error of `flush` can concern an earlier update.
+                let unknown = |error: ClientError| Reply::Unknown(error.to_string());
+                Ok(self.client.flush().map_or_else(unknown, |()| Reply::Acknowledged))
+            }
+            Request::Update(op) => self.client.update(op).map(|_| Reply::Acknowledged),
+            Request::Query { query, fresh } => {
+                if fresh {
+                    self.client.synchronize()?;
+                }
+                self.client.query(query).map(Reply::Answer)
+            }
+        }
+    }
+}
+
+impl Client for Blocking {
+    fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
+        self.client.set_timeout(timeout);
+        self.call(request.clone()).unwrap_or_else(failure)
+    }
+}
+
+/// An asynchronous client, which sends each update to two replicas and cancels some requests.
+pub struct Async {
+    client: AsyncClient<Store>,
+    runtime: Runtime,
+    chance: Chance,
+}
+
+impl Async {
+    pub fn new(config: &Path, chance: Chance) -> Self {
+        let mut config = Config::read(config).unwrap();
+        config.client.update_copies = 2;
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let name = (client::random_front_end().unwrap(), 0);
+        let connecting = AsyncClient::connect(&config, name, config.group().zero(), PATIENCE);
+        Self { client: runtime.block_on(connecting).unwrap(), runtime, chance }
+    }
+}
+
+impl Client for Async {
+    fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
+        let Self { client, runtime, chance } = self;
+        client.set_timeout(timeout);
+        let call = async {
+            match request.clone() {
+                Request::Update(op) => client.update(op).await.map(|_| Reply::Acknowledged),
+                Request::Query { query, fresh } => {
+                    if fresh {
+                        client.synchronize().await?;
+                    }
+                    client.query(query).await.map(Reply::Answer)
+                }
+            }
+        };
+        let cancel_after = if chance.permille(200) {
+            Duration::from_millis(chance.between(0, 20))
+        } else {
+            PATIENCE
+        };
+        match runtime.block_on(async { tokio::time::timeout(cancel_after, call).await }) {
+            Ok(result) => result.unwrap_or_else(failure),
+            Err(_) => Reply::Unknown("cancelled".into()),
+        }
+    }
+}
+
+fn failure(error: ClientError) -> Reply {
+    let text = error.to_string();
+    match error {
+        ClientError::OutcomeUnknown { .. } => Reply::Unknown(text),
+        ClientError::TimedOut
+        | ClientError::NoMajority
+        | ClientError::EarlierUpdatePending
+        | ClientError::Declined(_)
+        | ClientError::DependencyUnavailable(_)
+        | ClientError::Refused(Refusal::Overloaded | Refusal::MissingDependency) => {
+            Reply::NoEffect(text)
+        }
+        _ => Reply::Unexpected(text),
+    }
+}

@@ -1,0 +1,90 @@
+//! Three replicas, a gateway and every kind of client, as real processes under random faults.
+//!
+//! The test runs in rounds. In each round, the clients work on new keys while every kind of fault occurs.
+//! Then the faults end, every client must succeed again, and the checks run. Old keys are deleted, so a round
+//! takes the same memory and time however long the test runs. Data directories and sessions continue.
+//!
+//! [`deployment`] has the processes, [`faults`] disturbs them, [`workload`] chooses requests, [`clients`]
+//! sends them, [`checks`] judges the results, and [`report`] counts them. The settings are in
+//! docs/contributing.md#end-to-end-test.
+#![cfg(target_os = "linux")]
+
+mod checks;
+mod clients;
+mod deployment;
+mod faults;
+mod report;
+mod workload;
+
+use crate::failures::chance::{Chance, seed};
+use deployment::Deployment;
+use report::Report;
+use std::{
+    env, fs,
+    time::{Duration, Instant},
+};
+use workload::{Round, Workload};
+
+/// The time limit of a request. It is near the duration of a fault, so that some outcomes stay unknown.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many rounds the test adds to its duration while a kind of client has not succeeded under faults. Each
+/// of them has a longer time limit for requests, because the machine may be slow.
+const EXTRA_ROUNDS_MAX: u32 = 10;
+
+#[test]
+fn all_clients_keep_their_guarantees_under_faults() {
+    let seed = seed();
+    let mut deployment = Deployment::start(seed);
+    let mut workload = Workload::new(seed, &deployment);
+    let mut report = Report::new(seed, workload.kinds());
+    let end = Instant::now() + duration();
+    let mut extra_rounds = 0;
+    let mut previous = Vec::new();
+
+    for number in 0.. {
+        let round = Round::new(number, TIMEOUT * (1 + extra_rounds));
+        let mut chance = Chance::of([seed, 1, number]);
+        workload.run_during(&round, || {
+            faults::inject_all(&mut deployment, &round, &mut chance, &mut report)
+        });
+        report.count_requests(&round.events());
+        workload.run_until_all_succeed(&round);
+
+        let events = round.events();
+        let replicas = deployment.read_replicas();
+        let mut violations = checks::of_answers(&events);
+        violations.extend(checks::of_replicas(&replicas));
+        violations.extend(checks::of_data(&events, &replicas[0]));
+        // A late copy of an update can arrive after the checks of its round.
+        violations.extend(checks::of_data(&previous, &replicas[0]));
+        violations.extend(checks::of_logs(&deployment.new_logs()));
+        deployment.assert_running();
+        if !violations.is_empty() {
+            let lines: Vec<_> = events.iter().map(|event| format!("{event:?}\n")).collect();
+            fs::write(deployment.path(&format!("round-{number}.log")), lines.concat()).unwrap();
+        }
+        report.end_round(violations);
+        deployment.delete(replicas[0].keys().filter(|key| !round.has_key(key)));
+        previous = events;
+
+        if Instant::now() >= end {
+            let missing = report.missing();
+            if missing.is_empty() {
+                break;
+            }
+            extra_rounds += 1;
+            assert!(extra_rounds <= EXTRA_ROUNDS_MAX, "never happened under faults: {missing:?}");
+        }
+    }
+
+    assert_eq!(report.violated(), [], "the report has examples");
+    let said = deployment.doctor();
+    assert!(said.ends_with("values: equal on rm0, rm1, rm2\n"), "{said}");
+}
+
+/// Returns the time after which no further round begins.
+fn duration() -> Duration {
+    let Ok(text) = env::var("CHINWAG_FAULTS_SECONDS") else { return Duration::ZERO };
+    Duration::from_secs(text.parse().expect("CHINWAG_FAULTS_SECONDS is a number"))
+}

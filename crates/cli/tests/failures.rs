@@ -1,0 +1,385 @@
+//! Real processes that are killed, paused, disconnected and short of resources while clients write and read.
+//!
+//! After each scenario, no acknowledged update is lost, all replicas give equal answers, and their logs are
+//! empty. The history of the clients passes the history checker, and the recorded traces are executions of
+//! the model. `docs/faults.md` lists the faults.
+#![cfg(target_os = "linux")]
+
+#[path = "failures/chance.rs"]
+pub mod chance;
+#[path = "failures/cluster.rs"]
+pub mod cluster;
+#[path = "failures/load.rs"]
+mod load;
+#[path = "failures/namespaces.rs"]
+mod namespaces;
+#[path = "failures/proxy.rs"]
+pub mod proxy;
+#[path = "failures/system.rs"]
+mod system;
+
+use chance::{Chance, seed};
+use chinwag::{
+    ClientError, ReplicaId, RequestId, Route,
+    protocol::{FrontEndId, Message, Refusal, Sender, Serial},
+    services::{OrSet, OrSetOp},
+    wire::Packet,
+};
+use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may, wait_until};
+use load::{Event, Progress, Sessions, under_load, verdict};
+use proxy::{End, Weather};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+const MS: Duration = Duration::from_millis(1);
+
+const ALL: [usize; CLIENTS] = [0, 1, 2];
+
+/// Runs a scenario, and checks all guarantees.
+fn survives(sealed: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (Sessions, Cluster) {
+    let seed = seed();
+    let mut cluster = Cluster::start(seed, sealed);
+    let sessions = under_load(seed, &mut cluster, scenario);
+    let answers = cluster.wait_until_quiet();
+    verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
+    let events: usize = sessions.iter().map(Vec::len).sum();
+    eprintln!("{events} events of clients, {} elements", answers[0].len());
+    (sessions, cluster)
+}
+
+/// Selects the first replica and the first client for one side of a partition.
+fn is_minority(end: End) -> bool {
+    matches!(end, End::Replica(0) | End::Client(0))
+}
+
+#[test]
+fn acknowledged_updates_survive_kill_9() {
+    let mut chance = Chance::of([seed(), 9]);
+    let (_, cluster) = survives(false, |cluster, progress| {
+        for _ in 0..8 {
+            thread::sleep(chance.between(10, 200) as u32 * MS);
+            let first = chance.between(0, 2) as u16;
+            // Kills one replica, two, or all.
+            let victims = (0..chance.between(1, 3) as u16).map(|i| (first + i) % REPLICAS);
+            let victims: Vec<_> = victims.collect();
+            victims.iter().for_each(|id| cluster.kill(*id));
+            thread::sleep(chance.between(0, 100) as u32 * MS);
+            for id in victims {
+                cluster.run(id, false);
+                // Sometimes the replica is killed again while it recovers.
+                while chance.permille(400) {
+                    thread::sleep(chance.between(0, 20) as u32 * MS);
+                    cluster.kill(id);
+                    cluster.run(id, false);
+                }
+            }
+            progress.wait(&ALL, 5);
+        }
+    });
+    let summary = cluster.stop_and_check_trace();
+    eprintln!("{summary:?}");
+}
+
+/// Cuts the links between the two sides that `cut` selects.
+fn part(cluster: &Cluster, cut: impl Fn(End, End) -> bool) {
+    cluster.network.set(|from, to| Weather {
+        cut: is_minority(from) != is_minority(to) && cut(from, to),
+        ..Weather::default()
+    });
+}
+
+/// Lets clients contact only the replicas on their own side, until these have all updates that the clients
+/// have seen. Afterwards, the replicas can answer the clients during a partition.
+fn settle_clients(cluster: &Cluster, progress: &Progress) {
+    part(cluster, |from, to| is_client(from) || is_client(to));
+    ALL.iter().for_each(|client| progress.wait_to_read(*client, 2));
+}
+
+fn is_client(end: End) -> bool {
+    matches!(end, End::Client(_))
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn partitioned_replicas_serve_and_later_converge() {
+    let (_, cluster) = survives(false, |cluster, progress| {
+        settle_clients(cluster, progress);
+        part(cluster, |_, _| true);
+        progress.wait(&ALL, 30);
+        ALL.iter().for_each(|client| progress.wait_to_read(*client, 2));
+        let held = |id| cluster.status(id).unwrap().replica_ts;
+        let (minority, majority) = (held(0), held(1));
+        assert!(!minority.covers(&majority) && !majority.covers(&minority), "nothing was cut");
+    });
+    cluster.stop_and_check_trace();
+}
+
+/// First, rm0 receives the messages of the others, but they do not receive its messages. Then the other way
+/// round.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn one_way_link_preserves_consistency() {
+    let (_, cluster) = survives(false, |cluster, progress| {
+        settle_clients(cluster, progress);
+        for heard in [true, false] {
+            part(cluster, |from, to| {
+                is_client(from) || is_client(to) || is_minority(from) == heard
+            });
+            let (deaf, other) = if heard { (1, 0) } else { (0, 1) };
+            // The other clients choose their replicas, so none of them may write at rm1.
+            let [passing, blocked] = [deaf, other].map(|id| {
+                let mut client = cluster.client();
+                client.build_on_latest(false);
+                client.set_route(Route::Only(ReplicaId(id)));
+                client.update(OrSetOp::Remove("no such element".into())).unwrap().ts
+            });
+            let held = |id| cluster.status(id).unwrap().replica_ts;
+            progress.wait(&ALL, 15);
+            wait_until("an update passes the open direction", || held(other).covers(&passing));
+            assert!(!held(deaf).covers(&blocked), "an update passed the cut direction");
+            part(cluster, |from, to| is_client(from) || is_client(to));
+            wait_until("the blocked update arrives", || held(deaf).covers(&blocked));
+        }
+    });
+    cluster.stop_and_check_trace();
+}
+
+/// A paused replica continues with all datagrams that waited in its socket.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn paused_replica_resumes_without_a_message_storm() {
+    let (_, cluster) = survives(false, |cluster, progress| {
+        for id in 0..REPLICAS {
+            cluster.signal(id, "-STOP");
+            // This is longer than a client waits for a replica, and fifty times the gossip interval.
+            thread::sleep(1_000 * MS);
+            progress.wait(&ALL, 10);
+            cluster.signal(id, "-CONT");
+            progress.wait(&ALL, 5);
+        }
+    });
+    // When all records are acknowledged, a pause of a hundred gossip intervals causes hardly any messages.
+    let sent = || cluster.network.counts(|from, _| from == End::Replica(0)).passed;
+    cluster.signal(0, "-STOP");
+    thread::sleep(2_000 * MS);
+    let before = sent();
+    cluster.signal(0, "-CONT");
+    cluster.wait_until_quiet();
+    thread::sleep(200 * MS);
+    let after = sent() - before;
+    assert!(after <= 20, "{after} datagrams after a pause in which nothing happened");
+    cluster.stop_and_check_trace();
+}
+
+#[test]
+fn unreliable_network_loses_and_repeats_no_update() {
+    let (_, cluster) = survives(true, |cluster, progress| {
+        let storm =
+            Weather { lost: 300, twice: 300, late: 100, delay_ms: 40, ..Weather::default() };
+        cluster.network.set(|_, _| storm);
+        progress.wait(&ALL, 15);
+        let counts = cluster.network.counts(|_, _| true);
+        eprintln!("{counts:?}");
+        let [lost, twice, late] = [counts.lost, counts.twice, counts.late];
+        assert!(lost.min(twice).min(late).min(counts.overtaking) > 20, "{counts:?}");
+    });
+    // Late copies of datagrams arrive when the logs are already empty.
+    thread::sleep(Duration::from_millis(proxy::LATE.1));
+    cluster.wait_until_quiet();
+    cluster.stop_and_check_trace();
+}
+
+/// Each link fails and recovers at its own times, also during gossip. The first and the second replica never
+/// reach each other.
+#[test]
+fn links_that_flap_around_a_bridge_leave_no_gap() {
+    let seed = seed();
+    let (_, cluster) = survives(false, |cluster, progress| {
+        let apart =
+            |from, to| matches!((from, to), (End::Replica(a), End::Replica(b)) if a + b == 1);
+        for round in 0..40 {
+            cluster.network.set(|from, to| {
+                let place = |end| match end {
+                    End::Replica(id) => u64::from(id),
+                    End::Client(number) => 10 + number as u64,
+                };
+                let numbers = [seed, round, place(from), place(to)];
+                let cut = apart(from, to) || Chance::of(numbers).permille(300);
+                Weather { cut, delay_ms: 10, ..Weather::default() }
+            });
+            thread::sleep(40 * MS);
+        }
+        cluster.network.set(|from, to| Weather { cut: apart(from, to), ..Weather::default() });
+        let held = |id| cluster.status(id).unwrap().replica_ts;
+        let made = held(0).get(ReplicaId(0));
+        wait_until("news crosses the bridge", || held(1).get(ReplicaId(0)) >= made);
+        progress.wait(&ALL, 1);
+    });
+    cluster.stop_and_check_trace();
+}
+
+/// The disk of one replica is a small separate file system. If the test may not mount one, it prints a
+/// message.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn full_disk_stops_updates_at_one_replica_only() {
+    let seed = seed();
+    let mut cluster = Cluster::new(seed, false);
+    let disk = cluster.path("disk");
+    fs::create_dir(&disk).unwrap();
+    cluster.configure(0, &disk.join("rm0"));
+    let mount = format!("mount -t tmpfs -o size=3m tmpfs '{}' && exec \"$@\"", disk.display());
+    let through = in_own_namespaces("-rm", &mount);
+    if !may(&through, "a full disk") {
+        return;
+    }
+    let command = cluster.command(0, true, &through);
+    cluster.spawn(0, command);
+    (1..REPLICAS).for_each(|id| cluster.run(id, true));
+    cluster.wait_until_ready();
+    let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), disk.display());
+    let sessions = under_load(seed, &mut cluster, |cluster, progress| {
+        progress.wait(&ALL, 5);
+        // Fills the remaining space.
+        assert!(fs::write(&filler, vec![1; 4 << 20]).is_err(), "the disk is not full");
+        let mut client = cluster.client();
+        client.set_route(Route::Only(ReplicaId(0)));
+        // The journal has reserved some space ahead, so several updates fit. They remove an element that does
+        // not exist.
+        let long = OrSetOp::Remove("x".repeat(900));
+        let refused = (0..5_000).find_map(|_| client.update(long.clone()).err());
+        let reason = match refused {
+            Some(ClientError::Refused(reason)) => Some(reason),
+            Some(ClientError::OutcomeUnknown { refused, .. }) => refused,
+            _ => None,
+        };
+        assert_eq!(reason, Some(Refusal::DiskFull));
+        let mut client = cluster.client();
+        client.set_route(Route::Only(ReplicaId(0)));
+        assert!(client.query(()).is_ok(), "queries are answered all the same");
+        assert!(cluster.status(0).unwrap().full);
+        progress.wait(&ALL, 10);
+        fs::remove_file(&filler).unwrap();
+        wait_until("there is space", || cluster.status(0).is_some_and(|status| !status.full));
+        progress.wait(&ALL, 5);
+    });
+    let answers = cluster.wait_until_quiet();
+    verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
+    cluster.stop_and_check_trace();
+}
+
+/// The check of the guarantees must be able to fail.
+#[test]
+fn violated_guarantees_are_detected() {
+    let (sessions, cluster) = survives(false, |_, progress| progress.wait(&ALL, 5));
+    let answers = cluster.wait_until_quiet();
+    let why = |sessions: &Sessions, answers: &[BTreeSet<String>]| {
+        verdict(sessions, answers).expect_err("it was altered")
+    };
+    let alter = |change: fn(&mut BTreeSet<String>), many: usize| {
+        let mut other = answers.clone();
+        other.iter_mut().take(many).for_each(change);
+        why(&sessions, &other)
+    };
+    let lose = |answer: &mut BTreeSet<String>| drop(answer.pop_first());
+    assert!(alter(lose, 1).contains("replicas differ"));
+    assert!(alter(lose, 3).contains("acknowledged, then lost"));
+    let invent = |answer: &mut BTreeSet<String>| answer.extend(["invented".to_string()]);
+    assert!(alter(invent, 3).contains("no client asked"));
+
+    // Removes an element from the last read of the first session, so that it shows less than the previous
+    // one.
+    let mut forgetful = sessions.clone();
+    let Some(Event::Read(last)) = forgetful[0].last_mut() else { panic!("it reads at last") };
+    last.pop_first();
+    let said = why(&forgetful, &answers);
+    assert!(said.contains("does not hold") && said.contains("MonotonicReads"), "{said}");
+}
+
+/// Sends datagrams to a replica as fast as possible while the scenario runs, without the simulated network.
+/// `datagram` gets the number of each one.
+fn flooded(at: SocketAddr, datagram: impl Fn(u64) -> Vec<u8> + Sync, scenario: impl FnOnce()) {
+    let floods = AtomicBool::new(true);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+            for number in (0..).take_while(|_| floods.load(Ordering::Relaxed)) {
+                let _ = socket.send_to(&datagram(number), at);
+            }
+        });
+        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(scenario));
+        floods.store(false, Ordering::Relaxed);
+        ended.unwrap_or_else(|cause| std::panic::resume_unwind(cause));
+    });
+}
+
+/// Checks that this replica answers clients, sends gossip and receives it.
+fn goes_on(cluster: &Cluster, progress: &Progress) {
+    let held = |id| cluster.status(id).map(|status| status.replica_ts);
+    let held_by_now = |id| {
+        let mut made = None;
+        wait_until("a replica reports its timestamp", || {
+            made = held(id);
+            made.is_some()
+        });
+        made.expect("it was just waited for")
+    };
+    progress.wait(&ALL, 5);
+    for (from, to) in [(1, 0), (0, 1)] {
+        let made = held_by_now(from);
+        wait_until("gossip brings the updates to the peer", || {
+            held(to).is_some_and(|held| held.covers(&made))
+        });
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn garbage_flood_stops_neither_timers_nor_clients() {
+    let (_, cluster) = survives(true, |cluster, progress| {
+        let dropped = || cluster.status(0).map_or(0, |status| status.dropped);
+        let before = dropped();
+        let garbage = |number: u64| {
+            let mut bytes = vec![0x43; number as usize % 600];
+            bytes.iter_mut().zip(number.to_le_bytes()).for_each(|(to, byte)| *to = byte);
+            bytes
+        };
+        flooded(cluster.address(0), garbage, || {
+            wait_until("garbage is dropped", || dropped() > before + 10_000);
+            goes_on(cluster, progress);
+        });
+        let peak = cluster.memory(0, "VmHWM:");
+        assert!(peak < 64 << 10, "{peak} KiB");
+    });
+    cluster.stop_and_check_trace();
+}
+
+/// More datagrams than the replica can process: the excess is lost, and clients repeat their requests.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn query_flood_stops_neither_timers_nor_clients() {
+    survives(false, |cluster, progress| {
+        let answered = || cluster.status(0).map_or(0, |status| status.queries);
+        let (before, front_end) = (answered(), FrontEndId(77));
+        let config = cluster.as_seen_by(End::Client(0));
+        let (codec, prev) = (config.codec(), config.group().zero());
+        let query = |number: u64| {
+            let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+            let query = Message::Query { id, prev: prev.clone(), query: () };
+            let packet = Packet::<OrSet>::Message(query);
+            codec.encode(Sender::FrontEnd(front_end), &packet).unwrap()
+        };
+        flooded(cluster.address(0), query, || {
+            wait_until("queries are answered", || answered() > before + 10_000);
+            goes_on(cluster, progress);
+        });
+        let peak = cluster.memory(0, "VmHWM:");
+        assert!(peak < 64 << 10, "{peak} KiB");
+    });
+}

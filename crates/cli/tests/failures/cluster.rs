@@ -1,0 +1,356 @@
+//! Replicas in separate processes. They reach each other and their clients only through [`Network`].
+
+use super::proxy::{End, Network};
+use chinwag::{
+    Config, ReplicaId, Route, Service, Timestamp,
+    client::{self, UdpClient},
+    command::ReadyMade,
+    config::{ClientConfig, ReplicaConfig},
+    services::OrSet,
+    wire::Status,
+};
+use chinwag_models::trace::{self, Conformance, Summary};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    marker::PhantomData,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// The time limit for every expected event. After it, the test fails.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The number of replicas in a cluster.
+pub const REPLICAS: u16 = 3;
+
+/// The number of the process that a test can start as a gateway.
+pub const GATEWAY: u16 = REPLICAS;
+
+/// The number of clients of a cluster.
+pub const CLIENTS: usize = 3;
+
+/// The first port. It is outside the range that the system assigns by itself, so the port of a killed replica
+/// stays free.
+const FIRST_PORT: u16 = 21_000;
+
+pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !done() {
+        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// The processes and the network between them. They end when this value is dropped. If the test fails,
+/// their directory stays.
+pub struct Cluster<S = OrSet> {
+    directory: tempfile::TempDir,
+    /// The configuration with the real addresses of the replicas, which bypasses the network.
+    direct: Config,
+    pub network: Network,
+    children: Vec<Option<Child>>,
+    service: PhantomData<S>,
+}
+
+impl<S: Service> Cluster<S> {
+    /// Creates a cluster without starting its replicas.
+    pub fn of_service(seed: u64, sealed: bool) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = addresses();
+        let keys = sealed.then(|| directory.path().join("ring"));
+        let direct = Config {
+            // A separate name, because a process from an earlier run may still send to one of our ports.
+            cluster: format!("failing-{}", addresses[0].ip()),
+            service: S::name().into(),
+            replicas: addresses.iter().map(SocketAddr::to_string).collect(),
+            replaced: Vec::new(),
+            value_bytes_max: None,
+            writable_replicas: None,
+            key_file: keys,
+            replica: None,
+            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
+        };
+        let mut network = Network::new(seed);
+        for (b, at) in addresses.iter().enumerate() {
+            let end = End::Replica(b as u16);
+            for (a, from) in addresses.iter().enumerate().take(b) {
+                network.link((End::Replica(a as u16), Some(*from)), (end, *at));
+            }
+            (0..CLIENTS).for_each(|client| network.link((End::Client(client), None), (end, *at)));
+        }
+        let children = (0..=GATEWAY).map(|_| None).collect();
+        let cluster = Self { directory, direct, network, children, service: PhantomData };
+        if sealed {
+            let made = chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap();
+            assert!(made.status.success(), "{made:?}");
+        }
+        (0..REPLICAS).for_each(|id| cluster.configure(id, Path::new(&format!("rm{id}"))));
+        cluster
+    }
+
+    /// Writes the configuration file of a replica that records a trace.
+    pub fn configure(&self, id: u16, data_dir: &Path) {
+        let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20\nrecord = 'trace'");
+        let replica: ReplicaConfig = toml::from_str(&text).unwrap();
+        self.configure_as(ReplicaConfig { data_dir: data_dir.into(), ..replica });
+    }
+
+    /// Writes the configuration file of a replica with these settings.
+    pub fn configure_as(&self, replica: ReplicaConfig) {
+        let id = replica.id;
+        let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
+        fs::write(self.path(&format!("rm{id}.toml")), toml::to_string(&config).unwrap()).unwrap();
+    }
+
+    /// Returns the configuration with which a client or replica reaches the others through the network.
+    pub fn as_seen_by(&self, end: End) -> Config {
+        let door = |id| match End::Replica(id) {
+            me if me == end => self.direct.replicas[usize::from(id)].clone(),
+            other => self.network.door(end, other).to_string(),
+        };
+        Config { replicas: (0..REPLICAS).map(door).collect(), ..self.direct.clone() }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Returns the command that starts a replica. `through` is a program that runs the rest of its arguments
+    /// as a command.
+    pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
+        let chinwag = env!("CARGO_BIN_EXE_chinwag");
+        let words = [through, &[chinwag, "serve", "--config"]].concat();
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).arg(self.path(&format!("rm{id}.toml")));
+        command.args(init.then_some("--init")).stdin(Stdio::null()).stderr(self.log(id));
+        command
+    }
+
+    /// Opens the log file of a process.
+    pub fn log(&self, id: u16) -> File {
+        let log = self.path(&format!("{}.log", process_name(id)));
+        File::options().create(true).read(true).append(true).open(log).unwrap()
+    }
+
+    pub fn run(&mut self, id: u16, init: bool) {
+        let command = self.command(id, init, &[]);
+        self.spawn(id, command);
+    }
+
+    pub fn spawn(&mut self, id: u16, mut command: Command) {
+        self.children[usize::from(id)] = Some(command.spawn().unwrap());
+    }
+
+    /// Waits until every replica is ready. They accept updates only after all have been reachable.
+    pub fn wait_until_ready(&self) {
+        (0..REPLICAS).for_each(|id| {
+            wait_until("a replica takes updates", || {
+                self.status(id).is_some_and(|status| !status.recovering)
+            });
+        });
+    }
+
+    /// Returns the real address of a replica, which bypasses the network.
+    pub fn address(&self, id: u16) -> SocketAddr {
+        self.direct.replicas[usize::from(id)].parse().unwrap()
+    }
+
+    pub fn pid(&self, id: u16) -> u32 {
+        self.children[usize::from(id)].as_ref().expect("it runs").id()
+    }
+
+    /// Sends a signal by its name.
+    pub fn signal(&self, id: u16, name: &str) {
+        let pid = self.pid(id).to_string();
+        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+    }
+
+    /// Sends SIGKILL. Panics if the process had ended by itself.
+    pub fn kill(&mut self, id: u16) {
+        self.assert_running(id);
+        let mut child = self.children[usize::from(id)].take().expect("it runs");
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    /// Panics if the process has ended by itself.
+    pub fn assert_running(&mut self, id: u16) {
+        let child = self.children[usize::from(id)].as_mut().expect("it was started");
+        if let Some(status) = child.try_wait().unwrap() {
+            panic!("{} ended by itself with {status}", process_name(id));
+        }
+    }
+
+    /// Waits until the process ends by itself.
+    pub fn wait_for_end(&mut self, id: u16) -> ExitStatus {
+        let mut child = self.children[usize::from(id)].take().expect("it runs");
+        let mut ended = None;
+        wait_until("it ends", || {
+            ended = child.try_wait().unwrap();
+            ended.is_some()
+        });
+        ended.expect("it was waited for")
+    }
+
+    /// Returns a memory figure of the process from the operating system, in KiB.
+    pub fn memory(&self, id: u16, which: &str) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(id))).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix(which)).unwrap();
+        line.trim().trim_end_matches(" kB").parse().unwrap()
+    }
+
+    /// Returns a client that bypasses the network and its faults.
+    pub fn client(&self) -> UdpClient<S> {
+        connect(&self.direct, PATIENCE)
+    }
+
+    pub fn status(&self, id: u16) -> Option<Status> {
+        self.client().status(ReplicaId(id), Duration::from_secs(5))
+    }
+
+    /// Waits until all replicas have applied the same updates and their logs are empty. Returns their
+    /// timestamp.
+    pub fn wait_until_settled(&self) -> Timestamp {
+        let mut client = self.client();
+        let mut last = String::new();
+        let end = Instant::now() + PATIENCE;
+        loop {
+            let all: Vec<_> = client.statuses(Duration::from_millis(500)).into_iter().collect();
+            let is_quiet =
+                |s: &Status| s.log + s.pending + s.waiting == 0 && !s.full && !s.recovering;
+            let first = all[0].as_ref().map(|first| first.replica_ts.clone());
+            let done = |s: &Option<Status>| {
+                let held = s.as_ref().filter(|s| is_quiet(s) && s.value_ts == s.discarded);
+                held.is_some_and(|s| {
+                    first == Some(s.value_ts.clone()) && s.value_ts == s.replica_ts
+                })
+            };
+            if all.iter().all(done) {
+                return first.expect("all replicas have answered");
+            }
+            all.iter().for_each(|status| last = format!("{last}\n{status:?}"));
+            assert!(Instant::now() < end, "not quiet within {PATIENCE:?}:{last}");
+            last.clear();
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Cluster {
+    /// Creates a cluster of the service `set` without starting its replicas.
+    pub fn new(seed: u64, sealed: bool) -> Self {
+        Self::of_service(seed, sealed)
+    }
+
+    /// Creates a cluster, and starts it. Returns when all replicas are ready.
+    pub fn start(seed: u64, sealed: bool) -> Self {
+        let mut cluster = Self::new(seed, sealed);
+        (0..REPLICAS).for_each(|id| cluster.run(id, true));
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Waits until the replicas have settled, and returns their answers.
+    pub fn wait_until_quiet(&self) -> Vec<BTreeSet<String>> {
+        self.wait_until_settled();
+        let mut client = self.client();
+        (0..REPLICAS).map(|id| read_at(&mut client, id)).collect()
+    }
+
+    /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
+    pub fn stop_and_check_trace(mut self) -> Summary {
+        (0..REPLICAS).for_each(|id| self.signal(id, ["-TERM", "-INT"][usize::from(id) % 2]));
+        (0..REPLICAS).for_each(|id| assert_eq!(self.wait_for_end(id).code(), Some(0)));
+        accepted(&self.path("trace"))
+    }
+}
+
+/// Checks that the recording in this directory is a complete execution of the model.
+pub fn accepted(trace: &Path) -> Summary {
+    match trace::check_directory::<ReadyMade>(trace).unwrap() {
+        Conformance::Accepted(summary) => {
+            assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
+            assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
+            summary
+        }
+        Conformance::Refused(refused) => {
+            panic!("the trace is no execution of the model: {refused}")
+        }
+    }
+}
+
+/// Returns the answer of a replica. Panics after the time limit.
+pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
+    client.set_route(Route::Only(ReplicaId(id)));
+    client.query(()).expect("undisturbed replicas answer")
+}
+
+/// Starts a new session.
+pub fn connect<S: Service>(config: &Config, patience: Duration) -> UdpClient<S> {
+    let name = (client::random_front_end().unwrap(), 0);
+    client::connect(config, name, config.group().zero(), patience).unwrap()
+}
+
+/// Returns the start of a command that runs `script` and then a program in separate namespaces. The
+/// namespaces end with the program.
+pub fn in_own_namespaces<'a>(which: &'a str, script: &'a str) -> [&'a str; 6] {
+    ["unshare", which, "sh", "-c", script, "sh"]
+}
+
+/// Returns whether programs can be started with this command. If not, prints the name of the omitted test.
+pub fn may(through: &[&str], what: &str) -> bool {
+    let tried = Command::new(through[0]).args(&through[1..]).arg("true").output();
+    let may = tried.is_ok_and(|tried| tried.status.success());
+    if !may {
+        // Does not use `eprintln`, because the test runner hides its output when a test succeeds.
+        let said =
+            writeln!(io::stderr(), "NOT TRIED: {what}; `{}` fails here", through[..2].join(" "));
+        said.expect("standard error is open");
+    }
+    may
+}
+
+fn process_name(id: u16) -> String {
+    if id == GATEWAY { "gateway".into() } else { format!("rm{id}") }
+}
+
+fn chinwag() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_chinwag"))
+}
+
+/// Returns addresses that only this cluster uses. Linux assigns all of 127.0.0.0/8 to loopback.
+fn addresses() -> Vec<SocketAddr> {
+    static CLUSTERS: AtomicU32 = AtomicU32::new(1);
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    let number = CLUSTERS.fetch_add(1, Ordering::Relaxed) as u8;
+    let at = Ipv4Addr::new(127, 64 | high & 0x3f, low, number);
+    (0..REPLICAS).map(|id| (at, FIRST_PORT + id).into()).collect()
+}
+
+impl<S> Drop for Cluster<S> {
+    fn drop(&mut self) {
+        for child in self.children.iter_mut().flatten() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        if !thread::panicking() {
+            return;
+        }
+        self.directory.disable_cleanup(true);
+        let directory = self.directory.path();
+        eprintln!("the logs and the data stay in {}", directory.display());
+        for name in (0..=GATEWAY).map(process_name) {
+            let Ok(log) = fs::read_to_string(directory.join(format!("{name}.log"))) else {
+                continue;
+            };
+            let last: Vec<_> = log.lines().rev().take(10).collect();
+            eprintln!("{name} said, the last first:\n{}", last.join("\n"));
+        }
+    }
+}

@@ -1,0 +1,452 @@
+//! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
+
+use crate::openmetrics;
+use chinwag::{
+    Config, client,
+    command::Syntax,
+    config::{ClientConfig, ReplicaConfig},
+    net,
+    protocol::FrontEndId,
+    services::Store,
+};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    os::unix::{fs::PermissionsExt, net::UnixDatagram},
+    path::PathBuf,
+    process::{Child, Command, Output, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// The time limit for every expected event. After it, the test fails.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The time limit for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
+/// and one sync. The rest is for a machine under load.
+const STOPS_WITHIN: Duration = Duration::from_secs(5);
+
+fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !done() {
+        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn chinwag() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+    command.stdin(Stdio::null()).env_remove("RUST_LOG").env_remove("CHINWAG_CONFIG");
+    command
+}
+
+/// The files of three replicas that have not started yet.
+struct Site {
+    directory: tempfile::TempDir,
+    config: Config,
+    http: Vec<SocketAddr>,
+    children: Vec<Child>,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self::with("")
+    }
+
+    /// Adds these settings to the configuration of each replica.
+    fn with(settings: &str) -> Self {
+        let http = net::free_addresses(3).unwrap();
+        let addresses = net::free_addresses(3).unwrap();
+        let config = Config {
+            cluster: "test".into(),
+            service: "kv".into(),
+            replicas: addresses.iter().map(|address| address.to_string()).collect(),
+            replaced: Vec::new(),
+            value_bytes_max: None,
+            writable_replicas: None,
+            key_file: None,
+            replica: None,
+            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
+        };
+        let directory = tempfile::tempdir().unwrap();
+        for (id, http) in (0..).zip(&http) {
+            let text = format!("id = {id}\ndata_dir = 'rm{id}'\nhttp = '{http}'\n{settings}");
+            let replica: ReplicaConfig = toml::from_str(&text).unwrap();
+            let config = Config { replica: Some(replica), ..config.clone() };
+            let path = directory.path().join(format!("rm{id}.toml"));
+            fs::write(path, toml::to_string(&config).unwrap()).unwrap();
+        }
+        Self { directory, config, http, children: Vec::new() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn start(&mut self, id: u16, with: impl FnOnce(&mut Command)) {
+        let mut command = chinwag();
+        let config = self.path(&format!("rm{id}.toml"));
+        let log = fs::File::create(self.path(&format!("rm{id}.log"))).unwrap();
+        command.args(["serve", "--init", "--config"]).arg(config).stderr(log);
+        with(&mut command);
+        self.children.push(command.spawn().unwrap());
+    }
+
+    fn page(&self, id: usize, path: &str) -> Option<(String, String)> {
+        let mut stream = TcpStream::connect(self.http[id]).ok()?;
+        stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).ok()?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).ok()?;
+        let (head, body) = answer.split_once("\r\n\r\n")?;
+        Some((head.split(' ').nth(1)?.to_string(), body.to_string()))
+    }
+
+    fn wait_for_page(&self, id: usize, path: &str, code: &str) {
+        wait_until(path, || self.page(id, path).is_some_and(|(found, _)| found == code));
+    }
+
+    fn run(&self, words: &[&str]) -> Output {
+        let (command, rest) = words.split_first().unwrap();
+        let mut run = chinwag();
+        run.arg(command).arg("--config").arg(self.path("rm0.toml")).args(rest).output().unwrap()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+fn terminate(child: &mut Child) -> (Option<i32>, Duration) {
+    let start = Instant::now();
+    assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
+    let mut ended = None;
+    wait_until("a process that was asked to ends", || {
+        ended = child.try_wait().unwrap();
+        ended.is_some()
+    });
+    (ended.unwrap().code(), start.elapsed())
+}
+
+#[test]
+fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
+    let mut site = Site::new();
+    let supervisor = UnixDatagram::bind(site.path("notify")).unwrap();
+    supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
+    let notify = site.path("notify");
+    site.start(0, |command| {
+        command.env("NOTIFY_SOCKET", notify).args(["--log", "debug", "--log-format", "json"]);
+    });
+    let mut told = String::new();
+    let mut wait_for = |word: &str| {
+        while !told.contains(word) {
+            let mut buffer = [0; 1_000];
+            let length = supervisor.recv(&mut buffer).expect(word);
+            told += &String::from_utf8_lossy(&buffer[..length]);
+        }
+    };
+    wait_for("READY=1");
+    site.wait_for_page(0, "/healthz", "200");
+    let (code, why) = site.page(0, "/readyz").unwrap();
+    assert!(code == "503" && why.contains("waiting for its peers"), "{code} {why}");
+
+    (1..3).for_each(|id| site.start(id, |_| {}));
+    site.wait_for_page(0, "/readyz", "200");
+    wait_for("STATUS=rm0: ready");
+    let seen = site.config.group().zero();
+    let mut client =
+        client::connect::<Store>(&site.config, (FrontEndId(1), 0), seen, PATIENCE).unwrap();
+    client.set_route(chinwag::Route::Only(chinwag::ReplicaId(0)));
+    let secret = site.run(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
+    assert!(secret.status.success(), "{secret:?}");
+    let (_, text) = site.page(0, "/metrics").unwrap();
+    assert_eq!(openmetrics::read(&text)["chinwag_updates_total"], 1.0);
+
+    let load = thread::spawn(move || {
+        let put = Store::parse_update(&["put", "k", "v"]).unwrap();
+        while client.update(put.clone()).is_ok() {}
+    });
+    wait_until("load", || {
+        let (_, text) = site.page(0, "/metrics").unwrap();
+        openmetrics::read(&text)["chinwag_updates_total"] > 50.0
+    });
+    let (code, took) = terminate(&mut site.children[0]);
+    assert!(code == Some(0) && took < STOPS_WITHIN, "{code:?} after {took:?}");
+    println!("stopped {took:?} after SIGTERM");
+    wait_for("STOPPING=1");
+    drop(load);
+
+    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+    assert!(!log.contains("xyzzy") && !log.contains("plugh"), "a payload is in the log");
+    let lines: Vec<serde_json::Value> =
+        log.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+    let said = |word: &str| {
+        lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
+    };
+    assert!(said("serving kv 2 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+}
+
+#[test]
+fn top_shows_which_replicas_are_running() {
+    let mut site = Site::new();
+    (0..3).for_each(|id| site.start(id, |_| {}));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    let all = site.run(&["top", "--once", "--interval-ms", "200"]);
+    assert_eq!(all.status.code(), Some(0), "{all:?}");
+    terminate(&mut site.children[2]);
+
+    let some = site.run(&["top", "--once", "--interval-ms", "200"]);
+    let table = String::from_utf8(some.stdout).unwrap();
+    assert_eq!(some.status.code(), Some(1), "{table}");
+    assert!(table.contains("2 of 3 replicas answer"), "{table}");
+    assert!(table.lines().any(|line| line.starts_with("rm0  ready ")), "{table}");
+    assert!(table.lines().any(|line| line.starts_with("rm2  DOWN     127.0.0.1:")), "{table}");
+    assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
+    assert!(table.lines().count() <= 24, "{table}");
+
+    let json = site.run(&["top", "--json", "--interval-ms", "200"]);
+    let value: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
+    assert_eq!(value["replicas"][1]["state"], "ready");
+    assert_eq!(value["replicas"][1]["status"]["lag"], serde_json::json!([0, 0, 0]));
+    assert_eq!(value["replicas"][2]["state"], "down");
+    let live = site.run(&["top"]);
+    assert_eq!(live.status.code(), Some(2), "there is no terminal: {live:?}");
+}
+
+#[test]
+fn replica_reports_an_unreachable_peer_and_stays_ready() {
+    let mut site = Site::new();
+    (0..3).for_each(|id| site.start(id, |_| {}));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    assert_eq!(site.page(0, "/readyz").unwrap().1, "ready\n");
+    terminate(&mut site.children[2]);
+
+    wait_until("rm0 reports rm2", || {
+        let (code, text) = site.page(0, "/readyz").unwrap();
+        assert_eq!(code, "200");
+        text.contains("no contact with rm2 for ")
+    });
+    let (_, text) = site.page(0, "/metrics").unwrap();
+    let figures = openmetrics::read(&text);
+    assert!(figures["chinwag_peer_silent_seconds{peer=\"rm2\"}"] >= 5.0, "{text}");
+    assert_eq!(figures["chinwag_peer_silent_seconds{peer=\"rm1\"}"], 0.0);
+    wait_until("rm0 logs it, after it has changed its pages", || {
+        let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+        log.contains("no contact with rm2 for ") && log.contains(" s: nothing arrives from it")
+    });
+    let status = site.run(&["status", "--timeout-ms", "300"]);
+    let said = String::from_utf8(status.stdout).unwrap();
+    assert!(said.contains("no contact with rm2"), "{said}");
+}
+
+#[test]
+fn commands_tolerate_a_closed_pipe() {
+    let mut site = Site::new();
+    (0..3).for_each(|id| site.start(id, |_| {}));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    let config = site.path("rm0.toml").to_str().unwrap().to_string();
+    let session = site.path("session").to_str().unwrap().to_string();
+    let data = site.path("rm2").to_str().unwrap().to_string();
+    let with_config = |words: &str| -> Vec<String> {
+        let mut all: Vec<_> = words.split(' ').map(str::to_string).collect();
+        all.splice(1..1, ["--config".to_string(), config.clone()]);
+        all
+    };
+    let update = with_config(&format!("update --session {session} put a b"));
+    let query = with_config(&format!("query --session {session} get a"));
+    terminate(&mut site.children[2]);
+    let commands = [
+        (update, 0),
+        (query, 0),
+        (with_config("status --timeout-ms 300"), 1),
+        (with_config("top --once --interval-ms 100"), 1),
+        (with_config("top --json --interval-ms 100"), 1),
+        (vec!["verify".into(), data.clone()], 0),
+        (vec!["dump".into(), data.clone()], 0),
+        (vec!["dump".into(), "--json".into(), data], 0),
+        (vec!["--help".into()], 0),
+    ];
+    for (words, expected) in commands {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let output = chinwag().args(&words).stdout(writer).output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(expected), "{words:?}: {said}");
+    }
+}
+
+#[test]
+fn cluster_without_replicas_reports_cause_and_remedy() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("rm0");
+    fs::create_dir(&data).unwrap();
+    fs::write(data.join("identity"), "not a replica's").unwrap();
+    let mut command = chinwag();
+    command.args(["cluster", "--replicas", "1", "--dir"]).arg(directory.path());
+    let output = command.output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("rm0: ended (exit status: 2)"), "{said}");
+    assert!(said.contains("rm0.toml` starts it again"), "{said}");
+    assert!(said.contains("all 1 replicas have ended"), "{said}");
+    assert!(said.contains("chinwag cluster --dir"), "{said}");
+}
+
+#[test]
+fn operator_is_told_which_absent_replica_fills_the_log() {
+    let mut site = Site::with("log_records_max = 30");
+    (0..3).for_each(|id| site.start(id, |_| ()));
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    let _ = site.children[2].kill();
+
+    let mut said = String::new();
+    wait_until("an update is refused", || {
+        let update = site.run(&["update", "put", "a", "1"]);
+        said = String::from_utf8(update.stderr).unwrap();
+        update.status.code() == Some(1)
+    });
+    let doctor = String::from_utf8(site.run(&["doctor"]).stdout).unwrap();
+    let status = String::from_utf8(site.run(&["status"]).stdout).unwrap();
+    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
+
+    assert!(said.contains("refused, without effect: its log is full"), "{said}");
+    assert!(doctor.contains("updates that rm2 lacks. Start rm2"), "{doctor}");
+    assert!(status.contains("LOG FULL"), "{status}");
+    assert!(log.contains("are kept for rm2"), "{log}");
+    site.wait_for_page(0, "/readyz", "200");
+}
+
+#[test]
+fn replica_continues_with_an_unwritable_log() {
+    let mut site = Site::new();
+    let ring = site.path("ring");
+    assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());
+    let (closed, broken) = std::io::pipe().unwrap();
+    drop(closed);
+    let (_never_read, stuck) = std::io::pipe().unwrap();
+    let mut filler = stuck.try_clone().unwrap();
+    // The thread ends when the reader closes the pipe.
+    thread::spawn(move || filler.write_all(&[b'x'; 1 << 20]));
+    let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
+    for (id, log) in (0..).zip([Stdio::from(full), Stdio::from(broken), Stdio::from(stuck)]) {
+        site.start(id, |command| {
+            command.arg("--keys").arg(&ring).args(["--log", "debug"]).stderr(log);
+        });
+    }
+    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+
+    for child in &site.children {
+        let pid = child.id().to_string();
+        assert!(Command::new("kill").args(["-HUP", &pid]).status().unwrap().success());
+    }
+
+    let put = site.run(&["update", "--keys", ring.to_str().unwrap(), "put", "a", "b"]);
+    assert!(put.status.success(), "{put:?}");
+    for child in &mut site.children {
+        assert_eq!(terminate(child).0, Some(0));
+    }
+}
+
+#[test]
+fn only_permanent_errors_prevent_a_systemd_restart() {
+    let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/chinwag.service");
+    let unit = fs::read_to_string(unit).unwrap();
+    assert!(unit.contains("\nRestartPreventExitStatus=2 5\n"), "{unit}");
+    let site = Site::new();
+    let path = |name: &str| site.path(name).to_str().unwrap().to_string();
+    assert!(chinwag().args(["keygen", &path("ring")]).status().unwrap().success());
+    fs::write(site.path("bad"), "nonsense").unwrap();
+    fs::set_permissions(site.path("bad"), fs::Permissions::from_mode(0o600)).unwrap();
+    fs::write(site.path("file"), "").unwrap();
+    let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+    let [udp_port, tcp_port] =
+        [udp.local_addr(), tcp.local_addr()].map(|at| at.unwrap().to_string());
+    let (ring, bad, none, file) = (path("ring"), path("bad"), path("none"), path("file"));
+
+    let cases: [(&[&str], i32, &str); 10] = [
+        (&["--init", "--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
+        (&["--init", "--listen", &udp_port], 1, "replica.listen"),
+        (&["--init", "--http", &tcp_port], 1, "replica.http_listen"),
+        (&["--init", "--keys", &none], 1, "none: the key ring cannot be read"),
+        (&["--data-dir", &none], 1, "no replica is here"),
+        (&["--config", &none], 1, "No such file"),
+        (&["--init", "--data-dir", &file], 4, "Not a directory"),
+        (&["--init", "--keys", &bad], 2, "not valid in a key ring"),
+        (&["--init", "--id", "9"], 2, "replica.id: use 0 to 2"),
+        (&["--init", "--listen", "192.0.2.1:9"], 2, "without keys"),
+    ];
+    for (words, expected, why) in cases {
+        let mut command = chinwag();
+        command.arg("serve").args(words);
+        if !words.contains(&"--config") {
+            command.arg("--config").arg(site.path("rm0.toml"));
+        }
+        let output = command.output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(expected) && said.contains(why), "{words:?}: {said}");
+    }
+}
+
+/// Starts `chinwag cluster` in the directory `c`. Returns the process, and its output when all replicas have
+/// started.
+fn cluster_in(directory: &std::path::Path) -> (Child, serde_json::Value) {
+    let mut command = Command::new("sh");
+    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_chinwag")]);
+    command.args(["cluster", "--json", "--record", "trace", "--dir", "c"]).current_dir(directory);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    (child, serde_json::from_str(&line).unwrap())
+}
+
+#[test]
+fn replicas_of_a_killed_cluster_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut cluster, started) = cluster_in(directory.path());
+    let pages: Vec<SocketAddr> = started["replicas"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|replica| replica["http"].as_str().unwrap().parse().unwrap())
+        .collect();
+    let serves = |page: &SocketAddr| TcpStream::connect(page).is_ok();
+    wait_until("all serve", || pages.iter().all(serves));
+
+    cluster.kill().unwrap();
+    cluster.wait().unwrap();
+
+    wait_until("none serves", || !pages.iter().any(serves));
+}
+
+#[test]
+fn files_are_private_with_any_umask() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut cluster, _) = cluster_in(directory.path());
+    let mut update = Command::new("sh");
+    update
+        .args(["-c", "umask 0; exec \"$0\" update --session ann --config c/cluster.toml put a b"]);
+    update.arg(env!("CARGO_BIN_EXE_chinwag")).current_dir(directory.path());
+    let updated = update.output().unwrap();
+    assert!(updated.status.success(), "{updated:?}");
+    assert_eq!(terminate(&mut cluster).0, Some(0));
+
+    let (mut found, mut left) = (Vec::new(), vec![directory.path().to_path_buf()]);
+    while let Some(directory) = left.pop() {
+        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let (path, about) = (entry.path(), entry.metadata().unwrap());
+            let expected = if about.is_dir() { 0o700 } else { 0o600 };
+            assert_eq!(about.permissions().mode() & 0o777, expected, "{path:?}");
+            found.push(entry.file_name().into_string().unwrap());
+            left.extend(about.is_dir().then_some(path));
+        }
+    }
+    for name in ["ann", "journal", "identity", "lock", "keys.toml", "rm0.00000.jsonl"] {
+        assert!(found.iter().any(|file| file == name), "{name}: {found:?}");
+    }
+}

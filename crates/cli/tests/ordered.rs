@@ -1,0 +1,278 @@
+//! Ordered updates of real replicas, whose leader is killed again and again.
+
+use crate::processes::{Cluster, PATIENCE, text, wait_until};
+use chinwag::{
+    AppliedUpdate, ClientError, Order, ReplicaId, Route, Server, Service,
+    client::{self, UdpClient},
+    net,
+    services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
+};
+use chinwag_history::{Outcome, Question, Recorder, judge};
+use serde::{Deserialize, Serialize};
+use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
+use std::{sync::Mutex, thread, time::Duration};
+
+const KILLS: usize = if cfg!(debug_assertions) { 4 } else { 100 };
+const CLIENTS: usize = 3;
+
+/// The ordered updates of each client for each kill.
+const TURNS: usize = 12;
+
+/// The specification: one number without replication, and the count of its operations.
+#[derive(Clone, Copy, Debug, Default)]
+struct Number {
+    value: u32,
+    position: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    Withdraw(u32),
+    IncreaseFrom(u32),
+}
+
+impl SequentialSpec for Number {
+    type Op = Op;
+    /// Whether the operation is granted, and its position.
+    type Ret = (bool, u64);
+
+    fn invoke(&mut self, op: &Op) -> Self::Ret {
+        let next = match *op {
+            Op::Withdraw(amount) => self.value.checked_sub(amount),
+            Op::IncreaseFrom(expected) => (self.value == expected).then_some(expected + 1),
+        };
+        (self.value, self.position) = (next.unwrap_or(self.value), self.position + 1);
+        (next.is_some(), self.position)
+    }
+}
+
+struct Load<S: Service> {
+    cluster: Cluster,
+    clients: [UdpClient<S>; CLIENTS],
+    expected: Number,
+    granted: u64,
+}
+
+impl<S: Service> Load<S> {
+    fn on(cluster: Cluster) -> Self {
+        let clients = [(); CLIENTS].map(|()| cluster.client(PATIENCE));
+        Self { cluster, clients, expected: Number::default(), granted: 0 }
+    }
+
+    /// Kills the leader while all clients send the updates of `next`. Each update must get a reply, and the
+    /// history must be linearizable.
+    fn round(
+        &mut self,
+        round: usize,
+        next: impl Fn(usize, &mut UdpClient<S>) -> (Op, S::Op) + Sync,
+    ) {
+        let history = Mutex::new(LinearizabilityTester::new(self.expected));
+        let cluster = Mutex::new(&mut self.cluster);
+        let work = |number: usize, client: &mut UdpClient<S>| {
+            for turn in 0..TURNS {
+                if (number, turn) == (round % CLIENTS, 1 + round % 4) {
+                    kill_leader(&mut cluster.lock().unwrap(), round);
+                }
+                let (op, update) = next(number, client);
+                history.lock().unwrap().on_invoke(number, op).unwrap();
+                let result = client.update(update);
+                assert!(matches!(result, Ok(_) | Err(ClientError::Declined(_))), "{result:?}");
+                let reply = (result.is_ok(), client.seen().ordered());
+                history.lock().unwrap().on_return(number, reply).unwrap();
+            }
+        };
+        thread::scope(|scope| {
+            for (number, client) in self.clients.iter_mut().enumerate() {
+                scope.spawn(move || work(number, client));
+            }
+        });
+        let history = history.into_inner().unwrap();
+        let Some(order) = history.serialized_history() else {
+            panic!("not linearizable: {history:?}")
+        };
+        self.granted += order.iter().filter(|(op, _)| self.expected.invoke(op).0).count() as u64;
+    }
+
+    fn report(&self) {
+        let (all, granted) = (self.expected.position, self.granted);
+        println!("{}: {KILLS} leaders killed, {all} ordered updates, {granted} granted", S::name());
+        assert!(0 < granted && granted < all);
+    }
+}
+
+/// Sends SIGKILL to the leader, and restarts it: at once, or after the others had time to replace it.
+fn kill_leader(cluster: &mut Cluster, round: usize) {
+    let mut leader = None;
+    wait_until("a replica leads", || {
+        leader = (0..3).find(|id| cluster.status::<Store>(*id).is_some_and(|status| status.leads));
+        leader.is_some()
+    });
+    cluster.kill(leader.unwrap());
+    thread::sleep(Duration::from_millis(if round % 4 == 1 { 700 } else { 0 }));
+    cluster.run(leader.unwrap(), false);
+}
+
+#[test]
+fn withdrawals_are_linearizable_while_leaders_are_killed() {
+    let mut load = Load::<BankAccount>::on(Cluster::start::<BankAccount>(3, 0));
+    for round in 0..KILLS {
+        load.clients[0].update(BankOp::Deposit(100)).unwrap();
+        load.expected.value += 100;
+        let token = load.clients[0].token();
+        load.clients.iter_mut().for_each(|client| client.merge_token(&token).unwrap());
+
+        load.round(round, |number, client| {
+            assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
+            let amount = 3 + number as u32;
+            (Op::Withdraw(amount), BankOp::Withdraw(amount))
+        });
+    }
+
+    load.cluster.wait_until_all_agree::<BankAccount>();
+    assert_eq!(load.cluster.answers::<BankAccount>(&()), [i64::from(load.expected.value); 3]);
+    load.report();
+}
+
+/// Between two ordered updates, each client writes its own key and reads those of the others.
+#[test]
+fn causal_history_is_consistent_while_leaders_are_killed() {
+    let mut load = Load::<Store>::on(Cluster::start::<Store>(3, 0));
+    let history = Mutex::new(Recorder::new());
+    let get = |client: &mut UdpClient<Store>, key: &str| {
+        let answer = client.query(StoreQuery::Get(key.into())).unwrap();
+        answer.texts().first().map(|text| text.to_string())
+    };
+
+    for round in 0..KILLS {
+        load.round(round, |number, client| {
+            let (me, value) = (number.to_string(), format!("{:?}", client.seen()));
+            client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
+            history.lock().unwrap().begin(&me, Outcome::Committed, 0).write(&me, &value);
+            for key in (0..CLIENTS).map(|other| other.to_string()) {
+                let found = get(client, &key);
+                history
+                    .lock()
+                    .unwrap()
+                    .begin(&me, Outcome::Committed, 0)
+                    .read(&key, found.as_deref());
+            }
+            let expected = get(client, "count");
+            let count = expected.as_ref().map_or(0, |text| text.parse().unwrap());
+            let (key, value) = ("count".into(), Some((count + 1).to_string()));
+            (Op::IncreaseFrom(count), StoreOp::CompareAndSet { key, expected, value })
+        });
+    }
+
+    let judgement = judge(&history.into_inner().unwrap().finish().unwrap(), &Question::ALL);
+    assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
+    load.report();
+}
+
+#[test]
+fn exactly_one_client_gets_a_lock() {
+    let cluster = Cluster::start::<Store>(3, 0);
+    let change = |expected: Option<&str>, value: Option<&str>| StoreOp::CompareAndSet {
+        key: "printer".into(),
+        expected: expected.map(Into::into),
+        value: value.map(Into::into),
+    };
+    let lock = |holder: &str| {
+        let mut client = cluster.client::<Store>(PATIENCE);
+        match client.update(change(None, Some(holder))) {
+            Ok(done) => Some((holder.to_owned(), done.ts.ordered())),
+            Err(ClientError::Declined(_)) => None,
+            Err(error) => panic!("{error}"),
+        }
+    };
+    let mut last = 0;
+    for _ in 0..5 {
+        let holders = thread::scope(|scope| {
+            let all = ["ann", "bob", "eve"].map(|holder| scope.spawn(move || lock(holder)));
+            all.map(|thread| thread.join().unwrap()).into_iter().flatten().collect::<Vec<_>>()
+        });
+        let [(holder, position)] = &holders[..] else { panic!("{holders:?}") };
+        assert!(*position > last, "a fencing number is higher than all before");
+        last = *position;
+
+        let mut client = cluster.client::<Store>(PATIENCE);
+        for id in 0..3 {
+            client.set_route(Route::Fastest);
+            client.synchronize().unwrap();
+            client.set_route(Route::Only(ReplicaId(id)));
+            let answer = client.query(StoreQuery::Get("printer".into())).unwrap();
+            assert_eq!(answer.texts(), [holder]);
+        }
+        client.set_route(Route::Fastest);
+        assert!(matches!(client.post(change(None, None)), Err(ClientError::Declined(_))));
+        client.update(change(Some(holder), None)).unwrap();
+    }
+}
+
+#[test]
+fn read_only_replica_reads_fresh_and_blocks_no_immediate_update() {
+    let mut cluster = Cluster::start::<BankAccount>(1, 1);
+    let mut client = cluster.client::<BankAccount>(PATIENCE);
+    client.update(BankOp::Deposit(100)).unwrap();
+
+    cluster.kill(1);
+    client.update(BankOp::Interest(10)).unwrap();
+    cluster.run(1, false);
+
+    assert_eq!(text(&cluster.call(&["query", "--fresh", "--replica", "1", "balance"])), "110");
+}
+
+#[test]
+fn fresh_read_and_doctor_name_the_missing_majority() {
+    let mut cluster = Cluster::start::<BankAccount>(2, 0);
+    cluster.client::<BankAccount>(PATIENCE).synchronize().unwrap();
+    cluster.wait_until_all_agree::<BankAccount>();
+
+    cluster.kill(1);
+
+    let says = |words: &[&str], text| format!("{:?}", cluster.call(words)).contains(text);
+    let fresh = ["query", "--fresh", "--timeout-ms", "500", "balance"];
+    wait_until("the read names the cause", || says(&fresh, "no majority"));
+    wait_until("doctor names the cause", || says(&["doctor"], "need 2 of the 2 writable replicas"));
+}
+
+/// A service with ordered operations whose fence is causal, and therefore useless.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Unfenced;
+
+impl Service for Unfenced {
+    const NAME: &'static str = "unfenced";
+    type Op = usize;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, usize>) {}
+
+    fn answer(&self, (): &()) {}
+
+    fn order(op: &usize) -> Order {
+        [Order::Causal, Order::Forced, Order::Immediate][*op]
+    }
+
+    fn fence() -> Option<usize> {
+        Some(0)
+    }
+}
+
+#[test]
+fn fresh_reads_and_immediate_updates_need_a_fence() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, address) = (directory.path().join("rm0.toml"), net::free_addresses(1).unwrap()[0]);
+    let cluster = format!("cluster = 'c'\nservice = 'unfenced'\nreplicas = ['{address}']");
+    std::fs::write(&path, cluster + "\n[replica]\nid = 0\ndata_dir = 'rm0'").unwrap();
+    let server = Server::<Unfenced>::create(&path).unwrap();
+    let (stop, serving) = (server.stop_flag(), thread::spawn(|| server.run()));
+    let mut client = client::session::<Unfenced>(&path).unwrap();
+    client.synchronize().expect("no ordered update exists");
+
+    client.update(1).unwrap();
+
+    assert!(matches!(client.synchronize(), Err(ClientError::NoFence)));
+    assert!(matches!(client.update(2), Err(ClientError::NoFence)));
+    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    serving.join().unwrap().unwrap();
+}

@@ -1,0 +1,91 @@
+//! SIGHUP changes the key ring of every process that serves the HTTP API.
+
+use crate::processes::{PATIENCE, chinwag, wait_until};
+use chinwag::net::{KeyRing, KeyUse};
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+use tempfile::NamedTempFile;
+
+/// A process that serves the API, with its log.
+struct Server {
+    process: Child,
+    log: NamedTempFile,
+}
+
+impl Server {
+    fn start(directory: &Path, words: &[&str]) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let mut command = chinwag();
+        command
+            .args(words)
+            .current_dir(directory)
+            .stdout(Stdio::null())
+            .stderr(log.reopen().unwrap());
+        let server = Self { process: command.spawn().unwrap(), log };
+        server.logged("/v1");
+        server
+    }
+
+    /// Waits for a text in the log, and returns the rest of the log.
+    fn logged(&self, text: &str) -> String {
+        let rest = || Some(fs::read_to_string(&self.log).ok()?.split_once(text)?.1.to_owned());
+        wait_until(text, || rest().is_some());
+        rest().unwrap()
+    }
+
+    fn reload(&self, outcome: &str) {
+        Command::new("kill").args(["-HUP", &self.process.id().to_string()]).status().unwrap();
+        self.logged(outcome);
+    }
+
+    fn can_write(&self) -> bool {
+        let url = self.logged("API is at http://");
+        let mut stream = TcpStream::connect(url.split('/').next().unwrap()).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.write_all(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).is_ok() && status.ends_with(b"200")
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn cluster_and_gateway_keep_the_last_valid_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Server::start(directory.path(), &["cluster", "--replicas", "1"]);
+    let gateway = || Server::start(directory.path(), &["gateway", "--listen", "127.0.0.1:0"]);
+    let servers = [cluster, gateway(), gateway()];
+    // The second gateway opens its first session while the file is faulty.
+    assert!(servers[..2].iter().all(Server::can_write));
+    let path = directory.path().join("chinwag-cluster/keys.toml");
+    let mut ring = KeyRing::default();
+    ring.add(KeyUse::Peer).unwrap();
+    ring.add(KeyUse::Client).unwrap();
+
+    // With a named key, the gateways' sessions also change their identifiers.
+    let named = ring.issue("gateway").unwrap();
+    ring.write(&path).unwrap();
+    servers[0].reload("has read its credentials");
+    servers[0].logged("read the key ring again");
+    named.write(&path).unwrap();
+    for gateway in &servers[1..] {
+        gateway.reload("has read its credentials");
+    }
+    fs::write(&path, "damaged").unwrap();
+    for server in &servers {
+        server.reload("keeps its old key ring");
+    }
+
+    assert_eq!(servers.each_ref().map(Server::can_write), [true; 3]);
+}

@@ -1,0 +1,304 @@
+//! Real processes: backups of running clusters, and new clusters that start from them.
+
+use crate::processes::{Cluster, PATIENCE, chinwag, text, toml_of, wait_until};
+use chinwag::{
+    ClientError, Config, ReplicaId, Route, SessionToken,
+    client::UdpClient,
+    protocol::Refusal,
+    services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery},
+};
+use chinwag_history::{Outcome, Question, Recorder, judge};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    process::Output,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Instant,
+};
+
+const CLIENTS: usize = 6;
+
+/// The number of operations of each client before the backup, and again after it.
+const OPERATIONS: usize = 40;
+
+/// An operation of a client, with the client's token at that time.
+struct Step {
+    begun: Instant,
+    ended: Instant,
+    key: usize,
+    /// Whether it wrote the value. Otherwise, it read the value.
+    wrote: bool,
+    value: Option<String>,
+    seen: SessionToken,
+}
+
+fn run(cluster: &Cluster, words: &[&str]) -> Output {
+    chinwag().args(words).current_dir(cluster.directory.path()).output().unwrap()
+}
+
+/// Returns the exit code and the complete output.
+fn said(output: &Output) -> (Option<i32>, String) {
+    let all = [&output.stdout[..], &output.stderr[..]].concat();
+    (output.status.code(), String::from_utf8_lossy(&all).into())
+}
+
+fn lose_everything(cluster: &mut Cluster) {
+    let count = cluster.children.len() as u16;
+    (0..count).for_each(|id| cluster.kill(id));
+    (0..count).for_each(|id| fs::remove_dir_all(data_dir(cluster, id)).unwrap());
+}
+
+fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
+    cluster.directory.path().join(format!("rm{id}"))
+}
+
+fn start_again(cluster: &mut Cluster) {
+    (0..cluster.children.len() as u16).for_each(|id| cluster.run(id, false));
+}
+
+fn write(client: &mut UdpClient<Store>, key: usize, value: &str) {
+    let op = StoreOp::Put { key: format!("k{key}"), value: value.into() };
+    client.update(op).unwrap();
+}
+
+fn read(client: &mut UdpClient<Store>, key: usize) -> Option<String> {
+    let answer = client.query(StoreQuery::Get(format!("k{key}"))).unwrap();
+    let values = answer.texts();
+    assert!(values.len() <= 1, "{values:?}: each key has one writer");
+    values.first().map(|value| value.to_string())
+}
+
+/// Writes the client's own key and reads the others alternately, until `stop` is set.
+fn work(mut client: UdpClient<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &AtomicBool) {
+    client.set_route(Route::Only(ReplicaId(0)));
+    for n in 0.. {
+        let begun = Instant::now();
+        let key = if n % 2 == 0 { own } else { (own + 1 + n / 2) % CLIENTS };
+        let wrote = n % 2 == 0;
+        let value = if wrote {
+            let value = format!("{own}-{n}");
+            write(&mut client, key, &value);
+            Some(value)
+        } else {
+            read(&mut client, key)
+        };
+        let step = Step { begun, ended: Instant::now(), key, wrote, value, seen: client.token() };
+        steps.lock().unwrap().push(step);
+        if stop.load(Ordering::Relaxed) {
+            return;
+        }
+    }
+}
+
+/// Makes a backup while clients work. Returns their operations, and the times at which the backup began and
+/// ended.
+fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
+    let all: Vec<_> = (0..CLIENTS).map(|_| Mutex::new(Vec::new())).collect();
+    let (stop, least) = (AtomicBool::new(false), |count| {
+        all.iter().all(|steps| steps.lock().unwrap().len() >= count)
+    });
+    let mut when = None;
+    thread::scope(|scope| {
+        for (own, steps) in all.iter().enumerate() {
+            let (client, stop) = (cluster.client(PATIENCE), &stop);
+            scope.spawn(move || work(client, own, steps, stop));
+        }
+        wait_until("all clients have done something", || least(OPERATIONS));
+        let begun = Instant::now();
+        let made = run(cluster, &["backup", "monday", "--config", "rm1.toml", "--replica", "0"]);
+        when = Some((begun, Instant::now()));
+        let so_far = all.iter().map(|steps| steps.lock().unwrap().len()).max().unwrap();
+        wait_until("all clients have gone on", || least(so_far + OPERATIONS));
+        stop.store(true, Ordering::Relaxed);
+        text(&made);
+    });
+    let (begun, ended) = when.expect("the backup was made");
+    (all.into_iter().map(|steps| steps.into_inner().unwrap()).collect(), begun, ended)
+}
+
+#[test]
+fn restore_keeps_all_updates_seen_before_the_backup() {
+    let mut cluster = Cluster::start_sealed::<Store>(3);
+    let (sessions, begun, ended) = back_up_under_load(&cluster);
+    lose_everything(&mut cluster);
+    let configs = ["rm0.toml", "rm1.toml", "rm2.toml"];
+    text(&run(&cluster, &["verify", "monday"]));
+    text(&run(&cluster, &[&["restore", "monday", "--config"], &configs[..]].concat()));
+    start_again(&mut cluster);
+
+    let mut recorder = Recorder::new();
+    for (own, steps) in sessions.iter().enumerate() {
+        let name = format!("session {own}");
+        let mut before = None;
+        for step in steps {
+            let (key, value) = (format!("k{}", step.key), step.value.as_deref());
+            match (step.ended <= begun, step.wrote) {
+                (true, true) => {
+                    recorder.begin(&name, Outcome::Committed, 0).write(&key, value.unwrap())
+                }
+                (true, false) => recorder.begin(&name, Outcome::Committed, 0).read(&key, value),
+                // This update may be in the backup. An update that began after the end of the backup cannot
+                // be in it.
+                (false, true) if step.begun < ended => {
+                    recorder.begin(&name, Outcome::Unknown, 0).write(&key, value.unwrap())
+                }
+                (false, _) => continue,
+            };
+            before = (step.ended <= begun).then(|| step.seen.clone()).or(before);
+        }
+
+        // The session continues from the token that the client had when the backup began.
+        let mut client = cluster.client::<Store>(PATIENCE);
+        client.set_route(Route::Only(ReplicaId(own as u16 % 3)));
+        client.merge_token(&before.expect("each client did something before")).unwrap();
+        for key in 0..CLIENTS {
+            let value = read(&mut client, key);
+            recorder.begin(&name, Outcome::Committed, 0).read(&format!("k{key}"), value.as_deref());
+        }
+        write(&mut client, own, "restored");
+        recorder.begin(&name, Outcome::Committed, 0).write(&format!("k{own}"), "restored");
+
+        // The token from after the backup contains lost updates, and the client gets an error.
+        let mut client = cluster.client::<Store>(PATIENCE);
+        client.merge_token(&steps.last().unwrap().seen).unwrap();
+        let query = client.query(StoreQuery::Keys(Page::default()));
+        assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
+        let update = client.update(StoreOp::Delete("k0".into()));
+        assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
+        client.subscribe(&StoreQuery::Get("k0".into()), chinwag::Since::Now).unwrap();
+        let next = client.next_notification(PATIENCE);
+        assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
+    }
+    let judgement = judge(&recorder.finish().unwrap(), &Question::ALL);
+    assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
+    cluster.wait_until_all_agree::<Store>();
+}
+
+#[test]
+fn second_restore_refuses_sessions_of_the_first() {
+    let mut cluster = Cluster::start::<OrSet>(2, 1);
+    let add = |cluster: &Cluster, session: &str, element: &str| {
+        text(&run(
+            cluster,
+            &["update", "--config", "rm0.toml", "--session", session, "add", element],
+        ))
+    };
+    let ask = |cluster: &Cluster, session: &str| {
+        said(&run(cluster, &["query", "--config", "rm0.toml", "--session", session]))
+    };
+    add(&cluster, "ann", "first");
+    cluster.wait_until_all_agree::<OrSet>();
+    text(&run(&cluster, &["backup", "monday", "--config", "rm2.toml", "--replica", "2"]));
+
+    for element in ["second", "third"] {
+        lose_everything(&mut cluster);
+        // One command after the other, as on several machines.
+        for id in [0, 1, 2] {
+            text(&run(&cluster, &["restore", "monday", "--config", &format!("rm{id}.toml")]));
+        }
+        start_again(&mut cluster);
+        // Ann has not used her session since the backup.
+        fs::copy(cluster.directory.path().join("ann"), cluster.directory.path().join("again"))
+            .unwrap();
+        assert_eq!(ask(&cluster, "again"), (Some(0), "first\n".into()));
+        add(&cluster, element, element);
+    }
+
+    assert_eq!(ask(&cluster, "third"), (Some(0), "first\nthird\n".into()));
+    let (code, why) = ask(&cluster, "second");
+    assert!(code == Some(6) && why.contains("restored from an older backup"), "{code:?}: {why}");
+
+    // If one replica is lost again, it cannot be restored from the backup, because the others have newer
+    // updates.
+    cluster.wait_until_all_agree::<OrSet>();
+    cluster.kill(1);
+    fs::remove_dir_all(data_dir(&cluster, 1)).unwrap();
+    text(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
+    let (code, why) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
+    // The error depends on the first message that arrives: the peers have newer updates, or they know another
+    // directory.
+    assert!(matches!(code, Some(2 | 5)) && why.contains("chinwag replace"), "{code:?}: {why}");
+}
+
+#[test]
+fn copy_of_a_live_directory_seeds_a_different_cluster() {
+    let cluster = Cluster::start::<Counter>(3, 0);
+    text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));
+    let copy = cluster.directory.path().join("copy");
+    super::copy(&data_dir(&cluster, 0), &copy);
+
+    let replicas = vec![chinwag::net::free_addresses(1).unwrap()[0].to_string()];
+    let mut own = Config::read(&cluster.path(0)).unwrap();
+    own.replica.as_mut().unwrap().data_dir = "staging".into();
+    let config = Config { cluster: "staging".into(), replicas, writable_replicas: None, ..own };
+    fs::write(cluster.directory.path().join("staging.toml"), toml_of(&config)).unwrap();
+    text(&run(&cluster, &["restore", "copy", "--config", "staging.toml"]));
+
+    let mut staging = chinwag();
+    staging.current_dir(cluster.directory.path()).args(["serve", "--config", "staging.toml"]);
+    let mut staging = staging.stderr(std::process::Stdio::null()).spawn().unwrap();
+    let value = run(&cluster, &["query", "--config", "staging.toml"]);
+    staging.kill().unwrap();
+    staging.wait().unwrap();
+    assert_eq!(text(&value), "7");
+}
+
+#[test]
+fn unsuitable_backup_is_rejected() {
+    let mut cluster = Cluster::start::<Counter>(1, 0);
+    let root = cluster.directory.path().to_owned();
+    let path = |name: &str| root.join(name);
+    let back_up = ["backup", "good", "--config", "rm0.toml"];
+    text(&run(&cluster, &back_up));
+    assert_eq!(fs::metadata(path("good")).unwrap().permissions().mode() & 0o777, 0o600);
+    let good = fs::read(path("good")).unwrap();
+    let (code, why) = said(&run(&cluster, &back_up));
+    assert!(code == Some(2) && why.contains("good: already exists"), "{why}");
+    assert_eq!(fs::read(path("good")).unwrap(), good);
+    let (code, why) = said(&run(&cluster, &["restore", "good", "--config", "rm0.toml"]));
+    assert!(code == Some(2) && why.contains("needs an empty data directory"), "{why}");
+    assert!(cluster.status::<Counter>(0).is_some(), "the replica in it goes on");
+    let piped = run(&cluster, &["backup", "-", "--config", "rm0.toml"]);
+    fs::write(path("piped"), &piped.stdout).unwrap();
+    text(&run(&cluster, &["verify", "piped"]));
+
+    cluster.kill(0);
+    fs::remove_dir_all(data_dir(&cluster, 0)).unwrap();
+    let (code, why) = said(&run(
+        &cluster,
+        &["backup", "none", "--config", "rm0.toml", "--replica", "0", "--timeout-ms", "200"],
+    ));
+    assert!(code == Some(1) && why.contains("rm0 cannot provide a backup"), "{why}");
+    let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let replaced = |from: &str, to: &str| {
+        let at = text_of(&good).find(from).unwrap();
+        [&good[..at], to.as_bytes(), &good[at + from.len()..]].concat()
+    };
+    let mut flipped = good.clone();
+    *flipped.iter_mut().rev().nth(40).unwrap() ^= 1;
+    let cases = [
+        (good[..good.len() - 1].to_vec(), "damaged: it has"),
+        (good[..40].to_vec(), "damaged in its first lines"),
+        (flipped, "its checksum is wrong"),
+        (replaced("format = 2", "format = 3"), "format 3"),
+        (replaced("cluster = \"test\"", "cluster = \"tent\""), "its checksum is wrong"),
+        (b"something else".to_vec(), "not a backup"),
+    ];
+    for (bytes, expected) in cases {
+        fs::write(path("bad"), bytes).unwrap();
+        let (code, why) = said(&run(&cluster, &["restore", "bad", "--config", "rm0.toml"]));
+        assert!(code == Some(2) && why.contains(expected), "{expected}: {why}");
+        assert!(!data_dir(&cluster, 0).exists(), "{expected}");
+        assert_ne!(said(&run(&cluster, &["verify", "bad"])).0, Some(0), "{expected}");
+    }
+    let other = fs::read_to_string(cluster.path(0)).unwrap().replace("\"counter\"", "\"kv\"");
+    fs::write(path("kv.toml"), other).unwrap();
+    let (code, why) = said(&run(&cluster, &["restore", "good", "--config", "kv.toml"]));
+    assert!(code == Some(2) && why.contains("of service \"counter\""), "{why}");
+    assert!(!data_dir(&cluster, 0).exists());
+}

@@ -1,0 +1,351 @@
+//! Replica processes with keys: they reject other processes that have wrong keys or none.
+
+use chinwag::AsyncClient;
+use chinwag::{
+    Config, ReplicaId,
+    client::{self, UdpClient},
+    config::{ClientConfig, ReplicaConfig},
+    net::{self, KeyRing, KeyUse},
+    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
+    wire::Status,
+};
+use std::{
+    fs,
+    net::{Ipv6Addr, SocketAddr, UdpSocket},
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::PathBuf,
+    process::{Child, Command, Output, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Three replica processes with one key ring in a file.
+struct Cluster {
+    directory: tempfile::TempDir,
+    config: Config,
+    children: Vec<Child>,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        Self::start_at(&net::free_addresses(3).unwrap())
+    }
+
+    fn start_at(addresses: &[SocketAddr]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config {
+            cluster: "test".into(),
+            service: "counter".into(),
+            replicas: addresses.iter().map(|address| address.to_string()).collect(),
+            replaced: Vec::new(),
+            value_bytes_max: None,
+            writable_replicas: None,
+            key_file: Some(directory.path().join("ring")),
+            replica: None,
+            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
+        };
+        let mut cluster = Self { directory, config, children: Vec::new() };
+        assert!(cluster.keys(&["keygen"], &[]).status.success());
+        for id in 0..3 {
+            let replica = ReplicaConfig {
+                id,
+                data_dir: format!("rm{id}").into(),
+                listen: None,
+                http_listen: None,
+                api: None,
+                api_tokens: None,
+                api_certificate: None,
+                api_private_key: None,
+                record: None,
+                gossip_interval_ms: 20,
+                gossip_batch: 0,
+                log_records_max: None,
+                missing_dependencies: Default::default(),
+                durability: Default::default(),
+            };
+            let config = Config { replica: Some(replica), ..cluster.config.clone() };
+            let path = cluster.directory.path().join(format!("rm{id}.toml"));
+            fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
+            let mut command = chinwag();
+            command.arg("serve").arg("--config").arg(path).arg("--init").stderr(Stdio::null());
+            cluster.children.push(command.spawn().unwrap());
+        }
+        (0..3).for_each(|id| wait_until(|| cluster.status(id).is_some()));
+        cluster
+    }
+
+    fn ring(&self) -> PathBuf {
+        self.directory.path().join("ring")
+    }
+
+    /// Runs `chinwag WORDS RING MORE`.
+    fn keys(&self, words: &[&str], more: &[&str]) -> Output {
+        chinwag().args(words).arg(self.ring()).args(more).output().unwrap()
+    }
+
+    fn client_with(&self, keys: Option<PathBuf>, patience: Duration) -> UdpClient<Counter> {
+        let config = Config { key_file: keys, ..self.config.clone() };
+        let name = (client::random_front_end().unwrap(), 0);
+        client::connect(&config, name, config.group().zero(), patience).unwrap()
+    }
+
+    fn status(&self, id: u16) -> Option<Status> {
+        let mut client = self.client_with(Some(self.ring()), PATIENCE);
+        client.status(ReplicaId(id), Duration::from_millis(500))
+    }
+
+    fn reload(&self) {
+        for child in &self.children {
+            let id = child.id().to_string();
+            assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
+        }
+        // Each replica checks for the signal at least twenty times a second, but does not report it.
+        thread::sleep(Duration::from_millis(500));
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+fn chinwag() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+    command.env_remove("CHINWAG_KEYS").env_remove("CHINWAG_CONFIG");
+    command
+}
+
+fn wait_until(mut done: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !done() {
+        assert!(Instant::now() < end, "not within {PATIENCE:?}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn clients_need_a_key_and_keys_rotate_under_load() {
+    let cluster = Cluster::start();
+    let for_clients = cluster.directory.path().join("clients");
+    let file = for_clients.to_str().unwrap();
+    assert!(cluster.keys(&["keys", "for-clients"], &[file]).status.success());
+    assert!(KeyRing::read(&for_clients).unwrap().primary(KeyUse::Peer).is_none());
+    let mut client = cluster.client_with(Some(for_clients.clone()), PATIENCE);
+    client.update(1).unwrap();
+    assert_eq!(client.query(()).unwrap(), 1);
+
+    let before = cluster.status(0).unwrap().dropped;
+    let mut stranger = cluster.client_with(None, Duration::from_millis(300));
+    stranger.update(100).unwrap_err();
+    assert!(cluster.status(0).unwrap().dropped > before || cluster.status(1).unwrap().dropped > 0);
+
+    // There are three rounds. Clients that started before the last one have both keys.
+    for words in [["add", "peer"], ["add", "client"]] {
+        assert!(cluster.keys(&["keys", words[0]], &[words[1]]).status.success());
+    }
+    cluster.reload();
+    let mut early = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    early.update(1).unwrap();
+    for id in ["3", "4"] {
+        assert!(cluster.keys(&["keys", "activate"], &[id]).status.success());
+    }
+    cluster.reload();
+    early.update(1).unwrap();
+    client.update(1).unwrap();
+    for id in ["1", "2"] {
+        assert!(cluster.keys(&["keys", "remove"], &[id]).status.success());
+    }
+    cluster.reload();
+    let mut late = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    late.update(1).unwrap();
+    client.set_timeout(Duration::from_millis(300));
+    client.query(()).unwrap_err();
+
+    let whole = |id| {
+        cluster.status(id).is_some_and(|s| s.value_ts.entries().map(|(_, n)| n).sum::<u64>() == 5)
+    };
+    (0..3).for_each(|id| wait_until(|| whole(id)));
+    assert_eq!(late.query(()).unwrap(), 5);
+}
+
+#[test]
+fn revoking_a_name_excludes_only_that_client() {
+    let cluster = Cluster::start();
+    let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
+        let file = cluster.directory.path().join(name);
+        assert!(cluster.keys(&["keys", "issue"], &[name, file.to_str().unwrap()]).status.success());
+        cluster.client_with(Some(file), PATIENCE)
+    });
+    cluster.reload();
+    alice.update(1).unwrap();
+
+    let revoked = cluster.keys(&["keys", "revoke"], &["alice"]);
+    cluster.reload();
+
+    assert_eq!(revoked.stdout, b"key 3 (client alice, from key 2, revoked)\n");
+    alice.set_timeout(Duration::from_millis(500));
+    wait_until(|| alice.query(()).is_err());
+    bob.merge_token(&alice.token()).unwrap();
+    bob.update(2).unwrap();
+    assert_eq!(bob.query(()).unwrap(), 3);
+}
+
+/// The operator forgot the key ring of rm2 in a rotation.
+#[test]
+fn doctor_names_a_peer_with_an_unknown_key() {
+    let cluster = Cluster::start();
+    for words in [["keys", "add", "peer"], ["keys", "activate", "3"], ["keys", "remove", "1"]] {
+        assert!(cluster.keys(&words[..2], &words[2..]).status.success());
+    }
+    for child in &cluster.children[..2] {
+        let id = child.id().to_string();
+        assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
+    }
+
+    let doctor = || {
+        let mut doctor = chinwag();
+        doctor.arg("doctor").arg("--config").arg(cluster.directory.path().join("rm0.toml"));
+        let output = doctor.output().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    };
+    let expected = [("rm0", "rm2"), ("rm1", "rm2"), ("rm2", "rm0"), ("rm2", "rm1")];
+    let is_said = |said: &str, (by, peer): (&str, &str)| {
+        let start = format!("{by}: no contact with {peer} for ");
+        said.lines().any(|line| line.starts_with(&start) && line.contains("key ring"))
+    };
+    wait_until(|| {
+        let (code, said) = doctor();
+        code == Some(1) && expected.into_iter().all(|pair| is_said(&said, pair))
+    });
+}
+
+#[test]
+fn unsafe_key_rings_and_addresses_are_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    assert!(chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
+    assert!(!chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
+    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:9']\nwritable_replicas = 1\n";
+    let replica =
+        "[replica]\nid = 0\ndata_dir = 'd'\nlisten = '0.0.0.0:0'\n".replace(":0'", ":40999'");
+    let refused = |config: String| {
+        fs::write(path("c.toml"), config).unwrap();
+        let output =
+            chinwag().args(["serve", "--init", "--config"]).arg(path("c.toml")).output().unwrap();
+        assert_eq!(output.status.code(), Some(2));
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let why = refused(format!("{text}{replica}"));
+    assert!(why.contains("replica.listen") && why.contains("chinwag keygen"), "{why}");
+
+    fs::set_permissions(path("ring"), fs::Permissions::from_mode(0o644)).unwrap();
+    let why = refused(format!(
+        "{text}key_file = 'ring'\n{}",
+        replica.replace("0.0.0.0:40999", "127.0.0.1:40999")
+    ));
+    assert!(why.contains("mode 644") && why.contains("chmod 600"), "{why}");
+
+    fs::write(path("c.toml"), text.replace("127.0.0.1:9", "192.0.2.1:9")).unwrap();
+    let output =
+        chinwag().args(["query", "--config"]).arg(path("c.toml")).arg("keys").output().unwrap();
+    let why = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(2) && why.contains("no key ring"), "{why}");
+}
+
+#[test]
+fn private_key_ring_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let ring = directory.path().join("ring");
+    assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());
+    let is_roots = fs::metadata(&ring).unwrap().uid() == 0;
+    let elsewhere = tempfile::tempdir().unwrap();
+    // Each case has a mode, and whether it is accepted: in general, if root owns the file, and as a
+    // credential of systemd.
+    let cases = [
+        (0o600, [true, true, true]),
+        (0o400, [true, true, true]),
+        (0o440, [false, true, true]),
+        (0o640, [false, true, true]),
+        (0o660, [false, false, false]),
+        (0o444, [false, false, false]),
+        (0o604, [false, false, false]),
+    ];
+    for (mode, [always, of_root, as_credential]) in cases {
+        fs::set_permissions(&ring, fs::Permissions::from_mode(mode)).unwrap();
+        let accepts = |credentials: &tempfile::TempDir| {
+            let mut command = chinwag();
+            command
+                .args(["keys", "list"])
+                .arg(&ring)
+                .env("CREDENTIALS_DIRECTORY", credentials.path());
+            command.output().unwrap().status.success()
+        };
+        assert_eq!(accepts(&elsewhere), always || is_roots && of_root, "{mode:o}");
+        assert_eq!(accepts(&directory), as_credential, "{mode:o}");
+    }
+
+    // After a change of the ring, the service can still read it.
+    fs::set_permissions(&ring, fs::Permissions::from_mode(0o600)).unwrap();
+    let group = if is_roots { Some(12_345) } else { None };
+    std::os::unix::fs::chown(&ring, None, group).unwrap();
+    fs::set_permissions(&ring, fs::Permissions::from_mode(if is_roots { 0o640 } else { 0o600 }))
+        .unwrap();
+    let access = || fs::metadata(&ring).map(|ring| (ring.uid(), ring.gid(), ring.mode())).unwrap();
+    let before = access();
+    assert!(chinwag().args(["keys", "add"]).arg(&ring).arg("peer").status().unwrap().success());
+    assert_eq!(access(), before);
+}
+
+/// One session moves from the blocking client to the asynchronous one, and back.
+#[test]
+fn session_moves_between_blocking_and_async_clients() {
+    if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
+        eprintln!("SKIPPED: this machine has no IPv6");
+        return;
+    }
+    let ports = net::free_addresses(3).unwrap();
+    let addresses: Vec<_> = ports.iter().map(|a| (Ipv6Addr::LOCALHOST, a.port()).into()).collect();
+    let cluster = Cluster::start_at(&addresses);
+    let config = &cluster.config;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let awaited = |config: &Config, patience| {
+        let (name, zero) = ((client::random_front_end().unwrap(), 0), config.group().zero());
+        runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, patience)).unwrap()
+    };
+
+    let mut blocks = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    blocks.update(1).unwrap();
+    let mut client = awaited(config, PATIENCE);
+    client.merge_token(&blocks.token()).unwrap();
+    runtime.block_on(client.update(2)).unwrap();
+    assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
+    let mut later = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    later.merge_token(&client.token()).unwrap();
+    assert_eq!(later.query(()).unwrap(), 3);
+
+    let in_the_open = Config { key_file: None, ..config.clone() };
+    let mut stranger = awaited(&in_the_open, Duration::from_millis(300));
+    runtime.block_on(stranger.update(100)).unwrap_err();
+    assert_eq!(later.query(()).unwrap(), 3);
+}
+
+#[test]
+fn large_value_reaches_encrypted_peers_and_survives_crashes() {
+    let mut cluster = crate::processes::Cluster::start_sealed::<Store>(2);
+    let value = "v".repeat(100_000);
+
+    let put = StoreOp::Put { key: "large".into(), value: value.clone() };
+    cluster.client::<Store>(PATIENCE).update(put).unwrap();
+    (0..2).for_each(|id| cluster.kill(id));
+    (0..2).for_each(|id| cluster.run(id, false));
+    cluster.wait_until_all_agree::<Store>();
+
+    let expected = StoreAnswer::Values(vec![value.as_str().into()]);
+    assert!(cluster.answers::<Store>(&StoreQuery::Get("large".into())) == vec![expected; 2]);
+}

@@ -1,0 +1,186 @@
+//! Subscriptions at replicas in this process: a subscriber gets every later change once, even if it moves to
+//! another replica.
+
+mod load;
+mod remote;
+
+use chinwag::{
+    Notification, NotificationKind, Server, Service, Since,
+    client::{self, UdpClient},
+    host::{Subscription, Subscriptions},
+    net,
+    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
+};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Replicas in threads of this process.
+struct Site {
+    directory: tempfile::TempDir,
+    running: Vec<(Arc<AtomicBool>, JoinHandle<()>)>,
+}
+
+impl Site {
+    fn of<S: Service>(replicas: u16) -> (Self, Vec<Subscriptions<S>>) {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = net::free_addresses(replicas).unwrap();
+        let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+        for id in 0..replicas {
+            let text = format!(
+                "cluster = 'test'\nservice = '{}'\nreplicas = {addresses:?}\n\
+                 [replica]\nid = {id}\ndata_dir = 'rm{id}'",
+                S::name()
+            );
+            fs::write(directory.path().join(format!("rm{id}.toml")), text).unwrap();
+        }
+        let mut site = Self { directory, running: Vec::new() };
+        let desks =
+            (0..replicas).map(|id| site.run(Server::create(site.path(id)).unwrap())).collect();
+        (site, desks)
+    }
+
+    fn path(&self, id: u16) -> PathBuf {
+        self.directory.path().join(format!("rm{id}.toml"))
+    }
+
+    fn run<S: Service>(&mut self, server: Server<S>) -> Subscriptions<S> {
+        let (stop, desk) = (server.stop_flag(), server.subscriptions());
+        self.running.push((stop, thread::spawn(|| server.run().unwrap())));
+        desk
+    }
+
+    fn client<S: Service>(&self) -> UdpClient<S> {
+        client::session(self.path(0)).unwrap()
+    }
+
+    fn stop(&mut self) {
+        for (stop, thread) in self.running.drain(..) {
+            stop.store(true, Ordering::Relaxed);
+            thread.join().unwrap();
+        }
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn next<S: Service>(subscription: &mut Subscription<S>) -> Arc<Notification<S>> {
+    subscription.wait(PATIENCE).expect("a notification")
+}
+
+/// Waits until the subscription has delivered this many operations, and returns them.
+fn operations<S: Service>(subscription: &mut Subscription<S>, count: usize) -> Vec<S::Op> {
+    let mut all = Vec::new();
+    while all.len() < count {
+        let notification = next(subscription);
+        assert_eq!(notification.kind, NotificationKind::Changed);
+        all.extend(notification.updates.iter().map(|update| (*update.op).clone()));
+    }
+    all
+}
+
+#[test]
+fn subscriber_gets_every_change_of_its_key_once() {
+    let (site, desks) = Site::of::<Store>(1);
+    let mut client = site.client::<Store>();
+    let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
+    client.update(put("door", "open")).unwrap();
+
+    let door = StoreQuery::Get("door".into());
+    let mut doors = desks[0].subscribe(door, Since::Session(client.token())).unwrap();
+    let first = next(&mut doors);
+    for value in ["shut", "open", "ajar"] {
+        client.update(put("window", value)).unwrap();
+        client.update(put("door", value)).unwrap();
+    }
+
+    assert_eq!(first.kind, NotificationKind::Started);
+    assert_eq!(first.answer, Some(StoreAnswer::Values(vec!["open".into()])));
+    assert_eq!(operations(&mut doors, 3), ["shut", "open", "ajar"].map(|value| put("door", value)));
+    assert!(doors.wait(Duration::from_millis(100)).is_none(), "there are no further changes");
+}
+
+#[test]
+fn position_is_valid_at_every_replica() {
+    let (site, desks) = Site::of::<Counter>(3);
+    let mut client = site.client::<Counter>();
+    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    let mut position = next(&mut totals).position.clone();
+
+    let mut seen = Vec::new();
+    for amount in 0..60 {
+        client.update(amount).unwrap();
+        if amount % 3 == 0 {
+            // This subscriber gets the updates that arrive until then, and the next one gets the rest.
+            while let Some(notification) = totals.wait(Duration::from_millis(5)) {
+                seen.extend(notification.updates.iter().map(|update| *update.op));
+                position = notification.position.clone();
+            }
+            let desk = &desks[amount as usize / 3 % 3];
+            totals = desk.subscribe((), Since::Position(position.clone())).unwrap();
+        }
+    }
+    seen.extend(operations(&mut totals, 60 - seen.len()));
+
+    assert_eq!(seen, (0..60).collect::<Vec<_>>());
+}
+
+#[test]
+fn subscriber_without_room_gets_the_rest_together() {
+    let (site, desks) = Site::of::<Counter>(1);
+    let mut client = site.client::<Counter>();
+    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    assert_eq!(next(&mut totals).kind, NotificationKind::Started);
+
+    (0..100).for_each(|amount| drop(client.update(amount).unwrap()));
+
+    assert_eq!(operations(&mut totals, 100), (0..100).collect::<Vec<_>>());
+}
+
+#[test]
+fn old_position_gets_the_current_state() {
+    let (mut site, desks) = Site::of::<Store>(1);
+    let mut client = site.client::<Store>();
+    let query = StoreQuery::Get("key".into());
+    let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:01000}") };
+    let position =
+        next(&mut desks[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
+    // A checkpoint contains the value, and not the updates that led to it.
+    let last = chinwag::host::CHECKPOINT_BYTES_MIN / 1_000;
+    (0..=last).for_each(|value| drop(client.update(put(value)).unwrap()));
+
+    site.stop();
+    let desk = site.run(Server::<Store>::open(site.path(0)).unwrap());
+    let mut values = desk.subscribe(query, Since::Position(position)).unwrap();
+    let state = next(&mut values);
+    client.update(put(0)).unwrap();
+
+    assert_eq!(state.kind, NotificationKind::TooOld);
+    assert_eq!(state.answer, Some(StoreAnswer::Values(vec![format!("{last:01000}").into()])));
+    assert_eq!(operations(&mut values, 1), [put(0)]);
+}
+
+#[test]
+fn subscription_ends_with_its_replica() {
+    let (mut site, desks) = Site::of::<Counter>(1);
+    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    next(&mut totals);
+
+    site.stop();
+
+    assert_eq!(totals.wait(PATIENCE), None);
+    assert_eq!(desks[0].subscribe((), Since::Now).unwrap().wait(PATIENCE), None);
+}

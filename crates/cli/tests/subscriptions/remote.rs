@@ -1,0 +1,173 @@
+//! Subscribers that reach their replicas over the network.
+
+use super::Site;
+use crate::processes::{Cluster, PATIENCE, chinwag, wait_until};
+use chinwag::{
+    ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
+    client::UdpClient,
+    services::{Counter, Store, StoreOp, StoreQuery},
+};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{BufRead, BufReader},
+    process::Stdio,
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+fn next<S: Service>(client: &mut UdpClient<S>) -> Notification<S> {
+    client.next_notification(PATIENCE).unwrap().expect("a notification")
+}
+
+fn subscribed<S: Service>(mut client: UdpClient<S>, query: &S::Query) -> UdpClient<S> {
+    client.subscribe(query, Since::Now).unwrap();
+    assert_eq!(next(&mut client).kind, NotificationKind::Started);
+    client
+}
+
+/// One session adds 1, 2, 3 and so on, and finally 0. So this is the only causal order.
+#[test]
+fn killed_replicas_lose_and_repeat_no_event() {
+    const KILLS: u16 = 6;
+    const SUBSCRIBERS: usize = 6;
+    let mut cluster = Cluster::start_sealed::<Counter>(3);
+    let mut writer = cluster.client::<Counter>(PATIENCE);
+    let subscribers = [(); SUBSCRIBERS].map(|()| {
+        let mut client = subscribed(cluster.client::<Counter>(PATIENCE), &());
+        thread::spawn(move || {
+            let mut seen = Vec::new();
+            while seen.last() != Some(&0) {
+                let news = next(&mut client);
+                seen.extend(news.updates.iter().map(|update| *update.op));
+                assert_eq!(news.answer, Some(seen.iter().sum::<i64>().into()), "{news:?}");
+            }
+            seen
+        })
+    });
+
+    let written = AtomicI64::new(0);
+    thread::scope(|scope| {
+        let killer = scope.spawn(|| {
+            for id in (0..KILLS).map(|kill| kill % 3) {
+                let goal = written.load(Relaxed) + 100;
+                wait_until("further updates", || written.load(Relaxed) >= goal);
+                cluster.kill(id);
+                // The writer may be blocked now, if only the dead replica has its last update.
+                thread::sleep(Duration::from_millis(300));
+                cluster.run(id, false);
+                cluster.wait_for::<Counter>(id);
+            }
+        });
+        while !killer.is_finished() {
+            writer.update(written.fetch_add(1, Relaxed) + 1).unwrap();
+            // A faster writer could fill a journal. After a checkpoint and a crash, positions are too old.
+            thread::sleep(Duration::from_millis(5));
+        }
+    });
+    writer.update(0).unwrap();
+
+    let expected: Vec<_> = (1..=written.into_inner()).chain([0]).collect();
+    let seen = subscribers.map(|subscriber| subscriber.join().unwrap());
+    let events: usize = seen.iter().map(Vec::len).sum();
+    let distinct: usize = seen.iter().map(|seen| BTreeSet::from_iter(seen).len()).sum();
+    let (lost, repeated) = (SUBSCRIBERS * expected.len() - distinct, events - distinct);
+    println!("{KILLS} kills, {} updates, {SUBSCRIBERS} subscribers", expected.len());
+    println!("{events} events, {lost} lost, {repeated} repeated");
+    seen.iter().for_each(|seen| assert_eq!(*seen, expected));
+}
+
+#[test]
+fn subscriber_leaves_a_dead_replica() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    let [mut client, mut writer] = [(); 2].map(|()| cluster.client::<Counter>(PATIENCE));
+    // A new replica accepts updates only after it has heard from its peer.
+    writer.set_route(Route::Only(ReplicaId(1)));
+    writer.update(0).unwrap();
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.merge_token(&writer.token()).unwrap();
+    let mut client = subscribed(client, &());
+
+    cluster.kill(0);
+    writer.update(5).unwrap();
+
+    client.set_route(Route::Fastest);
+    assert_eq!(next(&mut client).answer, Some(5));
+    cluster.kill(1);
+    client.set_timeout(Duration::ZERO);
+    assert!(matches!(client.notifications().next(), Some(Err(ClientError::TimedOut))));
+}
+
+#[test]
+fn long_backlog_becomes_the_current_answer() {
+    let (mut site, _) = Site::of::<Store>(1);
+    site.stop();
+    let config = fs::read_to_string(site.path(0)).unwrap();
+    fs::write(site.path(0), format!("value_bytes_max = 20000\n{config}")).unwrap();
+    site.run(Server::<Store>::open(site.path(0)).unwrap());
+    let query = StoreQuery::Get("key".into());
+    let mut client = subscribed(site.client::<Store>(), &query);
+    let put = |text: &str| StoreOp::Put { key: "key".into(), value: text.repeat(20_000) };
+
+    client.update(put("a")).unwrap();
+    let long = next(&mut client);
+    ["b", "c", "d", "e"].iter().for_each(|text| drop(client.update(put(text)).unwrap()));
+    let too_long = next(&mut client);
+
+    assert!(long.updates.iter().map(|update| &*update.op).eq([&put("a")]));
+    assert_eq!(too_long.kind, NotificationKind::TooOld);
+    assert!(too_long.answer == client.query(query).ok());
+}
+
+#[test]
+fn watch_command_resumes_after_a_position() {
+    let cluster = Cluster::start::<Counter>(1, 0);
+    let first_line = |options: &[&str]| {
+        let mut watch = chinwag();
+        watch.args(["watch", "--json"]).args(options).env("CHINWAG_CONFIG", cluster.path(0));
+        let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        serde_json::from_str::<Value>(&line.unwrap().unwrap()).unwrap()
+    };
+    let started = first_line(&[]);
+
+    let id = cluster.client::<Counter>(PATIENCE).update(5).unwrap().id;
+    let changed = first_line(&["--since", started["position"].as_str().unwrap()]);
+
+    assert_eq!(changed["updates"], json!([{ "id": id, "op": 5 }]));
+}
+
+#[test]
+fn named_key_carries_long_updates_and_notifications() {
+    use chinwag::{AsyncClient, Config, client, net::KeyRing};
+    let mut cluster = Cluster::start_sealed::<Store>(1);
+    let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
+    let mut ring = KeyRing::read(&all).unwrap();
+    ring.issue("gateway").unwrap().write(&own).unwrap();
+    ring.write(&all).unwrap();
+    cluster.kill(0);
+    cluster.run(0, false);
+    let config = Config { key_file: Some(own), ..cluster.config.clone() };
+    let put = StoreOp::Put { key: "key".into(), value: "a".repeat(5_000) };
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let news = runtime.block_on(async {
+        let (name, zero) = ((client::random_front_end().unwrap(), 0), config.group().zero());
+        let mut client =
+            AsyncClient::<Store>::connect(&config, name, zero, PATIENCE).await.unwrap();
+        client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
+        let position = client.next_notification().await.unwrap().unwrap().position;
+        client.restart();
+        let key =
+            chinwag::session::IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32] };
+        client.update_with_key(&key, put.clone()).await.unwrap();
+        client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
+        client.next_notification().await.unwrap().unwrap()
+    });
+
+    assert!(news.updates.iter().map(|update| &*update.op).eq([&put]));
+}

@@ -1,0 +1,421 @@
+//! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
+
+use crate::processes;
+use chinwag::{
+    ClientError, ReplicaId, Route, Service, SessionError,
+    client::UdpClient,
+    net,
+    protocol::Group,
+    services::{Counter, OrSet, OrSetOp, Store},
+    storage::{DurabilityConfig, Level},
+    wire::{ClusterId, Codec, Conflict, SessionFile},
+};
+use processes::{Cluster, PATIENCE, chinwag, text, wait_until};
+use std::{
+    fs,
+    path::Path,
+    process::Command,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    thread,
+    time::Duration,
+};
+
+/// The number of acknowledged updates before and after each kill.
+const STRIDE: usize = 60;
+
+/// Kills and restarts one replica after the other while `acknowledged` grows.
+fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsize) {
+    let count = || acknowledged.load(Ordering::SeqCst);
+    for id in 0..cluster.children.len() as u16 {
+        let before = count();
+        wait_until("the cluster takes updates", || count() >= before + STRIDE);
+        cluster.kill(id);
+        let before = count();
+        wait_until("the others take updates", || count() >= before + STRIDE);
+        cluster.run(id, false);
+        cluster.wait_for::<S>(id);
+    }
+}
+
+/// Runs a client that adds elements until `stop` is set, and reads them from all reachable replicas.
+fn add_and_roam(
+    cluster: &Cluster,
+    name: usize,
+    acknowledged: &AtomicUsize,
+    stop: &AtomicBool,
+) -> Vec<String> {
+    let mut client = cluster.client::<OrSet>(PATIENCE);
+    let (mut own, mut reads) = (Vec::new(), 0);
+    for number in 0.. {
+        if stop.load(Ordering::SeqCst) {
+            break;
+        }
+        let element = format!("{name}.{number}");
+        client.update(OrSetOp::Add(element.clone())).expect("two of three are always there");
+        own.push(element);
+        acknowledged.fetch_add(1, Ordering::SeqCst);
+        if number % 4 == name {
+            client.set_route(Route::Only(ReplicaId(number as u16 / 4 % 3)));
+            reads += usize::from(reads_its_own_writes(&mut client, &own));
+            client.set_route(Route::Fastest);
+        }
+    }
+    assert!(reads > 0, "client {name} never read");
+    own
+}
+
+/// Checks the answers of all replicas. While the only replica with the client's last update is down, no other
+/// replica can answer.
+fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
+    client.set_timeout(Duration::from_millis(100));
+    let answered = match client.query(()) {
+        Ok(answer) => {
+            let missing: Vec<_> = own.iter().filter(|own| !answer.contains(*own)).collect();
+            assert!(missing.is_empty(), "a client does not read its own {missing:?}");
+            true
+        }
+        Err(ClientError::TimedOut | ClientError::DependencyUnavailable(_)) => false,
+        Err(error) => panic!("{error}"),
+    };
+    client.set_timeout(PATIENCE);
+    answered
+}
+
+#[test]
+fn acknowledged_updates_survive_killing_each_replica() {
+    let cluster = Cluster::start::<OrSet>(3, 0);
+    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (cluster, added) = under_load(cluster, &acknowledged, &stop);
+
+    cluster.wait_until_all_agree::<OrSet>();
+    let answers = cluster.answers::<OrSet>(&());
+    assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "the values differ");
+    let lost: Vec<_> = added.iter().filter(|element| !answers[0].contains(*element)).collect();
+    assert!(lost.is_empty(), "acknowledged, then lost: {lost:?}");
+    assert_eq!(answers[0].len(), added.len(), "no request was made but these");
+    eprintln!("{} acknowledged, none lost", added.len());
+}
+
+fn under_load(
+    mut cluster: Cluster,
+    acknowledged: &AtomicUsize,
+    stop: &AtomicBool,
+) -> (Cluster, Vec<String>) {
+    // Clients use only the configuration, because the processes belong to the main thread.
+    let view = Cluster {
+        directory: tempfile::tempdir().unwrap(),
+        config: cluster.config.clone(),
+        children: Vec::new(),
+    };
+    let view = &view;
+    let added = thread::scope(|scope| {
+        let clients: Vec<_> = (0..3)
+            .map(|name| scope.spawn(move || add_and_roam(view, name, acknowledged, stop)))
+            .collect();
+        kill_each_in_turn::<OrSet>(&mut cluster, acknowledged);
+        stop.store(true, Ordering::SeqCst);
+        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+    });
+    (cluster, added)
+}
+
+#[test]
+fn update_retried_at_other_replicas_is_applied_once() {
+    let mut cluster = Cluster::start::<Counter>(3, 1);
+    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    let total = thread::scope(|scope| {
+        let adding = scope.spawn(|| {
+            let mut total = 0;
+            while !stop.load(Ordering::SeqCst) {
+                client.update(1).unwrap();
+                total += 1;
+                acknowledged.fetch_add(1, Ordering::SeqCst);
+                client.set_timeout(Duration::from_millis(20));
+                // While the only replica with the last update is down, no other replica can answer.
+                assert_eq!(client.query(()).unwrap_or(total), total);
+                client.set_timeout(PATIENCE);
+            }
+            total
+        });
+        kill_each_in_turn::<Counter>(&mut cluster, &acknowledged);
+        stop.store(true, Ordering::SeqCst);
+        adding.join().unwrap()
+    });
+
+    cluster.wait_until_all_agree::<Counter>();
+    assert_eq!(cluster.answers::<Counter>(&()), [total; 4]);
+}
+
+#[test]
+fn cluster_recovers_after_all_replicas_are_killed() {
+    let mut cluster = Cluster::start::<Counter>(3, 0);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    for round in 1..=3 {
+        for _ in 0..20 {
+            client.update(1).unwrap();
+        }
+        (0..3).for_each(|id| cluster.kill(id));
+        (0..3).for_each(|id| cluster.run(id, false));
+        assert_eq!(client.query(()).unwrap(), 20 * round);
+    }
+    cluster.wait_until_all_agree::<Counter>();
+    assert_eq!(cluster.answers::<Counter>(&()), [60; 3]);
+}
+
+#[test]
+fn session_continues_in_another_process_at_another_replica() {
+    let cluster = Cluster::start::<Store>(2, 1);
+    let session = cluster.directory.path().join("session");
+    let session = session.to_str().unwrap();
+
+    for round in ["1", "2", "3"] {
+        for (at, other) in [("0", "1"), ("1", "2"), ("0", "2")] {
+            let value = format!("{round}{at}{other}");
+            let words = ["update", "--session", session, "--replica", at, "put", "k", &value];
+            text(&cluster.call(&words));
+            let words = ["query", "--session", session, "--replica", other, "get", "k"];
+            assert_eq!(text(&cluster.call(&words)), value);
+        }
+    }
+    let words = ["update", "--replica", "2", "put", "k", "v"];
+    let refused = cluster.call(&words);
+    assert_eq!(refused.status.code(), Some(1), "a read-only replica takes no updates: {refused:?}");
+}
+
+#[test]
+fn session_file_is_exclusive() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("session");
+    let group = Group::of(2);
+    let codec = Codec::new(ClusterId::of("test", "kv", group), group);
+    let open = || SessionFile::open(&path, codec, &[]);
+    // A process that another test has just started holds a copy of our file lock for a moment.
+    let open_again = || {
+        let mut opened = None;
+        wait_until("the session is free", || {
+            opened = open().ok();
+            opened.is_some()
+        });
+        opened.unwrap()
+    };
+
+    let (first, _) = open().unwrap();
+    assert!(matches!(open(), Err(SessionError::InUse)));
+    drop(first);
+    open_again();
+
+    let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec, &[]).unwrap();
+    let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec, &[]).unwrap();
+
+    let other = Codec::new(ClusterId::of("other", "kv", group), group);
+    let foreign = || SessionFile::open(&path, other, &[]);
+    wait_until("a foreign session is refused", || matches!(foreign(), Err(SessionError::Foreign)));
+}
+
+#[test]
+fn posted_update_with_an_edited_token_is_refused() {
+    let cluster = Cluster::start::<Counter>(2, 0);
+    let mut writer = cluster.client::<Counter>(PATIENCE);
+    writer.update(1).unwrap();
+    let token = writer.token().to_string();
+    let edited = format!("{}7f", &token[..token.len() - 2]);
+
+    let mut forger = cluster.client::<Counter>(PATIENCE);
+    forger.merge_token(&edited.parse().unwrap()).unwrap();
+
+    assert!(forger.post(1).is_err_and(|error| error.had_no_effect()));
+}
+
+#[test]
+fn token_carries_dependencies_to_another_client() {
+    let cluster = Cluster::start::<Counter>(2, 0);
+    let mut writer = cluster.client::<Counter>(PATIENCE);
+    let mut reader = cluster.client::<Counter>(PATIENCE);
+    writer.set_route(Route::Only(ReplicaId(0)));
+    reader.set_route(Route::Only(ReplicaId(1)));
+
+    for total in 1..20 {
+        writer.update(1).unwrap();
+        reader.merge_token(&writer.token().to_string().parse().unwrap()).unwrap();
+        assert_eq!(reader.query(()).unwrap(), total);
+    }
+}
+
+#[test]
+fn replica_stops_cleanly_and_explains_failed_starts() {
+    let mut cluster = Cluster::start::<Counter>(1, 0);
+    let replica = |config: &Path, init: bool| {
+        let mut command = chinwag();
+        command.arg("serve").arg("--config").arg(config).args(init.then_some("--init"));
+        let output = command.output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    let path = cluster.path(0);
+
+    // The lock of another process is visible only if the address is free.
+    let text = fs::read_to_string(&path).unwrap();
+    let busy = cluster.directory.path().join("busy.toml");
+    let free = net::free_addresses(1).unwrap()[0].to_string();
+    fs::write(&busy, text.replace(&cluster.config.replicas[0], &free)).unwrap();
+    let (code, why) = replica(&busy, false);
+    assert!(code == Some(1) && why.contains("another process"), "{why}");
+
+    // Further signals must not kill a replica that is already shutting down.
+    let pid = cluster.children[0].as_ref().unwrap().id().to_string();
+    let signals = "kill -TERM $0; kill -TERM $0; kill -INT $0; kill -TERM $0; true";
+    assert!(Command::new("sh").args(["-c", signals, &pid]).status().unwrap().success());
+    assert_eq!(cluster.exit(0).code(), Some(0));
+
+    let (code, why) = replica(&path, true);
+    assert!(code == Some(2) && why.contains("Leave out --init"), "{why}");
+    fs::rename(cluster.directory.path().join("rm0"), cluster.directory.path().join("moved"))
+        .unwrap();
+    let (code, why) = replica(&path, false);
+    assert!(code == Some(1) && why.contains("--init"), "{why}");
+    fs::write(&busy, text.replace("id = 0", "id = 5")).unwrap();
+    let (code, why) = replica(&busy, false);
+    assert!(code == Some(2) && why.contains("busy.toml: replica.id: use 0 to 0"), "{why}");
+}
+
+#[test]
+fn outdated_directory_does_not_serve() {
+    let mut cluster = Cluster::start::<Counter>(3, 0);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    cluster.kill(0);
+    let (data, copy) =
+        (cluster.directory.path().join("rm0"), cluster.directory.path().join("copy"));
+    copy_files(&data, &copy);
+
+    cluster.run(0, false);
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    cluster.kill(0);
+    fs::remove_dir_all(&data).unwrap();
+    copy_files(&copy, &data);
+    cluster.run(0, false);
+
+    assert_eq!(cluster.exit(0).code(), Some(5));
+}
+
+/// A machine is cloned, and the clone is started at another address beside the original.
+#[test]
+fn copied_directory_does_not_serve_beside_the_original() {
+    let cluster = Cluster::start::<Counter>(3, 0);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(1)));
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    let at = |name: &str| cluster.directory.path().join(name);
+    copy_files(&at("rm1"), &at("copy"));
+    let listen = net::free_addresses(1).unwrap()[0];
+    let config = fs::read_to_string(cluster.path(1)).unwrap();
+    let moved = format!("data_dir = \"copy\"\nlisten = \"{listen}\"");
+    fs::write(at("copy.toml"), config.replace("data_dir = \"rm1\"", &moved)).unwrap();
+
+    let ended = chinwag().args(["serve", "--config"]).arg(at("copy.toml")).output().unwrap();
+
+    let why = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{why}");
+    assert!(why.contains(&format!("reaches it at {}", cluster.config.replicas[1])), "{why}");
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    let noticed = [0, 2].map(|id| cluster.status::<Counter>(id).unwrap().conflicts);
+    assert!(noticed.concat().contains(&(ReplicaId(1), Conflict::SecondProcess)), "{noticed:?}");
+}
+
+/// Staging has the name, the service and the size of production, and one of its files an address of
+/// production.
+#[test]
+fn address_of_another_cluster_harms_neither() {
+    let production = Cluster::start::<Counter>(2, 0);
+    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.wait_until_all_agree::<Counter>();
+    let mut staging = Cluster::start::<Counter>(2, 0);
+    let mut client = staging.client::<Counter>(PATIENCE);
+    client.set_route(Route::Only(ReplicaId(0)));
+    (0..5).for_each(|_| drop(client.update(100).unwrap()));
+    staging.wait_until_all_agree::<Counter>();
+    staging.kill(1);
+    let wrong = fs::read_to_string(staging.path(1)).unwrap();
+    let wrong = wrong.replace(&staging.config.replicas[0], &production.config.replicas[0]);
+    fs::write(staging.path(1), wrong).unwrap();
+
+    staging.run(1, false);
+
+    for (cluster, id, peer) in [(&production, 0, 1), (&staging, 1, 0)] {
+        wait_until("both sides report it", || {
+            let conflict = (ReplicaId(peer), Conflict::OtherDirectory);
+            cluster.status::<Counter>(id).is_some_and(|status| status.conflicts == [conflict])
+        });
+    }
+    let doctor = production.call(&["doctor"]);
+    let said = String::from_utf8(doctor.stdout).unwrap();
+    assert!(said.contains("claims to be rm1 but has another data directory"), "{said}");
+    client.set_route(Route::Only(ReplicaId(1)));
+    client.update(100).unwrap();
+    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.wait_until_all_agree::<Counter>();
+    assert_eq!(production.answers::<Counter>(&()), [2, 2]);
+}
+
+#[test]
+fn wiped_directory_is_refused_and_intact_one_reports_durability() {
+    let mut cluster = Cluster::start::<Counter>(2, 1);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    client.update(1).unwrap();
+    // Until all replicas have acknowledged the records, a replica without data is not noticed, and receives
+    // its data again.
+    wait_until("the others know that each has it", || {
+        let status = |id| cluster.status::<Counter>(id);
+        (0..3).all(|id| status(id).is_some_and(|status| status.discarded.weight() == 1))
+    });
+    for id in [2, 1] {
+        let status = cluster.status::<Counter>(id).unwrap();
+        assert_eq!((status.durability, status.full), (Level::Fsync, false));
+        cluster.kill(id);
+        fs::remove_dir_all(cluster.directory.path().join(format!("rm{id}"))).unwrap();
+        cluster.run(id, true);
+        assert_eq!(cluster.exit(id).code(), Some(5), "rm{id}");
+    }
+}
+
+#[test]
+fn at_the_weaker_levels_killing_every_process_loses_nothing() {
+    for level in [Level::Interval, Level::Os] {
+        let durability =
+            DurabilityConfig { level, interval_ms: 3_600_000, ..DurabilityConfig::default() };
+        let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
+        let mut client = cluster.client::<Counter>(PATIENCE);
+        (0..20).for_each(|_| drop(client.update(1).unwrap()));
+        (0..2).for_each(|id| cluster.kill(id));
+        (0..2).for_each(|id| cluster.run(id, false));
+        assert_eq!(client.query(()).unwrap(), 20, "{level}");
+    }
+}
+
+#[test]
+fn update_waits_for_its_second_replica() {
+    let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
+    let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
+    let mut client = cluster.client::<Counter>(PATIENCE);
+    client.update(1).unwrap();
+    cluster.kill(1);
+    client.set_timeout(Duration::from_millis(500));
+    assert!(matches!(client.update(1), Err(ClientError::OutcomeUnknown { .. })));
+    cluster.run(1, false);
+    client.set_timeout(PATIENCE);
+    client.update(1).unwrap();
+    cluster.wait_until_all_agree::<Counter>();
+    assert_eq!(cluster.answers::<Counter>(&()), [3; 2]);
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}

@@ -1,0 +1,153 @@
+//! The to-do list of `examples/`: its replicas are upgraded one after the other while clients write.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    path::{Path, PathBuf},
+    process::{Child, Command, Output, Stdio},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+const REPLICAS: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns an example program. `cargo test` builds the examples in a directory beside its tests.
+fn program(name: &str) -> Command {
+    let test = std::env::current_exe().unwrap();
+    let path = test.ancestors().nth(2).unwrap().join("examples").join(name);
+    assert!(path.exists(), "{}: `cargo build --examples` makes it", path.display());
+    Command::new(path)
+}
+
+/// A replica process, which ends when this value is dropped.
+struct Replica(Child);
+
+impl Replica {
+    fn start(name: &str, directory: &Path, id: usize) -> Self {
+        let log = File::options().create(true).append(true).open(directory.join("log")).unwrap();
+        let mut command = program(name);
+        command.arg("serve").arg("--config").arg(config(directory, id)).stderr(log);
+        Self(command.spawn().unwrap())
+    }
+
+    fn stop(mut self) {
+        let pid = self.0.id().to_string();
+        assert!(Command::new("kill").arg(pid).status().unwrap().success());
+        assert!(self.0.wait().unwrap().success());
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn config(directory: &Path, id: usize) -> PathBuf {
+    directory.join(format!("rm{id}.toml"))
+}
+
+fn run(name: &str, directory: &Path, words: &[&str]) -> Output {
+    let mut command = program(name);
+    command.args(words).arg("--config").arg(directory.join("cluster.toml"));
+    command.output().unwrap()
+}
+
+fn wait_until(what: &str, done: impl Fn() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !done() {
+        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Returns the texts that one replica shows to clients of this version.
+fn shown(name: &str, directory: &Path, at: usize) -> BTreeSet<String> {
+    let done =
+        run(name, directory, &["query", "--replica", &at.to_string(), "--timeout-ms", "3000"]);
+    let items: Vec<(serde_json::Value, String, bool)> =
+        serde_json::from_slice(&done.stdout).unwrap_or_default();
+    items.into_iter().map(|(_, text, _)| text).collect()
+}
+
+fn is_well(directory: &Path) -> bool {
+    run("todo", directory, &["doctor"]).status.success()
+}
+
+#[test]
+fn rolling_upgrade_works_while_clients_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("cluster");
+    let mut cluster = program("todo_v1");
+    let replicas = REPLICAS.to_string();
+    cluster.args(["cluster", "--json", "--replicas", &replicas, "--dir"]).arg(&path);
+    let mut cluster =
+        Replica(cluster.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("the cluster is made", || is_well(&path));
+    let _ = cluster.0.stdout.take();
+    cluster.stop();
+
+    let start = |id| Replica::start("todo_v1", &path, id);
+    let mut running: Vec<_> = (0..REPLICAS).map(start).map(Some).collect();
+    wait_until("version 1 serves", || is_well(&path));
+    let (acknowledged, stop) = (Mutex::new(BTreeSet::new()), AtomicBool::new(false));
+    thread::scope(|scope| {
+        for client in 0..2 {
+            let (path, acknowledged, stop) = (&path, &acknowledged, &stop);
+            scope.spawn(move || {
+                let session = path.join(format!("client{client}"));
+                let session = session.to_str().unwrap();
+                for number in 0.. {
+                    if stop.load(Ordering::Relaxed) {
+                        break;
+                    }
+                    let text = format!("{client}-{number}");
+                    let op = format!("{{\"Add\":\"{text}\"}}");
+                    let done = run("todo_v1", path, &["update", "--session", session, &op]);
+                    if done.status.success() {
+                        acknowledged.lock().unwrap().insert(text);
+                    }
+                }
+            });
+        }
+        for (id, replica) in running.iter_mut().enumerate() {
+            let before = acknowledged.lock().unwrap().len();
+            replica.take().unwrap().stop();
+            *replica = Some(Replica::start("todo", &path, id));
+            wait_until("clients of version 1 go on", || {
+                acknowledged.lock().unwrap().len() > before + 10
+            });
+        }
+        stop.store(true, Ordering::Relaxed);
+    });
+    wait_until("all is well", || is_well(&path));
+    let acknowledged = acknowledged.into_inner().unwrap();
+    for id in 0..REPLICAS {
+        for version in ["todo_v1", "todo"] {
+            wait_until("every acknowledged item is shown", || {
+                shown(version, &path, id).is_superset(&acknowledged)
+            });
+        }
+    }
+    let log = std::fs::read_to_string(path.join("log")).unwrap();
+    assert_eq!(log.matches("migrated its data from todo 1 to 2").count(), REPLICAS, "{log}");
+}
+
+#[test]
+fn newer_client_gets_a_version_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("cluster");
+    let mut cluster = program("todo_v1");
+    cluster.args(["cluster", "--replicas", "1", "--dir"]).arg(&path);
+    let _cluster = Replica(cluster.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("the cluster is made", || is_well(&path));
+    let done = run("todo", &path, &["update", "{\"Add\":\"milk\"}", "--timeout-ms", "2000"]);
+    let why = String::from_utf8(done.stderr).unwrap();
+    assert!(!done.status.success() && why.contains("has version 2"), "{why}");
+}

@@ -1,0 +1,52 @@
+//! Judges the client history of *any* store: whether it is causally consistent, and whether it keeps the
+//! session guarantees. A history contains only the operations of each session in their order, and the
+//! values that they read. Timestamps and replicas play no role.
+//!
+//! Each write of a key must have a value of its own, so that each read tells its write; otherwise to
+//! decide is NP-hard (Bouajjani, Enea, Guerraoui and Hamza, "On verifying causal consistency", POPL
+//! 2017). Operations may be grouped into transactions, which are atomic; all definitions are those of
+//! that paper with transactions for operations. The initial state comes before everything.
+//!
+//! With n operations, s sessions that write, and no key written by more than k of them:
+//!
+//! | question | time | refused beyond |
+//! |---|---|---|
+//! | causal consistency (CC) | O(n (s + k log n)), and see below | [`CLOCK_BYTES_MAX`] |
+//! | causal convergence (CCv) | the same | the same, [`MUSTS_MAX`] |
+//! | causal memory (CM) | O(n² s t), t all sessions | [`MEMORY_TRANSACTIONS_MAX`], [`MEMORY_STEPS_MAX`] |
+//! | a session guarantee | as CC; quadratic in stale reads | the same, [`GUARANTEE_STEPS_MAX`] |
+//!
+//! A transaction of r reads from different writers adds O(r² k), and r to the fourth if all writes conflict.
+//!
+//! The answer to an undecidable question is [`Verdict::Undecided`], never a guess. To find the shortest
+//! cycle can take longer than to find any cycle. Beyond [`WALK_STEPS_MAX`], the shortest cycle so far is
+//! shown.
+//!
+//! `models/src/tests/history/small.rs` compares with the definitions on all small histories.
+
+mod causal;
+mod explain;
+mod finish;
+pub mod formats;
+mod guarantees;
+mod judge;
+mod memory;
+mod names;
+mod order;
+mod question;
+mod reads;
+mod record;
+mod tester;
+mod violation;
+mod walk;
+
+pub use causal::MUSTS_MAX;
+pub use guarantees::GUARANTEE_STEPS_MAX;
+pub use judge::{Judgement, Verdict, judge};
+pub use memory::{MEMORY_STEPS_MAX, MEMORY_TRANSACTIONS_MAX};
+pub use order::CLOCK_BYTES_MAX;
+pub use question::Question;
+pub use record::{History, Mistake, OPERATIONS_MAX, Outcome, Recorder};
+pub use tester::{Access, HistoryTester, Store};
+pub use violation::{Link, Operation, Pattern, Reason, Violation, Why, letter};
+pub use walk::WALK_STEPS_MAX;

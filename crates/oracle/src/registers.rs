@@ -1,0 +1,122 @@
+//! The register map for which the law of services was proved, for comparisons with the Rust one.
+
+use crate::{
+    error::Error,
+    oracle::Oracle,
+    reference::{Id, Ts},
+    renaming::ts,
+    value::{Mirror, Tag, Value},
+};
+use chinwag::{
+    AppliedUpdate, RequestId, Timestamp,
+    protocol::{FrontEndId, Serial},
+    services::StoreOp,
+};
+
+/// A value of the proved map. It is empty at first.
+pub struct Registers<'a> {
+    oracle: &'a Oracle,
+    writable: u64,
+    value: Value,
+}
+
+/// One of the values of a key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sibling {
+    /// The key of the register.
+    pub key: String,
+    /// The update that stored the value.
+    pub id: RequestId,
+    /// The stored value.
+    pub value: String,
+    /// The update's timestamps, without zeros at their ends.
+    pub stamps: Vec<Vec<u64>>,
+}
+
+/// `sibling` of Coq.
+struct Plain {
+    key: Vec<u64>,
+    id: Id,
+    value: Vec<u64>,
+    stamps: Vec<Ts>,
+}
+
+impl Mirror for Plain {
+    fn encode(&self) -> Value {
+        let Plain { key, id, value, stamps } = self;
+        Value::made(Tag::SIBLING, [key.encode(), id.encode(), value.encode(), stamps.encode()])
+    }
+
+    fn decode(value: &Value) -> Result<Self, Error> {
+        let [key, id, value, stamps] = value.fields(Tag::SIBLING)?;
+        let (key, id) = (Vec::decode(key)?, Id::decode(id)?);
+        Ok(Plain { key, id, value: Vec::decode(value)?, stamps: Vec::decode(stamps)? })
+    }
+}
+
+impl<'a> Registers<'a> {
+    /// Creates an empty map for a cluster with this many writable replicas.
+    pub fn new(oracle: &'a Oracle, writable: usize) -> Registers<'a> {
+        Registers { oracle, writable: writable as u64, value: Vec::<Plain>::new().encode() }
+    }
+
+    /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
+    /// must be 0.
+    ///
+    /// # Errors
+    ///
+    /// If the proved function cannot be evaluated.
+    pub fn execute(
+        &mut self,
+        first: bool,
+        update: AppliedUpdate<'_, StoreOp>,
+    ) -> Result<(), Error> {
+        let op = match update.op {
+            StoreOp::Put { key, value } => Value::made(Tag::PUT, [bytes(key), bytes(value)]),
+            StoreOp::Delete(key) => Value::made(Tag::DELETE, [bytes(key)]),
+            other => {
+                let expected = "an operation on a text";
+                return Err(Error::Shape { expected, found: format!("{other:?}") });
+            }
+        };
+        let id: Id = (update.id.front_end.0, update.id.serial.number);
+        let stamp = |of: &Timestamp| ts(of).encode();
+        let mut arguments = vec![id.encode(), op, stamp(update.prev), stamp(update.ts)];
+        arguments.push(self.value.clone());
+        let program = &self.oracle.program;
+        let function = match first {
+            true => {
+                arguments.insert(0, self.writable.encode());
+                program.find("put_or_delete")?
+            }
+            false => program.find("stamp_again")?,
+        };
+        self.value = program.call(function, arguments, self.oracle.depth_max)?;
+        Ok(())
+    }
+
+    /// Returns the values, sorted by key and by update.
+    ///
+    /// # Errors
+    ///
+    /// If the proved map does not have the form of such a list.
+    pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
+        let sibling = |Plain { key, id: (front_end, number), value, stamps }: Plain| {
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { front_end: FrontEndId(front_end), serial };
+            let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
+            Ok(Sibling { key: text(&key)?, id, value: text(&value)?, stamps })
+        };
+        Vec::decode(&self.value)?.into_iter().map(sibling).collect()
+    }
+}
+
+fn bytes(text: &str) -> Value {
+    text.bytes().map(u64::from).collect::<Vec<_>>().encode()
+}
+
+fn text(bytes: &[u64]) -> Result<String, Error> {
+    let known: Option<Vec<u8>> = bytes.iter().map(|byte| u8::try_from(*byte).ok()).collect();
+    let known = known.and_then(|bytes| String::from_utf8(bytes).ok());
+    known.ok_or_else(|| Error::Shape { expected: "a string", found: format!("{bytes:?}") })
+}

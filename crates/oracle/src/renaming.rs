@@ -1,0 +1,379 @@
+//! Translates states and messages from Rust to Coq. Every comparison relies on this translation, so read it
+//! beside the tables in `crates/oracle/README.md`.
+
+use crate::{
+    error::Error,
+    reference::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
+};
+use chinwag::{
+    AppliedUpdate, ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Destination, Event, FrontEndId, Group, Hashable, Input, LogRecord, ManagerState, Message,
+        PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaManager, Sequencing, Serial, Update,
+        WAITING_QUERIES_MAX,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Marks in the history of a value: Coq's function `apply` or `also` was called.
+pub(crate) const APPLY: u64 = 0;
+
+/// Stands for a name that occurs neither in the state before the step nor in its input.
+const UNKNOWN: u64 = u64::MAX;
+
+/// Replaces clients, serial numbers and operations by small numbers in the same order.
+///
+/// The proved functions compare identifiers only for order, and never look into operations.
+pub(crate) struct Names<S: Hashable> {
+    /// Ascending. The serial numbers of a client begin with 0.0, which stands for "nothing is finished".
+    serials: Vec<(FrontEndId, Vec<Serial>)>,
+    /// The operations, ascending.
+    ops: Vec<S::Op>,
+}
+
+impl<S: Hashable> Names<S> {
+    /// Collects the names in a replica, in its waiting queries and in the input.
+    pub fn of<'a>(
+        replica: &chinwag::protocol::Replica<S>,
+        waiting: impl Iterator<Item = RequestId>,
+        inputs: impl IntoIterator<Item = &'a Input<S>>,
+    ) -> Self {
+        let (mut updates, mut ids): (Vec<&Update<S>>, Vec<_>) = Default::default();
+        ids.extend(waiting);
+        for input in inputs {
+            match input {
+                Input::Message(_, Message::Update(update)) => updates.push(update),
+                Input::Message(_, Message::Query { id, .. }) => ids.push(*id),
+                Input::Message(_, Message::Gossip(gossip)) => {
+                    updates.extend(gossip.log.iter().map(|record| &record.update));
+                }
+                _ => {}
+            }
+        }
+        Self::among(replica, updates, ids)
+    }
+
+    /// Collects the names before a step of a replica that orders updates, and the operations that it decides.
+    pub fn with_ordered(
+        before: &ManagerState<S>,
+        input: Option<&Input<S>>,
+        after: &ManagerState<S>,
+        journal: &[chinwag::protocol::Change<S>],
+    ) -> Self {
+        let mut proposals = [proposals(before), proposals(after)].concat();
+        proposals.extend(journal.iter().filter_map(|change| match change {
+            chinwag::protocol::Change::Accept { proposal } => Some(proposal),
+            _ => None,
+        }));
+        let mut updates: Vec<&Update<S>> = Vec::new();
+        let mut ids: Vec<_> = before.waiting.keys().copied().collect();
+        match input {
+            Some(Input::Message(_, Message::Update(update))) => updates.push(update),
+            Some(Input::Message(_, Message::Query { id, .. })) => ids.push(*id),
+            Some(Input::Message(_, Message::Gossip(gossip))) => {
+                updates.extend(gossip.log.iter().map(|record| &record.update));
+            }
+            Some(Input::Message(_, Message::Sequencing(message))) => match message {
+                Sequencing::Forward(update) => updates.push(update),
+                Sequencing::Joined { accepted, .. } => proposals.extend(accepted),
+                Sequencing::Propose(proposal) => proposals.push(proposal),
+                Sequencing::NewView { .. }
+                | Sequencing::Accepted { .. }
+                | Sequencing::Chosen { .. }
+                | Sequencing::RaiseBarrier { .. }
+                | Sequencing::BarrierRaised { .. } => {}
+            },
+            _ => {}
+        }
+        updates.extend(before.sequencer.requests.values().map(|request| &request.update));
+        let records = proposals.into_iter().flat_map(|proposal| &proposal.records);
+        updates.extend(records.map(|record| &record.update));
+        Self::among(&before.replica, updates, ids)
+    }
+
+    /// Collects the names in a replica and in the changes of its journal.
+    pub fn of_journal(
+        replica: &chinwag::protocol::Replica<S>,
+        journal: &[chinwag::protocol::Change<S>],
+    ) -> Self {
+        let records = journal.iter().flat_map(|change| match change {
+            chinwag::protocol::Change::Log { records, .. } => &records[..],
+            _ => &[],
+        });
+        Self::among(replica, records.map(|record| &record.update).collect(), Vec::new())
+    }
+
+    fn among<'a>(
+        replica: &'a chinwag::protocol::Replica<S>,
+        mut updates: Vec<&'a Update<S>>,
+        mut ids: Vec<RequestId>,
+    ) -> Self {
+        let mut serials: BTreeMap<FrontEndId, BTreeSet<Serial>> = BTreeMap::new();
+        let mut ops = BTreeSet::new();
+        let mut name = |front_end, serial| {
+            let zero = || BTreeSet::from([Serial::default()]);
+            serials.entry(front_end).or_insert_with(zero).insert(serial);
+        };
+        updates.extend(replica.log().map(|record| &record.update));
+        ids.extend(replica.executed().keys().copied());
+        replica.watermarks().iter().for_each(|(front_end, low)| name(*front_end, *low));
+        for update in updates {
+            name(update.id.front_end, update.id.serial);
+            name(update.id.front_end, update.acknowledged);
+            ops.insert(&update.op);
+        }
+        ids.into_iter().for_each(|id| name(id.front_end, id.serial));
+        let ranked = |(front_end, serials): (_, BTreeSet<_>)| {
+            (front_end, serials.into_iter().collect::<Vec<_>>())
+        };
+        Self {
+            serials: serials.into_iter().map(ranked).collect(),
+            ops: ops.into_iter().cloned().collect(),
+        }
+    }
+
+    fn front_end(&self, front_end: FrontEndId) -> u64 {
+        let place = self.serials.binary_search_by_key(&front_end, |(known, _)| *known);
+        place.map_or(UNKNOWN, |place| place as u64)
+    }
+
+    fn serial(&self, front_end: FrontEndId, serial: Serial) -> u64 {
+        let Ok(of) = self.serials.binary_search_by_key(&front_end, |(known, _)| *known) else {
+            return UNKNOWN;
+        };
+        self.serials[of].1.binary_search(&serial).map_or(UNKNOWN, |place| place as u64)
+    }
+
+    pub fn id(&self, id: RequestId) -> Id {
+        (self.front_end(id.front_end), self.serial(id.front_end, id.serial))
+    }
+
+    /// Translates an identifier back to Rust.
+    pub fn request_id(&self, (front_end, serial): Id) -> Option<RequestId> {
+        let (front_end, serials) = self.serials.get(usize::try_from(front_end).ok()?)?;
+        let serial = *serials.get(usize::try_from(serial).ok()?)?;
+        Some(RequestId { front_end: *front_end, serial })
+    }
+
+    /// Returns the operation with this number.
+    pub fn op(&self, number: u64) -> Option<&S::Op> {
+        self.ops.get(usize::try_from(number).ok()?)
+    }
+
+    pub fn request(&self, update: &Update<S>) -> Request {
+        let Update { id, acknowledged, prev, op } = update;
+        Request {
+            id: self.id(*id),
+            acknowledged: self.serial(id.front_end, *acknowledged),
+            prev: ts(prev),
+            op: self.op_number(op),
+        }
+    }
+
+    pub fn op_number(&self, op: &S::Op) -> u64 {
+        self.ops.binary_search(op).map_or(UNKNOWN, |place| place as u64)
+    }
+
+    fn record(&self, record: &Arc<LogRecord<S>>) -> Record {
+        let Request { id, acknowledged, prev, op } = self.request(&record.update);
+        // Ordered updates have the entry after those of the replicas.
+        let origin = match record.origin {
+            ReplicaId::SEQUENCER => record.ts.len() as u64,
+            ReplicaId(number) => number.into(),
+        };
+        Record { origin, ts: ts(&record.ts), id, acknowledged, prev, op }
+    }
+
+    pub fn records<'a>(&self, records: impl Iterator<Item = &'a Arc<LogRecord<S>>>) -> Vec<Record> {
+        records.map(|record| self.record(record)).collect()
+    }
+
+    /// Translates the durable replica and the timestamp table. The value stays empty, because the oracle
+    /// compares it by its history.
+    pub fn replica(
+        &self,
+        me: u64,
+        from: &chinwag::protocol::Replica<S>,
+        table: &[Timestamp],
+    ) -> Replica {
+        let waits: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
+        let executed = from.executed().iter().map(|(id, stamp)| (self.id(*id), ts(stamp)));
+        let lows = from.watermarks().iter();
+        Replica {
+            me,
+            replica_ts: ts(from.replica_ts()),
+            value_ts: ts(from.value_ts()),
+            waiting: self.records(from.pending()),
+            ran: self.records(from.log().filter(|record| !waits.contains(&record.key()))),
+            executed: executed.collect(),
+            value: Vec::new(),
+            finished: lows.map(|(id, low)| (self.front_end(*id), self.serial(*id, *low))).collect(),
+            discarded: ts(from.discarded()),
+            table: table.iter().map(ts).collect(),
+        }
+    }
+
+    /// Translates the state of a replica.
+    pub fn manager(&self, me: u64, state: &ManagerState<S>) -> Manager {
+        let queries = state.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
+        Manager {
+            replica: self.replica(me, &state.replica, &state.known_by_peer),
+            queries: queries.collect(),
+            owed: state.pending_acks.clone(),
+            unsent: state.unsent.into(),
+        }
+        .sorted()
+    }
+
+    pub fn gossip(&self, from: u64, to: u64, gossip: &chinwag::protocol::Gossip<S>) -> Gossip {
+        Gossip {
+            from,
+            to,
+            log: self.records(gossip.log.iter()),
+            ts: ts(&gossip.ts),
+            complete: gossip.complete,
+            asks: gossip.asks,
+            table: gossip.table.iter().map(ts).collect(),
+        }
+    }
+
+    pub fn change(&self, change: &chinwag::protocol::Change<S>) -> Change {
+        match change {
+            chinwag::protocol::Change::Log { replica_ts, records } => {
+                Change::Log { replica_ts: ts(replica_ts), records: self.records(records.iter()) }
+            }
+            chinwag::protocol::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
+            chinwag::protocol::Change::Join { .. }
+            | chinwag::protocol::Change::Accept { .. }
+            | chinwag::protocol::Change::RaiseBarrier { .. } => {
+                unreachable!("the histories of this comparison have no ordered updates")
+            }
+        }
+    }
+
+    /// Translates a message that the replica sends. The value of an answer stays empty, because the oracle
+    /// compares it by its history.
+    pub fn sent(&self, me: u64, to: Destination, message: &Message<S>) -> Out {
+        match (to, message) {
+            (Destination::FrontEnd(to), Message::UpdateReply { id, ts: stamp, .. })
+                if to == id.front_end =>
+            {
+                Out::Reply { id: self.id(*id), ts: ts(stamp) }
+            }
+            (Destination::FrontEnd(to), Message::QueryReply { id, ts: stamp, .. })
+                if to == id.front_end =>
+            {
+                Out::Answer { id: self.id(*id), value: Vec::new(), ts: ts(stamp) }
+            }
+            (Destination::FrontEnd(to), Message::Refused { id, reason }) if to == id.front_end => {
+                let id = self.id(*id);
+                match reason {
+                    Refusal::ReadOnly => Out::Refusal { id, reason: Reason::ReadOnly },
+                    Refusal::MissingDependency => {
+                        Out::Refusal { id, reason: Reason::MissingDependency }
+                    }
+                    Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
+                    Refusal::DiskFull
+                    | Refusal::LogFull
+                    | Refusal::Restored
+                    | Refusal::Encoding
+                    | Refusal::UnknownSession
+                    | Refusal::OtherVersion { .. }
+                    | Refusal::Invalid
+                    | Refusal::ServiceFailed
+                    | Refusal::DecisionFailed
+                    | Refusal::DependencyFailed
+                    | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
+                }
+            }
+            (Destination::Replica(to), Message::Gossip(gossip)) => {
+                Out::Gossip(self.gossip(me, to.0.into(), gossip))
+            }
+            (Destination::Replica(to), Message::Pull { replica_ts }) => {
+                Out::Pull { to: to.0.into(), replica_ts: ts(replica_ts) }
+            }
+            _ => Out::Other(format!("{message:?} to {to:?}")),
+        }
+    }
+
+    /// Translates an event. Coq lists events among the sent messages.
+    pub fn event(&self, event: &Event<S>) -> Out {
+        match event {
+            Event::StateLost { known, remembered } => {
+                Out::Lost { known: *known, remembered: *remembered }
+            }
+            other => Out::Other(format!("{other:?}")),
+        }
+    }
+}
+
+/// Returns the proposals that a replica remembers.
+fn proposals<S: Hashable>(state: &ManagerState<S>) -> Vec<&Arc<Proposal<S>>> {
+    let mut all: Vec<_> = state.replica.votes().accepted.iter().collect();
+    all.extend(&state.sequencer.offered);
+    match &state.sequencer.phase {
+        Phase::Follower => {}
+        Phase::Candidate { joined } => all.extend(joined.values().flatten()),
+        Phase::Leader { proposal, .. } => all.extend(proposal),
+    }
+    all
+}
+
+/// Translates the constants of a replica. Only a replacement changes them.
+pub(crate) fn config(manager: &ReplicaManager) -> Config {
+    let group = manager.group;
+    let places = |which: fn(&Group, ReplicaId) -> bool| {
+        group.places().filter(|place| which(&group, *place)).map(|place| place.0.into()).collect()
+    };
+    Config {
+        partners: manager.partners.iter().map(|peer| peer.0.into()).collect(),
+        batch: manager.batch.into(),
+        pulls: manager.pulls,
+        relays: manager.relays,
+        pending_max: PENDING_UPDATES_MAX as u64,
+        waiting_max: WAITING_QUERIES_MAX as u64,
+        epoch: group.epoch.into(),
+        absent: places(|group, place| !group.is_member(place)),
+        newcomers: places(|group, place| group.is_newcomer(place)),
+        sequencer: None,
+    }
+}
+
+pub(crate) fn ts(ts: &Timestamp) -> Ts {
+    Ts::new(ts.entries().map(|(_, count)| count).collect())
+}
+
+/// Applies this history to a value of the real service. The first element of the history is the latest call.
+pub(crate) fn replay<S: Hashable>(
+    names: &Names<S>,
+    group: Group,
+    mut value: S,
+    history: &[Record],
+) -> Result<S, Error> {
+    for done in history.iter().rev() {
+        let unknown = || Error::Shape { expected: "a known update", found: format!("{done:?}") };
+        let id = names.request_id(done.id).ok_or_else(unknown)?;
+        let op = names.op(done.op).ok_or_else(unknown)?;
+        let (prev, ts) = (timestamp(group, &done.prev)?, timestamp(group, &done.ts)?);
+        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts };
+        match done.origin {
+            APPLY => value.apply(update),
+            _ => value.merge_duplicate(update),
+        }
+    }
+    Ok(value)
+}
+
+fn timestamp(group: Group, ts: &Ts) -> Result<Timestamp, Error> {
+    let (entries, length) = (ts.entries(), usize::from(group.writable));
+    if entries.len() > length + 1 {
+        let found = format!("{} entries", entries.len());
+        return Err(Error::Shape { expected: "an entry for each replica", found });
+    }
+    let entry = |place: usize| entries.get(place).copied().unwrap_or(0);
+    let counts: Timestamp = (0..length).map(entry).collect();
+    Ok(counts.with(ReplicaId::SEQUENCER, entry(length)))
+}

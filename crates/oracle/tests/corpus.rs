@@ -1,0 +1,364 @@
+//! For each negative control of the proofs, a state and an input for which the broken rule differs from the
+//! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
+
+use super::changes;
+use chinwag::{
+    ReplicaId, Timestamp,
+    protocol::{Gossip, Group, Input, ReplicaManager, Rules, Timer, rules::STANDARD},
+    services::Transcript,
+};
+
+#[path = "support/cases.rs"]
+mod cases;
+
+use cases::*;
+use changes::{Change, changed};
+use chinwag_models::mutants::{Fate, MUTANTS, rules_of};
+use chinwag_oracle::{Happened, Mismatch, Oracle, Refused, TraceEvent};
+use std::{collections::BTreeSet, fs, path::PathBuf};
+
+/// The way in which a negative control can be shown with Rust code.
+#[derive(Clone, Copy)]
+enum Shows {
+    /// In this case, this seeded bug of `models/src/mutants.rs` changes this part of the result.
+    Seeded(&'static str, fn() -> Case, &'static str),
+    /// With these changes of the extracted functions, the correct Rust code differs in this part.
+    Function(&'static str, &'static [Change], At, &'static str),
+    /// A replica that restarts with this seeded bug differs.
+    Starts(&'static str, fn() -> Rm, &'static str),
+    /// A replica that records a replacement with this seeded bug differs.
+    Records(&'static str, &'static str),
+    /// A new replica asks for a copy before all others have confirmed. Any rule that allows this differs.
+    Asks(&'static str),
+    /// A trace shows it: see `gossip_that_nobody_sent_is_rejected`.
+    Trace(&'static str),
+    /// There is no such case, for this reason.
+    Not(&'static str),
+}
+
+/// The operation that shows a changed function.
+#[derive(Clone, Copy)]
+enum At {
+    Step(fn() -> Case),
+    /// A replica restarts.
+    Restarts(fn() -> Rm),
+    /// A replica records a replacement.
+    Records,
+    /// A gossip message is cut into fragments.
+    Cut,
+}
+
+impl Shows {
+    /// Returns the last cell of the control's row in `proofs/controls.md`.
+    fn words(&self) -> String {
+        match self {
+            Shows::Seeded(name, ..)
+            | Shows::Starts(name, ..)
+            | Shows::Asks(name)
+            | Shows::Records(name, _) => format!("bug: {name}"),
+            Shows::Function(words, ..) => format!("function: {words}"),
+            Shows::Trace(words) => format!("trace: {words}"),
+            Shows::Not(why) => format!("none: {why}"),
+        }
+    }
+}
+
+/// The controls of `proofs/coq`.
+#[rustfmt::skip]
+const CONTROLS: &[(&str, Shows)] = &[
+    ("order_broken", Shows::Seeded("applies in key order", late_cause, "value")),
+    ("ran_twice", Shows::Seeded("applies duplicates", second_record, "value")),
+    ("second_uncounted", Shows::Seeded("skips a duplicate's timestamp", second_record, "value timestamp")),
+    ("ran_before_its_past", Shows::Seeded("ignores missing dependencies", builds_on_another, "value timestamp")),
+    ("gap_stays", Shows::Seeded("believes claims without records", second_half, "replica timestamp")),
+    ("lost_to_2", Shows::Seeded("discards records that a majority has", one_has_it, "executed records in the log")),
+    ("unrun_discarded", Shows::Seeded("discards records before it applies them", all_have_what_waits, "waiting records")),
+    ("restarted_knowing_too_much", Shows::Starts("credits peers with its own records", holds_one,
+        "timestamp table")),
+    ("forgotten_too_early", Shows::Seeded("forgets with the record", unacknowledged, "deduplication table")),
+    ("forgotten_when_acknowledged", Shows::Seeded("forgets acknowledged identifiers too early", says_finished, "deduplication table")),
+    ("not_refused", Shows::Seeded("ignores finished requests", late_copy, "replica timestamp")),
+    ("unclaimed", Shows::Function("fragments claim nothing", &[Change::Call("fragments", "reached", "Nil")],
+        At::Cut, "fragments")),
+    ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
+    ("uncounted_lost", Shows::Seeded("counts no new update", first_update, "replica timestamp")),
+    ("taken_by_reader", Shows::Seeded("a read-only replica takes updates", at_a_reader, "replica timestamp")),
+    ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
+        At::Step(receipt), "sent messages")),
+    ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
+    ("kept_and_waiting", Shows::Function("gossip leads to no answers and no discarding",
+        &[Change::Skip("on_gossip", "do_collect"), Change::Skip("on_gossip", "answer_waiting")],
+        At::Step(asked_before), "executed records in the log")),
+    ("learns_early", Shows::Seeded("learns across a gap", late_half, "timestamp table")),
+    ("before_its_past", Shows::Seeded("accepts any dependencies", lie, "replica timestamp")),
+    ("past_left_out", Shows::Seeded("stamps without the dependencies", builds_on_another, "waiting records")),
+    ("early_teaches", Shows::Seeded("accepts every epoch", said_early, "executed records in the log")),
+    ("table_kept", Shows::Function("a start changes nothing", &[Change::Body("begins", "s")], At::Records,
+        "timestamp table")),
+    ("lost_one_heard", Shows::Seeded("accepts every epoch", lost_one_speaks, "replica timestamp")),
+    ("newcomer_not_asked", Shows::Seeded("does not count the replacement", newcomer_lacks_it,
+        "executed records in the log")),
+    ("newcomer_believed", Shows::Records("credits the new replica with the old one's data", "timestamp table")),
+    ("copied_too_early", Shows::Asks("copies without confirmations")),
+    ("entry_reused", Shows::Seeded("continues under the old name", newcomer_takes, "replica timestamp")),
+    ("copied_when_behind", Shows::Not("no handler decides it: a replica that takes a copy is still empty")),
+    ("forged_is_no_run", Shows::Trace("gossip that no replica sent")),
+];
+
+/// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
+/// of the protocol (`out_of_order`).
+const BESIDE: [&str; 35] = [
+    "order_kept",
+    "past_in_it",
+    "drain_by_the_protocol",
+    "ran_once",
+    "second_counted",
+    "waited_for_its_past",
+    "unrun_kept",
+    "restarted",
+    "not_yet_forgotten",
+    "gap_filled",
+    "kept_for_2",
+    "remembered",
+    "forgotten",
+    "learns_late",
+    "refused",
+    "waits",
+    "answered",
+    "counted_taken",
+    "late_teaches",
+    "lost_one_unheard",
+    "newcomer_asked",
+    "copied_in_time",
+    "own_entry",
+    "it_happens",
+    "falls_silent",
+    "for_ever",
+    "collected_answered",
+    "all_pieces",
+    "out_of_order",
+    "refused_by_reader",
+    "taken_by_other",
+    "forged_refused",
+    "forged_believed",
+    "whole_accepted",
+    "dropped_refused",
+];
+
+/// The controls of `proofs/smt` that are not named after a seeded bug which the oracle finds.
+#[rustfmt::skip]
+const SOLVERS: &[(&str, Shows)] = &[
+    ("control-a-liars-record", Shows::Not("an assumption about clients")),
+    ("control-arrival-rank", Shows::Seeded("applies in key order", late_cause, "value")),
+    ("control-claims-more-than-it-sends", Shows::Function("gossip carries nothing",
+        &[Change::Call("make_gossip", "beyond", "Nil")], At::Step(news), "sent messages")),
+    ("control-does-not-note-what-is-finished", Shows::Function("nothing is noted",
+        &[Change::Skip("add_all", "fold_left")], At::Step(acknowledging), "watermarks")),
+    ("control-forgets-update-replies", Shows::Not("front ends are not compared")),
+    ("control-forgets-what-still-waits", Shows::Seeded("forgets identifiers of blocked updates",
+        acknowledged_and_waiting, "deduplication table")),
+    ("control-learns-from-a-fragment", Shows::Seeded("learns from incomplete gossip", first_half,
+        "timestamp table")),
+    ("control-lies", Shows::Not("an assumption about clients")),
+    ("control-naive-order", Shows::Seeded("applies in key order", late_cause, "value")),
+    ("control-overwrites-with-update-replies", Shows::Not("front ends are not compared")),
+    ("control-replies-with-more", Shows::Seeded("answers duplicates with the value's timestamp", waits_already,
+        "sent messages")),
+    ("control-starts-from-too-much", Shows::Function("records are kept for everyone",
+        &[Change::Body("keeps", "True")], At::Restarts(reader), "timestamp table")),
+    ("control-timestamps-of-liars", Shows::Not("an assumption about clients")),
+    ("control-values-in-between", Shows::Not("a handler is one step: intermediate values are invisible")),
+];
+
+/// The solvers' controls of replacement, each with the equivalent control of Coq or the reason why there is
+/// none.
+const REPLACEMENT: [(&str, &str); 9] = [
+    ("replace-control-confirms-without-all", "copied_too_early"),
+    ("replace-control-copies-before-all-confirmed", "copied_too_early"),
+    ("replace-control-copies-less-than-was-discarded", "copied_when_behind"),
+    ("replace-control-does-not-ask-the-new-one", "newcomer_not_asked"),
+    ("replace-control-keeps-the-old-entry", "entry_reused"),
+    ("replace-control-keeps-the-old-row", "newcomer_believed"),
+    ("replace-control-keeps-the-old-row-after-a-crash", "newcomer_believed"),
+    ("replace-control-no-fence-for-records", "lost_one_heard"),
+    ("replace-control-no-fence-for-tables", "early_teaches"),
+];
+
+fn oracle() -> Oracle {
+    Oracle::new().expect("the checked-in functions can be read")
+}
+
+/// The difference that a comparison found, if any.
+fn part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
+    match compared {
+        Ok(_) => None,
+        Err(Mismatch::Differs { part, .. }) => Some(part),
+        Err(Mismatch::Failed(error)) => panic!("{error}"),
+    }
+}
+
+fn step(
+    oracle: &Oracle,
+    (Rm(node, state), input): &Case,
+    rules: &'static Rules,
+) -> Option<&'static str> {
+    part(oracle.step(&node.clone().with_rules(rules), state, input))
+}
+
+fn records(oracle: &Oracle, rules: &'static Rules) -> Option<&'static str> {
+    let Rm(node, state) = records_it();
+    part(oracle.start_again(&ReplicaManager::new(node.id, AFTER).with_rules(rules), &state))
+}
+
+fn cut(oracle: &Oracle) -> Option<&'static str> {
+    let whole: Gossip<Transcript> = two_records();
+    part(oracle.is_cut(Group::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
+}
+
+/// Returns two differences between the protocol and the proof: without the bug of the control (none is
+/// expected), and with it.
+fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
+    let right = oracle();
+    let by_rules = |rules, case: &fn() -> Case| {
+        Some([step(&right, &case(), &STANDARD), step(&right, &case(), rules)])
+    };
+    match shows {
+        Shows::Seeded(name, case, _) => by_rules(rules_of(name), case),
+        Shows::Starts(name, rm, _) => Some([&STANDARD, rules_of(name)].map(|rules| {
+            let Rm(node, state) = rm();
+            part(right.start_again(&node.with_rules(rules), &state))
+        })),
+        Shows::Records(name, _) => {
+            Some([records(&right, &STANDARD), records(&right, rules_of(name))])
+        }
+        Shows::Asks(name) => Some([&STANDARD, rules_of(name)].map(|rules| {
+            let places = 0..usize::from(chinwag::protocol::REPLACEABLE_MAX);
+            places
+                .clone()
+                .flat_map(|others| places.clone().map(move |n| (n, others)))
+                .find_map(|(confirmed, others)| part(right.may_copy(rules, confirmed, others)))
+        })),
+        Shows::Function(_, changes, at, _) => {
+            let wrong = changed(changes);
+            Some([&right, &wrong].map(|oracle| match at {
+                At::Step(case) => step(oracle, &case(), &STANDARD),
+                At::Restarts(rm) => part(oracle.start_again(&rm().0, &rm().1)),
+                At::Records => records(oracle, &STANDARD),
+                At::Cut => cut(oracle),
+            }))
+        }
+        Shows::Trace(_) | Shows::Not(_) => None,
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn every_negative_control_has_a_case_or_a_reason() {
+    let (mut shown, mut not) = (0, 0);
+    for (name, shows) in CONTROLS.iter().chain(SOLVERS) {
+        let expected = match shows {
+            Shows::Seeded(.., part) => part,
+            Shows::Function(.., part) | Shows::Starts(.., part) | Shows::Records(_, part) => part,
+            Shows::Asks(_) => "may ask for a copy",
+            Shows::Trace(_) | Shows::Not(_) => "",
+        };
+        match differs(shows) {
+            Some(found) => {
+                assert_eq!(found, [None, Some(expected)], "{name}");
+                shown += 1;
+            }
+            None => not += 1,
+        }
+    }
+    assert_eq!((shown, not), (36, 8));
+}
+
+/// The controls `forged_is_no_run` and `dropped_refused`.
+#[test]
+fn gossip_that_nobody_sent_is_rejected() {
+    let (mut rm0, mut rm1) = (Rm::new(0), Rm::new(1));
+    let takes = |rm: &mut Rm, input: Input<Transcript>| {
+        let effects = rm.takes(input.clone());
+        let replica = &rm.1.replica;
+        let after: [&Timestamp; 3] =
+            [replica.replica_ts(), replica.value_ts(), replica.discarded()];
+        TraceEvent { happened: Happened::Input(input), effects, after: after.map(Clone::clone) }
+    };
+    let made = takes(&mut rm0, update(CLIENT, 1, 0, [0; 3]));
+    let mut sender = rm0.clone();
+    let gossip = sender.tells(1);
+    let said = takes(&mut rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
+    let came = takes(&mut rm1, heard(0, gossip));
+    let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
+        let node = |id| ReplicaManager::new(ReplicaId(id), Group::of(3));
+        let (trace, oracle) = ([(node(0), first), (node(1), second)], oracle());
+        let accepted = oracle.accepts(Group::of(3), &trace);
+        let [(_, first), (_, second)] = trace;
+        (accepted, first, second)
+    };
+    let (accepted, mut first, second) = run(vec![made, said], vec![came]);
+    assert_eq!(accepted, Ok(4), "with the update's issue");
+    first.pop();
+    let (accepted, _, second) = run(first, second);
+    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "the update was made, and not sent");
+    let (accepted, ..) = run(Vec::new(), second);
+    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "no replica made the record");
+}
+
+fn text(path: &str) -> String {
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+    fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+}
+
+/// Returns the name that follows one of the words in each line.
+fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
+    let name = |line: &'a str| {
+        let (word, rest) = line.trim_start().split_once(' ')?;
+        words.contains(&word).then(|| rest.split([' ', ':']).next().unwrap_or(rest))
+    };
+    text.lines().filter_map(name).collect()
+}
+
+/// This finds a control without a case, and a case without a control.
+#[test]
+fn corpus_lists_every_control_of_coq() {
+    let files = ["Controls", "ControlsReplacement", "ControlsRest", "Forged"];
+    let sources = files.map(|file| text(&format!("proofs/coq/{file}.v")));
+    let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
+    let stated: BTreeSet<_> = sources.iter().flat_map(|s| named(s, &stated)).collect();
+    let known = CONTROLS.iter().map(|(name, _)| *name).chain(BESIDE);
+    assert_eq!(stated, known.collect());
+
+    let page = text("proofs/controls.md");
+    let (_, table) = page.split_once("## Seeded bugs").expect("the page has this section");
+    let cells = |row: &str| row.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect();
+    let rows: Vec<Vec<String>> =
+        table.lines().filter(|l| l.contains("](coq/")).map(cells).collect();
+    let said: Vec<_> = rows
+        .iter()
+        .map(|row| (row[1].split('`').nth(1).expect("a name"), row.last().expect("cells").as_str()))
+        .collect();
+    let words: Vec<_> = CONTROLS.iter().map(|(name, shows)| (*name, shows.words())).collect();
+    let words: Vec<_> = words.iter().map(|(name, words)| (*name, words.as_str())).collect();
+    assert_eq!(said, words);
+}
+
+/// The oracle finds the controls that are named after a seeded bug of a replica (`local_steps.rs`). The
+/// others are in this corpus.
+#[test]
+fn every_control_of_the_solvers_is_covered() {
+    let mutants = MUTANTS.iter().filter(|mutant| matches!(mutant.fate, Fate::Dies { .. }));
+    let slug = |name: &str| format!("control-{}", name.replace('\'', "").replace(' ', "-"));
+    let bugs: BTreeSet<_> = mutants.map(|mutant| slug(mutant.name)).collect();
+    let index = text("proofs/smt/obligations.md");
+    let names = index.split('`').filter_map(|name| name.strip_suffix(".sat"));
+    let controls: BTreeSet<_> =
+        names.filter(|name| name.contains("control-")).map(str::to_owned).collect();
+    let here = |name: &String| SOLVERS.iter().any(|(known, _)| known == name);
+    let (own, rest): (Vec<_>, Vec<_>) = controls.iter().partition(|name| here(name));
+    assert_eq!(own.len(), SOLVERS.len(), "{own:?}");
+    let rest: Vec<_> = rest.into_iter().filter(|name| !bugs.contains(*name)).collect();
+    assert_eq!(rest, REPLACEMENT.map(|(name, _)| name));
+    let coq = |name: &str| CONTROLS.iter().any(|(known, _)| *known == name);
+    assert!(REPLACEMENT.iter().all(|(_, same)| coq(same) || same.contains(' ')));
+}

@@ -1,0 +1,134 @@
+//! Limits: both sides reject requests when too many are blocked. Also, invalid files of extracted functions.
+
+use chinwag::{
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Effects, FrontEndId, Group, Input, ManagerState, Message, PENDING_UPDATES_MAX, Refusal,
+        Replica, ReplicaManager, Sender, Serial, Timer, Update, WAITING_QUERIES_MAX,
+    },
+    services::Counter,
+};
+use chinwag_oracle::{Error, Oracle, Program};
+use std::thread;
+
+const EXTRACTED: &str = include_str!("../../../proofs/extracted/core.json");
+
+/// Stack of a thread in which evaluations recurse once for each of ten thousand blocked requests.
+const STACK_BYTES: usize = 256 << 20;
+
+/// Returns a replica with this many requests that wait for an update which never arrives.
+fn waiting(count: usize, request: impl Fn(u64) -> Input<Counter>) -> Situation {
+    let manager = ReplicaManager::new(ReplicaId(0), Group::of(2));
+    let mut fx = Effects::default();
+    let mut state = manager.start(Replica::empty(2), &mut fx);
+    for number in 0..count as u64 {
+        manager.handle(&mut state, request(number), &mut fx);
+    }
+    (manager, state)
+}
+
+type Situation = (ReplicaManager, ManagerState<Counter>);
+
+fn past() -> Timestamp {
+    [0, 1].into_iter().collect()
+}
+
+/// The blocked clients.
+const MANY: FrontEndId = FrontEndId(1);
+
+/// The client of the last request.
+const LAST: FrontEndId = FrontEndId(0);
+
+fn id(front_end: FrontEndId, number: u64) -> RequestId {
+    RequestId { front_end, serial: Serial { incarnation: 0, number } }
+}
+
+fn query(of: FrontEndId, number: u64) -> Input<Counter> {
+    let query = Message::Query { id: id(of, number), prev: past(), query: () };
+    Input::Message(Sender::FrontEnd(of), query)
+}
+
+fn update(of: FrontEndId, number: u64) -> Input<Counter> {
+    let acknowledged = Serial::default();
+    let update = Update { id: id(of, number), acknowledged, prev: past(), op: 1 };
+    Input::Message(Sender::FrontEnd(of), Message::Update(update))
+}
+
+/// Returns whether both sides reject the next request.
+fn is_refused((manager, state): &Situation, next: Input<Counter>) -> bool {
+    let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(40_000);
+    let (_, fx) = oracle.step(manager, state, &next).unwrap_or_else(|differs| panic!("{differs}"));
+    let refused = Refusal::Overloaded;
+    fx.sends.iter().any(|(_, m)| matches!(m, Message::Refused { reason, .. } if *reason == refused))
+}
+
+fn deep(test: fn()) {
+    let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(test);
+    thread.expect("a thread").join().expect("the test holds");
+}
+
+#[test]
+fn queries_are_refused_when_too_many_wait() {
+    deep(|| {
+        let waiting = |count| waiting(count, |number| query(MANY, number));
+        let full = waiting(WAITING_QUERIES_MAX);
+        assert!(is_refused(&full, query(LAST, 0)));
+        assert!(!is_refused(&full, query(MANY, 7)), "it waits already");
+        assert!(!is_refused(&waiting(WAITING_QUERIES_MAX - 1), query(LAST, 0)));
+    });
+}
+
+#[test]
+fn updates_are_refused_when_too_many_wait() {
+    deep(|| {
+        let full = waiting(PENDING_UPDATES_MAX, |number| update(MANY, number));
+        assert!(is_refused(&full, update(LAST, 0)));
+    });
+}
+
+/// Gossip of real clusters has up to 16,384 records, but the random runs reach only a few.
+#[test]
+fn gossip_with_120_records_equals_the_proved_one() {
+    deep(|| {
+        let records = 120;
+        let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(4_000);
+        let [sender, receiver] = [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), Group::of(2)));
+        let start = |node: &ReplicaManager| {
+            node.start(Replica::<Counter>::empty(2), &mut Effects::default())
+        };
+        let mut state = start(&sender);
+        for number in 0..records {
+            let (acknowledged, prev) = (Serial::default(), Timestamp::zero(2));
+            let update = Update { id: id(MANY, number), acknowledged, prev, op: 1 };
+            let input = Input::Message(Sender::FrontEnd(MANY), Message::Update(update));
+            sender.handle(&mut state, input, &mut Effects::default());
+        }
+
+        let timer = Input::Timer(Timer::Gossip { to: receiver.id });
+        let (_, fx) = oracle.step(&sender, &state, &timer).expect("the gossip is the proved one");
+        let (_, gossip) = fx.sends.into_iter().next().expect("the sender has news");
+        let heard = Input::Message(Sender::Replica(sender.id), gossip);
+        let (after, _) =
+            oracle.step(&receiver, &start(&receiver), &heard).expect("the state is the proved one");
+
+        assert_eq!(after.replica.replica_ts().get(sender.id), records);
+    });
+}
+
+fn why(text: &str) -> String {
+    Program::parse(text).and_then(Oracle::over).err().expect("it is refused").to_string()
+}
+
+#[test]
+fn error_names_its_place_in_the_file() {
+    assert!(why(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
+    assert!(why("{}").contains("in `module`: no list `declarations`"));
+    let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");
+    assert!(why(&text).contains("in `on_pull`: there is no such function"), "{}", why(&text));
+    let text = EXTRACTED.replace("\"Mkgsp\"", "\"Mkgossip\"");
+    assert!(why(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
+    let text = EXTRACTED.replacen("expr:case", "expr:guess", 1);
+    assert!(why(&text).contains("in `negb`: an expression `expr:guess` is not known"));
+    let large = " ".repeat(chinwag_oracle::FILE_BYTES_MAX + 1);
+    assert!(matches!(Program::parse(&large), Err(Error::File(_))));
+}

@@ -1,0 +1,179 @@
+//! Compares every step of every replica in the small models with the proved one. With a seeded bug, some step
+//! must differ.
+
+use super::support;
+use chinwag::protocol::{Limits, rules::STANDARD};
+use chinwag_models::{
+    catalogue::{self, CATALOGUE},
+    model::{Model, Serves},
+    mutants::{Fate, MUTANTS, Mutant},
+    party::Disk,
+};
+use chinwag_oracle::{Mismatch, Oracle};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+};
+use support::compare;
+
+/// Models with more states take too long for every test run.
+const SMALL_STATES_MAX: u64 = 610_000;
+
+/// Models with more states have never been compared completely, because that takes too long.
+const DEEP_STATES_MAX: u64 = 20_000_000;
+
+fn oracle() -> Oracle {
+    Oracle::new().expect("the checked-in functions can be read")
+}
+
+/// Compares all steps in these models. Returns the number of different steps, and how many transitions of the
+/// whole system contain them.
+fn compare_all(models: &[&Model]) -> (usize, u64) {
+    let (next, sum) = (AtomicUsize::new(0), Mutex::new((0, 0)));
+    let work = || {
+        let oracle = oracle();
+        while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
+            let (report, compared) = compare(&oracle, model, &STANDARD, None);
+            let compared = compared.unwrap_or_else(|(what, mismatch)| {
+                panic!("{}: {what}\n{mismatch}", model.name);
+            });
+            assert!(report.is_exhaustive(), "{}", model.name);
+            println!("{:16} {compared:?}", model.name);
+            let mut sum = sum.lock().expect("no other thread panicked");
+            sum.0 += compared.steps;
+            sum.1 += compared.transitions;
+        }
+    };
+    let threads = thread::available_parallelism().map_or(1, |n| n.get().min(models.len()));
+    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    sum.into_inner().expect("no other thread panicked")
+}
+
+/// The proofs do not cover immediate updates.
+fn has_immediate(model: &Model) -> bool {
+    matches!(model.serves, Serves::Bank(letters) if letters.contains('i'))
+}
+
+/// Returns the selected models, the largest first.
+fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
+    let mut models: Vec<_> = CATALOGUE.iter().filter(|m| !has_immediate(m) && fits(m)).collect();
+    models.sort_by_key(|model| std::cmp::Reverse(model.pinned.0));
+    models
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_in_the_small_models_equal_the_proved_ones() {
+    let is_proved = |model: &Model| model.limits == Limits::STANDARD;
+    let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
+    assert_eq!((small.len(), compare_all(&small)), (53, (82_443, 20_316_547)));
+}
+
+/// Run it with `cargo test --release -p chinwag-oracle --lib -- --ignored larger`.
+#[test]
+#[ignore = "half a minute, optimised"]
+fn steps_in_the_larger_models_equal_the_proved_ones() {
+    let larger = models(|model| model.pinned.0 > SMALL_STATES_MAX && !model.deep);
+    assert_eq!((larger.len(), compare_all(&larger)), (6, (28_131, 63_964_187)));
+}
+
+/// Run it with `--ignored deep`.
+#[test]
+#[ignore = "minutes, optimised"]
+fn steps_in_the_deep_models_equal_the_proved_ones() {
+    let deep = models(|model| model.pinned.0 <= DEEP_STATES_MAX && model.deep);
+    assert_eq!((deep.len(), compare_all(&deep)), (4, (8_452, 303_206_716)));
+}
+
+// ---- seeded bugs ----
+
+/// Models of different kinds, in which the test looks for a seeded bug.
+const HUNTED_IN: [&str; 11] = [
+    "liar",
+    "phantom",
+    "refused",
+    "reader",
+    "pull",
+    "hearsay",
+    "set",
+    "fragments",
+    "late",
+    "replace",
+    "bank-crash",
+];
+
+/// States of each of these models.
+const HUNTED_STATES_MAX: u64 = 5_000;
+
+/// The seeded bugs of clients and limits, which the proofs do not cover.
+const OF_FRONT_ENDS: [&str; 13] = [
+    "does not wait for timestamps",
+    "forgets update replies",
+    "overwrites with update replies",
+    "forgets answers' timestamps",
+    "ignores other clients' timestamps",
+    "acknowledges too early",
+    "repeats under a new number",
+    "acknowledges nothing",
+    "repeats under the next number",
+    "overwrites with another client's timestamp",
+    "drops the position from the session",
+    "refuses nothing",
+    "has room for one",
+];
+
+/// Returns the model that reveals a seeded bug, and the part that differs there.
+fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
+    // Some bugs of the vote show only after many steps.
+    let own = match mutant.fate {
+        Fate::Dies { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
+        Fate::Equivalent(_) => None,
+    };
+    // A short search of the bug's own model finds most bugs.
+    let likely = own
+        .map(|(model, _)| model)
+        .filter(|model| catalogue::find(model).is_some_and(|m| m.limits == Limits::STANDARD));
+    likely.into_iter().chain(HUNTED_IN).map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
+        |(name, states)| {
+            let model = catalogue::find(name).expect("it is in the catalogue");
+            let (_, compared) = compare(oracle, model, mutant.rules, Some(states));
+            match compared {
+                Ok(_) => None,
+                Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
+                Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", mutant.name),
+            }
+        },
+    )
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn every_observable_seeded_bug_of_a_replica_is_found() {
+    let oracle = oracle();
+    let of_immediate = |mutant: &Mutant| match mutant.fate {
+        Fate::Dies { model, .. } => catalogue::find(model).is_some_and(has_immediate),
+        Fate::Equivalent(_) => false,
+    };
+    let of_managers = |mutant: &&Mutant| {
+        mutant.disk == Disk::Honest
+            && !OF_FRONT_ENDS.contains(&mutant.name)
+            && !of_immediate(mutant)
+    };
+    let (mut found, mut missed) = (0, BTreeSet::new());
+    for mutant in MUTANTS.iter().filter(of_managers) {
+        match hunt(&oracle, mutant) {
+            Some((model, part)) => {
+                println!("{:44} {model}: {part}", mutant.name);
+                found += 1;
+            }
+            None => drop(missed.insert(mutant.name)),
+        }
+    }
+    let equivalent = MUTANTS.iter().filter(|m| matches!(m.fate, Fate::Equivalent(_)));
+    assert_eq!(missed, equivalent.map(|m| m.name).collect());
+    assert_eq!(found, 65);
+}

@@ -1,0 +1,311 @@
+//! Compares random steps of larger clusters with the proved ones. There are three strategies to choose the
+//! steps.
+
+use super::{changes, world};
+use changes::{Change, changed};
+use chinwag::{
+    AppliedUpdate, RequestId, Service, Timestamp,
+    protocol::{Rules, rules::STANDARD},
+    services::Store,
+};
+
+use chinwag_models::mutants::rules_of;
+use chinwag_oracle::{Mismatch, Oracle};
+use proptest::{
+    prelude::*,
+    test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
+};
+use serde::{Deserialize, Serialize};
+use std::cell::Cell;
+use world::{Numbered, Setting, Step, World};
+
+/// Steps of one run.
+const STEPS_MAX: usize = 120;
+
+/// Records each call with its arguments. Unlike the value of [`Store`], this value shows in which
+/// order a replica executes updates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Calls(Vec<Arguments>);
+
+type Arguments = (Call, RequestId, u64, Vec<u64>, Vec<u64>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum Call {
+    Apply,
+    AlsoStamped,
+}
+
+impl Calls {
+    fn record(&mut self, call: Call, update: AppliedUpdate<'_, u64>) {
+        let counts = |ts: &Timestamp| ts.entries().map(|(_, count)| count).collect();
+        self.0.push((call, update.id, *update.op, counts(update.prev), counts(update.ts)));
+    }
+}
+
+impl Service for Calls {
+    type Op = u64;
+    type Query = ();
+    type Answer = Self;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, u64>) {
+        self.record(Call::Apply, update);
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, u64>) {
+        self.record(Call::AlsoStamped, update);
+    }
+
+    fn answer(&self, (): &()) -> Self {
+        self.clone()
+    }
+}
+
+impl Numbered for Calls {
+    fn op(number: u64) -> u64 {
+        number
+    }
+
+    fn query(_: u64) {}
+}
+
+/// The initial count of each replica: zero, or just below a number at which a narrower integer would
+/// overflow.
+fn first_counts() -> BoxedStrategy<u64> {
+    let below = |limit: u64| (1..=3_u64).prop_map(move |distance| limit - distance);
+    prop_oneof![
+        3 => Just(0),
+        2 => below(1 << 8),
+        2 => below(1 << 16),
+        2 => below(1 << 32),
+        1 => Just(u64::MAX - 10_000),
+    ]
+    .boxed()
+}
+
+/// Clusters of up to seven writable replicas and two read-only ones.
+fn clusters() -> BoxedStrategy<Setting> {
+    let group = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
+    let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
+    let setting = (group, ways, first_counts()).prop_map(|(group, ways, first)| {
+        let (writable, read_only, clients, copies) = group;
+        let (batch, pulls, ring, relays) = ways;
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
+    });
+    setting.boxed()
+}
+
+/// Clusters of three replicas and three clients: the smallest in which an update becomes stable together
+/// with an update that it depends on.
+fn three() -> BoxedStrategy<Setting> {
+    let setting = |(batch, pulls, first)| {
+        let (writable, read_only, clients, copies) = (3, 0, 3, 1);
+        let (ring, relays) = (false, false);
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
+    };
+    (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
+}
+
+/// Chooses among all possible steps with equal probability.
+fn uniform() -> BoxedStrategy<Step> {
+    (0..usize::MAX).prop_map(Step::Any).boxed()
+}
+
+/// Chooses first the kind of step, and then a step of this kind.
+fn by_kind() -> BoxedStrategy<Step> {
+    let (n, m) = (0..64usize, 0..9u16);
+    prop_oneof![
+        5 => n.clone().prop_map(Step::Update),
+        1 => n.clone().prop_map(Step::Independent),
+        2 => n.clone().prop_map(Step::Query),
+        1 => (n.clone(), n.clone()).prop_map(|(a, b)| Step::Tell(a, b)),
+        3 => (n.clone(), m.clone()).prop_map(|(a, b)| Step::Turn(a, b)),
+        1 => n.clone().prop_map(Step::Retry),
+        1 => n.clone().prop_map(Step::Restart),
+        1 => (m.clone(), any::<u64>()).prop_map(|(a, b)| Step::Lie(a, b)),
+        16 => n.clone().prop_map(Step::Deliver),
+        1 => n.clone().prop_map(Step::Lose),
+        2 => n.clone().prop_map(Step::Repeat),
+        2 => n.clone().prop_map(Step::Cut),
+        8 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
+        1 => m.prop_map(Step::Crash),
+    ]
+    .boxed()
+}
+
+/// Chooses larger steps, so that short runs make progress: requests with their replies, and gossip that
+/// arrives, sometimes in reverse order.
+fn runs() -> BoxedStrategy<Step> {
+    let (n, m) = (0..64usize, 0..9u16);
+    let post = (n.clone(), m.clone()).prop_map(|(a, b)| Step::Post(a, b));
+    prop_oneof![
+        8 => post,
+        2 => (n.clone(), m.clone()).prop_map(|(a, b)| Step::Read(a, b)),
+        6 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Meet(a, b)),
+        3 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::MeetBackwards(a, b)),
+        2 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
+        2 => m.clone().prop_map(Step::Flood),
+        1 => n.prop_map(Step::Retry),
+        1 => m.prop_map(Step::Crash),
+    ]
+    .boxed()
+}
+
+/// Random runs in the search for a seeded bug. For the correct protocol, the settings of proptest decide.
+const HUNTING_CASES: u32 = 1_024;
+
+/// Plays random runs, the same ones each time. Returns the number of steps that were equal, and the first
+/// difference, if any.
+fn play<S: Numbered>(
+    oracle: &Oracle,
+    settings: BoxedStrategy<Setting>,
+    steps: BoxedStrategy<Step>,
+    rules: &'static Rules,
+    config: Config,
+) -> (usize, Option<(&'static str, String)>) {
+    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let (compared, part) = (Cell::new(0), Cell::new(None));
+    let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
+    let config = Config { failure_persistence: None, ..config };
+    let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
+        let world = World::<S>::new(oracle, &setting, rules);
+        let end = world.and_then(|mut world| {
+            let end = steps.iter().try_for_each(|step| world.play(step));
+            if part.get().is_none() {
+                compared.set(compared.get() + world.compared);
+            }
+            end
+        });
+        end.map_err(|mismatch| {
+            let Mismatch::Differs { part: what, .. } = mismatch else { panic!("{mismatch}") };
+            part.set(Some(part.get().unwrap_or(what)));
+            TestCaseError::fail(mismatch.to_string())
+        })
+    });
+    match end {
+        Ok(()) => (compared.get(), None),
+        Err(TestError::Fail(why, run)) => {
+            let part = part.get().expect("something differed");
+            (compared.get(), Some((part, format!("{why}\n{run:#?}"))))
+        }
+        Err(TestError::Abort(why)) => panic!("{why}"),
+    }
+}
+
+/// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
+/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --lib random`.
+fn agrees<S: Numbered>(
+    times: u32,
+    settings: BoxedStrategy<Setting>,
+    steps: BoxedStrategy<Step>,
+    at_least: usize,
+) {
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    let config = Config::default();
+    let config = Config { cases: config.cases.saturating_mul(times), ..config };
+    let (compared, differs) = play::<S>(&oracle, settings, steps, &STANDARD, config);
+    if let Some((_, run)) = differs {
+        panic!("{run}");
+    }
+    println!("{compared} steps compared");
+    if std::env::var_os("PROPTEST_CASES").is_none() {
+        assert!(compared >= at_least, "only {compared} steps were compared");
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_chosen_uniformly_equal_the_proved_ones() {
+    agrees::<Calls>(4, clusters(), uniform(), 25_000);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_chosen_by_kind_equal_the_proved_ones() {
+    agrees::<Calls>(4, clusters(), by_kind(), 20_000);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_of_short_runs_equal_the_proved_ones() {
+    agrees::<Store>(1, clusters(), runs(), 20_000);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_of_three_replicas_equal_the_proved_ones() {
+    agrees::<Calls>(1, three(), runs(), 20_000);
+}
+
+// ---- seeded bugs ----
+
+fn hunt(
+    oracle: &Oracle,
+    settings: BoxedStrategy<Setting>,
+    steps: BoxedStrategy<Step>,
+    rules: &'static Rules,
+) -> Option<&'static str> {
+    let config = Config { cases: HUNTING_CASES, max_shrink_iters: 0, ..Config::default() };
+    play::<Calls>(oracle, settings, steps, rules, config).1.map(|(part, _)| part)
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn each_strategy_finds_seeded_bugs() {
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    for bug in [
+        "records duplicates",
+        "stamps with all it holds",
+        "applies duplicates",
+        "drops queries that must wait",
+        "records known updates again",
+        "sends only its own records",
+        "overwrites its knowledge of a peer",
+        "never acknowledges gossip",
+        "discards records that a majority has",
+    ] {
+        for steps in [uniform(), by_kind(), runs()] {
+            assert!(hunt(&oracle, clusters(), steps, rules_of(bug)).is_some(), "{bug}");
+        }
+    }
+}
+
+/// The value of [`Calls`] shows the order of execution, so each strategy finds this bug.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn each_strategy_finds_execution_in_key_order() {
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    let naive = rules_of("applies in key order");
+    let found = |steps| hunt(&oracle, three(), steps, naive);
+    assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn each_strategy_finds_narrow_comparisons() {
+    let oracle = Oracle::new().expect("the checked-in functions can be read");
+    for bits in [8, 16, 32] {
+        let rules = rules_of(&format!("compares {bits} bits"));
+        for steps in [uniform(), by_kind(), runs()] {
+            assert!(hunt(&oracle, clusters(), steps, rules).is_some(), "{bits} bits");
+        }
+    }
+}
+
+/// The reverse test: the protocol is correct, and the extracted function is changed.
+#[test]
+fn changed_function_is_found() {
+    for (function, body) in [
+        ("updatable", "True"),
+        ("keeps", "True"),
+        ("stable", "True"),
+        ("before_in_rank", "False"),
+        ("forgotten", "False"),
+        ("restart", "s"),
+    ] {
+        let oracle = changed(&[Change::Body(function, body)]);
+        let found = hunt(&oracle, clusters(), runs(), &STANDARD)
+            .or_else(|| hunt(&oracle, three(), runs(), &STANDARD));
+        println!("{function}: {found:?}");
+        assert!(found.is_some(), "{function}");
+    }
+}

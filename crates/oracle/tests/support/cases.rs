@@ -1,0 +1,372 @@
+//! States and inputs for which the negative controls of the proofs differ.
+
+use chinwag::{
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Effects, FrontEndId, Gossip, Group, Input, ManagerState, Message, Replica, ReplicaManager,
+        Sender, Serial, Timer, Update,
+    },
+    services::Transcript,
+};
+
+pub const CLIENT: FrontEndId = FrontEndId(0);
+pub const OTHER: FrontEndId = FrontEndId(1);
+
+/// A replica, with its constants and its state.
+#[derive(Clone)]
+pub struct Rm(pub ReplicaManager, pub ManagerState<Transcript>);
+
+impl Rm {
+    /// Creates a replica of a group of three.
+    pub fn new(id: u16) -> Rm {
+        Rm::of(Group::of(3), id)
+    }
+
+    pub fn of(group: Group, id: u16) -> Rm {
+        let node = ReplicaManager::new(ReplicaId(id), group);
+        let replica = Replica::empty(group.writable.into());
+        let state = node.start(replica, &mut Effects::default());
+        Rm(node, state)
+    }
+
+    pub fn takes(&mut self, input: Input<Transcript>) -> Effects<Transcript> {
+        let mut fx = Effects::default();
+        self.0.handle(&mut self.1, input, &mut fx);
+        fx
+    }
+
+    pub fn after(mut self, input: Input<Transcript>) -> Rm {
+        self.takes(input);
+        self
+    }
+
+    /// Returns the gossip of this replica for another one.
+    pub fn tells(&mut self, to: u16) -> Gossip<Transcript> {
+        let fx = self.takes(Input::Timer(Timer::Gossip { to: ReplicaId(to) }));
+        fx.sends
+            .into_iter()
+            .find_map(|(_, message)| match message {
+                Message::Gossip(gossip) => Some(gossip),
+                _ => None,
+            })
+            .expect("it has news")
+    }
+
+    pub fn hears(&mut self, from: &mut Rm) {
+        let gossip = from.tells(self.0.id.0);
+        self.takes(heard(from.0.id.0, gossip));
+    }
+
+    /// Records the replacement of rm0, and restarts.
+    pub fn records(self) -> Rm {
+        let node = ReplicaManager::new(self.0.id, AFTER);
+        let state = node.start(self.1.replica, &mut Effects::default());
+        Rm(node, state)
+    }
+
+    /// Starts the new replica from a copy of this one.
+    pub fn copied(&self) -> Rm {
+        let node = ReplicaManager::new(ReplicaId(3), AFTER);
+        let state = node.start(self.1.replica.clone(), &mut Effects::default());
+        Rm(node, state)
+    }
+}
+
+pub fn ts<const N: usize>(entries: [u64; N]) -> Timestamp {
+    entries.into_iter().collect()
+}
+
+pub fn serial(number: u64) -> Serial {
+    Serial { incarnation: 0, number }
+}
+
+/// Returns an update of this client. It acknowledges all requests before `acknowledged`.
+pub fn update<const N: usize>(
+    of: FrontEndId,
+    number: u64,
+    acknowledged: u64,
+    prev: [u64; N],
+) -> Input<Transcript> {
+    let id = RequestId { front_end: of, serial: serial(number) };
+    let acknowledged = serial(acknowledged);
+    let update = Update { id, acknowledged, prev: ts(prev), op: (10 * of.0 + number) as u8 };
+    Input::Message(Sender::FrontEnd(of), Message::Update(update))
+}
+
+pub fn heard(from: u16, gossip: Gossip<Transcript>) -> Input<Transcript> {
+    Input::Message(Sender::Replica(ReplicaId(from)), Message::Gossip(gossip))
+}
+
+pub type Case = (Rm, Input<Transcript>);
+
+/// `o2'`: the dependency of an update arrives last, together with another record that becomes stable only
+/// then and has the lower key.
+pub fn late_cause() -> Case {
+    let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 0]));
+    let mut rm0 = Rm::new(0).after(update(CLIENT, 2, 0, [0, 1, 0]));
+    let mut rm2 = Rm::new(2).after(update(OTHER, 1, 0, [1, 1, 0]));
+    rm2.hears(&mut rm0);
+    let gossip = rm1.tells(2);
+    rm2.takes(update(OTHER, 2, 0, [0, 1, 0]));
+    (rm2, heard(1, gossip))
+}
+
+/// `twice`: two replicas recorded the same update.
+pub fn second_record() -> Case {
+    let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0, 0, 0]));
+    let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 0]));
+    let gossip = rm1.tells(0);
+    (rm0, heard(1, gossip))
+}
+
+/// Returns gossip with two updates for rm1.
+pub fn two_records() -> Gossip<Transcript> {
+    let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    rm0.after(update(CLIENT, 2, 0, [1, 0, 0])).tells(1)
+}
+
+/// `second_half`: the first record of a gossip message is missing.
+pub fn second_half() -> Case {
+    let mut gossip = two_records();
+    gossip.log.remove(0);
+    (Rm::new(1), heard(0, gossip))
+}
+
+/// `back0`: one of the two peers has acknowledged the record.
+pub fn one_has_it() -> Case {
+    let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    let mut rm2 = Rm::new(2);
+    rm2.hears(&mut rm0);
+    let gossip = rm2.tells(0);
+    (rm0, heard(2, gossip))
+}
+
+/// `all_have_it`: a record is blocked on missing dependencies, and both peers have it too.
+pub fn all_have_what_waits() -> Case {
+    both_have_it(Rm::new(0).after(update(CLIENT, 2, 0, [0, 1, 0])))
+}
+
+/// rm1 has acknowledged all records of rm0, and now rm2 does so too.
+fn both_have_it(mut rm0: Rm) -> Case {
+    let (mut rm1, mut rm2) = (Rm::new(1), Rm::new(2));
+    rm1.hears(&mut rm0);
+    rm2.hears(&mut rm0);
+    rm0.hears(&mut rm1);
+    let gossip = rm2.tells(0);
+    (rm0, heard(2, gossip))
+}
+
+/// `again0`: a replica restarts when no peer has its record.
+pub fn holds_one() -> Rm {
+    Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]))
+}
+
+/// `all_heard`: both peers have acknowledged the record, and an update may acknowledge the previous one.
+pub fn all_heard(acknowledged: u64) -> Case {
+    let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    rm0.takes(update(CLIENT, 2, acknowledged, [1, 0, 0]));
+    both_have_it(rm0)
+}
+
+/// `all_heard 0`: nothing is acknowledged.
+pub fn unacknowledged() -> Case {
+    all_heard(0)
+}
+
+/// `says_finished`: an update acknowledges the previous one, and no peer has received it.
+pub fn says_finished() -> Case {
+    (holds_one(), update(CLIENT, 2, 2, [1, 0, 0]))
+}
+
+/// `late`: a copy of the first update arrives after its identifier was forgotten.
+pub fn late_copy() -> Case {
+    let (rm0, last) = all_heard(2);
+    (rm0.after(last), update(CLIENT, 1, 0, [0; 3]))
+}
+
+/// `late_half`: the second half of a gossip message arrives and claims all records.
+pub fn late_half() -> Case {
+    let (rm, input) = second_half();
+    let Input::Message(_, Message::Gossip(mut gossip)) = input else { unreachable!() };
+    gossip.complete = true;
+    (rm, heard(0, gossip))
+}
+
+/// Returns the first half of a gossip message. It claims only the records that it carries, and is not marked
+/// as the last.
+pub fn first_half() -> Case {
+    let half = two_records().fragments(1, |_| 1).swap_remove(0);
+    (Rm::new(1), heard(0, half))
+}
+
+/// `lie`: an update with impossible dependencies.
+pub fn lie() -> Case {
+    (Rm::new(0), update(CLIENT, 1, 0, [5, 0, 0]))
+}
+
+/// `after1`: an update with a missing dependency.
+pub fn builds_on_another() -> Case {
+    (Rm::new(0), update(CLIENT, 1, 0, [0, 1, 0]))
+}
+
+/// `waits`: a query whose client has seen an update that is missing here.
+pub fn early_query() -> Case {
+    let query = Message::Query {
+        id: RequestId { front_end: CLIENT, serial: serial(1) },
+        prev: ts([1, 0, 0]),
+        query: (),
+    };
+    (Rm::new(1), Input::Message(Sender::FrontEnd(CLIENT), query))
+}
+
+/// `two_with`: a replica accepts an update.
+pub fn first_update() -> Case {
+    (Rm::new(0), update(CLIENT, 1, 0, [0; 3]))
+}
+
+/// `never_told`: gossip that asks for an acknowledgement arrives.
+pub fn asked_for_a_receipt() -> Case {
+    let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    (Rm::new(1), heard(0, rm0.tells(1)))
+}
+
+/// `echoes`: the replica sends the acknowledgement.
+pub fn receipt() -> Case {
+    let (rm1, gossip) = asked_for_a_receipt();
+    (rm1.after(gossip), Input::Timer(Timer::Gossip { to: ReplicaId(0) }))
+}
+
+/// `kept_and_waiting`, in a group of two: a query waits at rm1 for an update, and the update arrives.
+pub fn asked_before() -> Case {
+    let group = Group::of(2);
+    let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
+    let query = Message::Query {
+        id: RequestId { front_end: OTHER, serial: serial(1) },
+        prev: ts([1, 0]),
+        query: (),
+    };
+    let rm1 = Rm::of(group, 1).after(Input::Message(Sender::FrontEnd(OTHER), query));
+    (rm1, heard(0, rm0.tells(1)))
+}
+
+/// `taken_by_reader`: an update arrives at a read-only replica.
+pub fn at_a_reader() -> Case {
+    (Rm::of(Group::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
+}
+
+// ---- cases for the controls of the solvers ----
+
+/// Update 2 arrives and acknowledges update 1.
+pub fn acknowledging() -> Case {
+    let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    let gossip = rm0.after(update(CLIENT, 2, 2, [1, 0, 0])).tells(1);
+    (Rm::new(1), heard(0, gossip))
+}
+
+/// All replicas have the acknowledgement of update 1 while a second record of it is blocked.
+pub fn acknowledged_and_waiting() -> Case {
+    let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    let mut rm0 = rm0.after(update(CLIENT, 2, 2, [1, 0, 0]));
+    let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 1]));
+    let mut rm2 = Rm::new(2);
+    rm0.hears(&mut rm1);
+    rm1.hears(&mut rm0);
+    rm2.hears(&mut rm0);
+    rm0.hears(&mut rm1);
+    let gossip = rm2.tells(0);
+    (rm0, heard(2, gossip))
+}
+
+/// The replica has a record that rm1 lacks.
+pub fn news() -> Case {
+    let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
+    (rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }))
+}
+
+/// A copy of a blocked update arrives.
+pub fn waits_already() -> Case {
+    let again = || update(CLIENT, 1, 0, [0, 1, 0]);
+    (Rm::new(0).after(again()), again())
+}
+
+/// One of two read-only replicas has discarded a record.
+pub fn reader() -> Rm {
+    let group = Group::of(2).and_read_only(2);
+    let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
+    let (mut rm1, mut rm2) = (Rm::of(group, 1), Rm::of(group, 2));
+    rm1.hears(&mut rm0);
+    rm2.hears(&mut rm0);
+    rm2.hears(&mut rm1);
+    assert_eq!(rm2.1.replica.discarded(), &ts([1, 0]));
+    rm2
+}
+
+// ---- replacement: rm0 of three replicas is lost, and rm3 replaces it ----
+
+pub const BEFORE: Group = Group { writable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
+pub const AFTER: Group = Group { writable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
+
+/// `rm_0`, `rm_1` and `rm_2`: rm0 and rm1 have recorded update 1. At rm1 the update is also acknowledged, and
+/// rm2 has the record of rm1.
+fn before_it() -> [Rm; 3] {
+    let rm0 = Rm::of(BEFORE, 0).after(update(CLIENT, 1, 0, [0; 4]));
+    let rm1 = Rm::of(BEFORE, 1).after(update(CLIENT, 1, 0, [0; 4]));
+    let mut rm1 = rm1.after(update(CLIENT, 2, 2, [0, 1, 0, 0]));
+    let mut rm2 = Rm::of(BEFORE, 2);
+    rm2.hears(&mut rm1);
+    [rm0, rm1, rm2]
+}
+
+/// `stayed_1`: rm1 has recorded the replacement. The new replica began with a copy of rm1, and has gossiped
+/// to it.
+fn stayed() -> Rm {
+    let [_, rm1, _] = before_it();
+    let mut rm1 = rm1.records();
+    let mut rm3 = rm1.copied();
+    rm1.hears(&mut rm3);
+    rm1
+}
+
+/// `early_teaches`: rm2 sent gossip before it recorded the replacement.
+pub fn said_early() -> Case {
+    let [_, _, mut rm2] = before_it();
+    (stayed(), heard(2, rm2.tells(1)))
+}
+
+/// `lost_one_heard`: the lost replica sends its record when all remaining replicas have forgotten update 1.
+pub fn lost_one_speaks() -> Case {
+    let [mut rm0, _, rm2] = before_it();
+    let mut rm1 = stayed();
+    rm1.hears(&mut rm2.records());
+    (rm1, heard(0, rm0.tells(1)))
+}
+
+/// `more_2`: rm2 has an update that no other replica has.
+fn with_more() -> Rm {
+    let [_, _, rm2] = before_it();
+    rm2.after(update(OTHER, 1, 0, [0; 4]))
+}
+
+/// `newcomer_believed`, `table_kept`: a replica records the replacement.
+pub fn records_it() -> Rm {
+    let [_, mut rm1, mut rm2] = before_it();
+    rm2.hears(&mut rm1);
+    let back = rm2.tells(1);
+    rm1.takes(heard(2, back));
+    rm1
+}
+
+/// `newcomer_not_asked`: rm1 has acknowledged the update of rm2, and the new replica has not.
+pub fn newcomer_lacks_it() -> Case {
+    let [_, rm1, _] = before_it();
+    let (mut rm1, mut rm2) = (rm1.records(), with_more().records());
+    rm1.hears(&mut rm2);
+    let gossip = rm1.tells(2);
+    (rm2, heard(1, gossip))
+}
+
+/// `entry_reused`: the new replica accepts an update.
+pub fn newcomer_takes() -> Case {
+    let [_, rm1, _] = before_it();
+    (rm1.records().copied(), update(OTHER, 1, 0, [0; 4]))
+}

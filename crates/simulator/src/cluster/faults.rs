@@ -1,0 +1,289 @@
+//! Begins and ends the faults of a run.
+
+use super::*;
+use crate::slips::ClientSlip;
+use chinwag::{
+    RequestId,
+    protocol::{Phase, Serial, Update},
+};
+
+impl<J: Judge> Cluster<J> {
+    pub(super) fn fault(&mut self, fault: Fault) {
+        let Fault { kind, who, much, for_ms, .. } = fault;
+        let (now, until) = (self.now, self.now + for_ms * 1_000);
+        if self.network.calm {
+            return;
+        }
+        if kind.is_clients() {
+            return self.befall_client(fault);
+        }
+        if kind == Kind::Sever {
+            let waits = |id: u16| {
+                let host = self.nodes[usize::from(id)].host.as_ref();
+                host.is_none_or(|host| host.status().recovering)
+            };
+            if waits(who) || waits(much as u16) {
+                // A replica with an empty disk would correctly wait for the other one forever.
+                self.counts.skipped += 1;
+                return;
+            }
+            self.tell(|| format!("sever: rm{who} and rm{much}"));
+            *self.counts.faults.entry(kind).or_default() += 1;
+            return self.network.sever((who, much as u16));
+        }
+        let victim = if kind == Kind::CrashLeader { self.leader() } else { Some(ReplicaId(who)) };
+        let Some(id @ ReplicaId(who)) = victim else {
+            self.counts.skipped += 1;
+            return;
+        };
+        // An operator who restores a disk watches this replica, and its peers that know its lost updates.
+        let is_up = self.nodes[id.index()].host.is_some();
+        let watched = self.nodes.iter().any(|node| node.suspect.is_some());
+        if watched || !is_up {
+            self.counts.skipped += 1;
+            return;
+        }
+        self.tell(|| format!("{}: rm{who}, {much}, {for_ms} ms", kind.name()));
+        *self.counts.faults.entry(kind).or_default() += 1;
+        let node = &mut self.nodes[id.index()];
+        node.down_ms = for_ms;
+        match kind {
+            Kind::Crash | Kind::CrashLeader if much == 0 => self.lose_power(id),
+            Kind::Crash | Kind::CrashLeader => {
+                node.may_stop = true;
+                let Some(disk) = node.disk() else { return };
+                disk.disk.fails_at = Some(disk.disk.steps() + much);
+            }
+            Kind::Kill => self.stop(id, until),
+            Kind::CrashStart => {
+                self.lose_power(id);
+                self.nodes[id.index()].start_fails = Some(much);
+            }
+            Kind::Boast => self.boast(id, much),
+            Kind::Replace => self.replace(fault),
+            Kind::SyncFails => {
+                node.may_stop = true;
+                if let Some(disk) = node.disk() {
+                    disk.disk.sync_fails = true;
+                }
+            }
+            Kind::Lie | Kind::Full => {
+                if let Some(disk) = node.disk() {
+                    disk.lies |= kind == Kind::Lie;
+                    if kind == Kind::Full {
+                        disk.fill(much as usize);
+                    }
+                }
+                self.at(until, Scheduled::Over(id, kind));
+            }
+            Kind::Pause => node.idle_until = node.idle_until.max(until),
+            Kind::Slow => node.slow = (much, until),
+            Kind::Jump => {
+                node.jump(now, much * 1_000);
+                self.due(id, now);
+            }
+            Kind::Drift => {
+                node.drift(now, much);
+                self.due(id, now);
+            }
+            Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
+            Kind::Checkpoint => self.checkpoint(id),
+            Kind::Backup => {
+                node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
+            }
+            Kind::Restore | Kind::Wipe => self.swap_disk(id, kind),
+            Kind::Sever | Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew => {}
+        }
+    }
+
+    /// Returns the running replica that leads the highest view, or tries to.
+    fn leader(&self) -> Option<ReplicaId> {
+        let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
+        let leading = states.filter(|state| state.sequencer.phase != Phase::Follower);
+        Some(leading.map(|state| state.replica.votes().view).max()?.leader)
+    }
+
+    fn befall_client(&mut self, fault: Fault) {
+        let client = usize::from(fault.who);
+        let is_here = fault.kind == Kind::Return && !self.vanished[client];
+        if is_here || fault.kind == Kind::Renew && self.vanished[client] {
+            self.counts.skipped += 1;
+            return;
+        }
+        self.tell(|| format!("{}: client {client}", fault.kind.name()));
+        *self.counts.faults.entry(fault.kind).or_default() += 1;
+        match fault.kind {
+            Kind::Roam => self.clients[client].roam(),
+            Kind::Renew => self.renew(fault.who, false),
+            Kind::Return => {
+                self.vanished[client] = false;
+                let slip = Some(ClientSlip::ForgetsItsNumbers);
+                if self.common.client_slip() == slip && self.callers[client].is_through() {
+                    self.open_session(fault.who);
+                }
+                self.wake_client(client, self.now);
+            }
+            _ => self.vanished[client] = true,
+        }
+    }
+
+    /// Kills the process. Its files keep all written bytes, whether they were synced or not.
+    pub(super) fn stop(&mut self, id: ReplicaId, until: u64) {
+        let node = &mut self.nodes[id.index()];
+        let Some(host) = node.host.take() else { return };
+        let mut disk = host.into_storage().file.disk().clone();
+        (disk.disk.space, disk.disk.fails_at, disk.disk.sync_fails) = (None, None, false);
+        node.disk = Some(disk);
+        self.at(until, Scheduled::Start(id));
+    }
+
+    /// Sends an update with false dependencies from an unknown client, without the simulated network. The
+    /// replica must reject it and not change.
+    fn boast(&mut self, id: ReplicaId, more: u64) {
+        let knows = self.nodes[id.index()].knows;
+        let (group, codec) = (self.common.group(knows), self.common.codec(knows));
+        let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
+        if !group.is_writable(id) {
+            return;
+        }
+        let front_end = FrontEndId(u64::MAX - self.counts.events);
+        let (serial, op) = (Serial::default(), self.judge.boast());
+        // Otherwise, blocked updates could create that many records first, and the false claim would become
+        // true.
+        let ahead = INBOX_MAX as u64 + more;
+        let prev = group.zero().with(id, host.state().replica.count_of(id) + ahead);
+        let request = RequestId { front_end, serial };
+        let update = Update::<J::Service> { id: request, acknowledged: serial, prev, op };
+        let packet = Packet::Message(Message::Update(update));
+        let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
+        let (to, from) = (node_address(id), ([10, 2, 0, 1], 6_000).into());
+        self.at(self.now, Scheduled::Datagram { to, from, bytes });
+    }
+
+    fn part(&mut self, fault: Fault, until: u64) {
+        let everyone = self.everyone();
+        match fault.kind {
+            Kind::Partition => {
+                let side = |place: Place| fault.much >> (place % 16) & 1;
+                for (a, b) in (0..everyone).flat_map(|a| (0..everyone).map(move |b| (a, b))) {
+                    if side(a) != side(b) {
+                        self.network.cut((a, b), until);
+                    }
+                }
+            }
+            Kind::OneWay => self.network.cut((fault.who, fault.much as u16), until),
+            _ => self.network.clog((fault.who, fault.much as u16), until),
+        }
+    }
+
+    fn checkpoint(&mut self, id: ReplicaId) {
+        let node = &mut self.nodes[id.index()];
+        let Some(host) = node.host.as_mut() else { return };
+        let done = host.checkpoint();
+        // A checkpoint is always written and synced.
+        if done.is_ok() {
+            let disk = host.storage_mut().file.disk();
+            let slips = matches!(self.common.slip, Some(Slip::Storage(_)));
+            (disk.dirty, disk.truly_dirty) =
+                (disk.dirty && slips, disk.truly_dirty && (slips || disk.lies));
+        }
+        self.note(id, done.is_err());
+        match done {
+            Err(HostError::Storage(StorageError::NoSpace { .. })) | Ok(()) => {}
+            Err(error) => self.stopped(id, &error),
+        }
+    }
+
+    /// Replaces the disk of a replica by another one. If no peer knows updates that the other disk lacks, the
+    /// replica cannot detect the loss, so it keeps its own disk.
+    fn swap_disk(&mut self, id: ReplicaId, kind: Kind) {
+        let node = &mut self.nodes[id.index()];
+        let (disk, first) = match kind {
+            Kind::Restore => (node.backup.clone(), None),
+            _ => (Some(SimDisk { slip: self.disk_slip(), ..SimDisk::default() }), Some(u64::MAX)),
+        };
+        // Without a backup there is nothing to restore, and the host stays.
+        let Some(disk) = disk else { return };
+        let node = &mut self.nodes[id.index()];
+        let Some(host) = node.host.take() else { return };
+        let mut file = host.into_storage().file;
+        let own = file.disk().lose_power(1, || true);
+        let has_lied = own.has_lied;
+        let opened = node.open(&self.common, (disk, first), self.now, node_address);
+        let knows_better = opened.is_ok() && !has_lied && self.is_known_to_lack(id);
+        let node = &mut self.nodes[id.index()];
+        if !knows_better {
+            node.host = None;
+            return self.start(id, own, None);
+        }
+        self.counts.swapped += 1;
+        node.own_disk = Some(own);
+        self.suspect(id, Suspect::Swapped);
+        self.due(id, self.now);
+    }
+
+    pub(super) fn disk_slip(&self) -> Option<DiskSlip> {
+        if let Some(Slip::Disk(slip)) = self.common.slip { Some(slip) } else { None }
+    }
+
+    pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {
+        if let Some(disk) = self.nodes[id.index()].disk() {
+            match kind {
+                Kind::Full => disk.disk.space = None,
+                _ => disk.lies = false,
+            }
+        }
+    }
+
+    /// Ends all faults: links work again except severed ones, disks have space, and the remaining clients
+    /// continue.
+    pub fn calm(&mut self) {
+        self.tell(|| "calm".into());
+        self.network.mend();
+        let now = self.now;
+        // The operator stops a replaced replica that is still running.
+        let has_come = self.nodes.last().is_some_and(|node| !node.absent);
+        let old = self.common.replaced.filter(|_| has_come);
+        if let Some(old) = old.filter(|old| !self.nodes[old.index()].absent) {
+            self.leave(old);
+        }
+        for index in 0..self.nodes.len() {
+            let node = &mut self.nodes[index];
+            (node.slow, node.idle_until, node.may_stop) = ((0, 0), 0, false);
+            node.start_fails = None;
+            node.drift(now, 1_000);
+            if let Some(disk) = node.disk() {
+                (disk.disk.space, disk.disk.fails_at, disk.disk.sync_fails) = (None, None, false);
+                disk.lies = false;
+            }
+            let id = self.nodes[index].id;
+            if self.nodes[index].host.is_some() {
+                self.due(id, now);
+            }
+        }
+    }
+
+    /// Repairs the severed links. Returns whether there were any.
+    pub fn join(&mut self) -> bool {
+        let joined = self.network.join();
+        if joined {
+            self.tell(|| "severed links are restored".into());
+        }
+        joined
+    }
+
+    /// Returns 1 for a run of thousands of updates, else 0.
+    pub fn is_large(&self) -> usize {
+        self.plan.set.large as usize
+    }
+
+    /// Returns the number of checks of all properties.
+    pub fn looks(&self) -> u64 {
+        self.judge.looks()
+    }
+
+    /// The counters of the network.
+    pub fn weather(&self) -> crate::network::Weather {
+        self.network.weather
+    }
+}

@@ -1,0 +1,176 @@
+//! Hosts that stop, lose power, restart, or refuse to serve because they have lost state.
+
+use super::*;
+use chinwag::storage::FaultyDisk;
+use std::rc::Rc;
+
+impl<J: Judge> Cluster<J> {
+    /// Handles a host that has stopped with an error.
+    pub(super) fn stopped(&mut self, id: ReplicaId, error: &HostError) {
+        self.tell(|| format!("rm{} stops: {error}", id.0));
+        let node = &self.nodes[id.index()];
+        let is_loss = matches!(
+            error,
+            HostError::StateLost { .. }
+                | HostError::OtherDirectory { .. }
+                | HostError::NumbersReused { .. }
+                | HostError::VotesLost { .. }
+        );
+        match (error, node.suspect) {
+            _ if is_loss && self.has_foreign_disk => self.nodes[id.index()].host = None,
+            (_, Some(suspect)) if is_loss => self.refused(id, suspect),
+            (_, None) if is_loss => {
+                self.fail("a replica without data loss is never refused");
+            }
+            (HostError::Replaced, _) if self.common.replaced == Some(id) => self.leave(id),
+            (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
+            (error, _) => self.fail(format!("a replica runs as long as its disk works: {error}")),
+        }
+    }
+
+    /// Handles a replica that has detected the loss of its state.
+    fn refused(&mut self, id: ReplicaId, suspect: Suspect) {
+        self.counts.refused += 1;
+        self.network.favoured.clear();
+        let node = &mut self.nodes[id.index()];
+        node.host = None;
+        match (suspect, node.own_disk.take()) {
+            (Suspect::Swapped, Some(own)) => {
+                (node.disk, node.suspect, node.down_ms) = (Some(own), None, 100);
+                self.at(self.now + 100_000, Scheduled::Start(id));
+            }
+            _ => self.end = Some(End::Refused),
+        }
+    }
+
+    /// Cuts the power of a replica, and schedules its restart.
+    pub(super) fn lose_power(&mut self, id: ReplicaId) {
+        let Some(host) = self.nodes[id.index()].host.take() else { return };
+        let left = self.remains(host.into_storage().file.disk());
+        let node = &mut self.nodes[id.index()];
+        node.disk = Some(left);
+        let down = node.down_ms.max(1) * 1_000;
+        self.at(self.now + down, Scheduled::Start(id));
+    }
+
+    /// Returns the disk after power loss. Chance decides which unsynced data remains.
+    fn remains(&mut self, disk: &SimDisk) -> SimDisk {
+        let survival = self.dice.one(&[0, 500, 900, 1_000]);
+        let piece = self.dice.one(&[1, 7, 64, 512]) as usize;
+        disk.lose_power(piece, || self.dice.chance(survival))
+    }
+
+    pub(super) fn restart(&mut self, id: ReplicaId) {
+        let node = &mut self.nodes[id.index()];
+        if let Some(disk) = node.disk.take() {
+            self.start(id, disk, None);
+        }
+    }
+
+    /// Restarts a replica on this disk, or on an empty one. From now on, a replica that detects lost data
+    /// stops, and the run continues.
+    pub fn restart_on(&mut self, id: ReplicaId, disk: Option<SimDisk>) {
+        self.has_foreign_disk = true;
+        let first = disk.is_none().then_some(u64::MAX);
+        self.start(id, disk.unwrap_or_default(), first);
+    }
+
+    /// Starts a host on this disk.
+    pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk, first: Option<u64>) {
+        let now = self.now;
+        let left = Rc::default();
+        let fails = self.nodes[id.index()].start_fails.take();
+        disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
+        disk.left = disk.disk.fails_at.is_some().then(|| Rc::clone(&left));
+        self.tell(|| format!("rm{} starts", id.0));
+        let (common, has_lied, kept) = (self.common, disk.has_lied, disk.clone());
+        let node = &mut self.nodes[id.index()];
+        let waited = node.waits;
+        let mut opened = node.open(&common, (disk, first), now, node_address);
+        let nothing =
+            matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
+        if nothing && first.is_none() && !node.was_up {
+            // Power was lost before the first start was complete, so the directory is created again.
+            let number = Some(u64::from(id.0) + 1);
+            opened = node.open(&common, (kept.clone(), number), now, node_address);
+        }
+        let left: Option<FaultyDisk> = left.take();
+        if let (Err(HostError::Storage(_)), Some(left)) = (&opened, left) {
+            return self.lose_power_in_recovery(id, SimDisk { disk: left, ..kept });
+        }
+        if let Err(error) = opened {
+            self.tell(|| format!("rm{} does not start: {error}", id.0));
+            match has_lied {
+                true => self.end = Some(End::Refused),
+                false => self.fail(format!("written data can be read back: {error}")),
+            }
+            return;
+        }
+        node.was_up = true;
+        let (waits, is_sound) = (node.waits, node.suspect.is_none());
+        let is_newcomer = common.group(true).is_newcomer(id);
+        match first.is_none() && !waited {
+            // With this seeded bug, the new replica does not wait for a copy at its first start.
+            false if is_newcomer && !waits => self.has_copy(id),
+            true if is_sound => {
+                if self.nodes[id.index()].knows && !is_newcomer {
+                    self.judge.recorded(id);
+                }
+                self.read_back(id, has_lied);
+            }
+            _ => {}
+        }
+        self.due(id, now);
+    }
+
+    /// Cuts the power of a replica while it recovers its state, and schedules its restart.
+    fn lose_power_in_recovery(&mut self, id: ReplicaId, disk: SimDisk) {
+        self.tell(|| format!("rm{} loses power while it recovers", id.0));
+        self.counts.recoveries_cut += 1;
+        let left = self.remains(&disk);
+        let node = &mut self.nodes[id.index()];
+        node.disk = Some(left);
+        let down = node.down_ms.max(1) * 1_000;
+        self.at(self.now + down, Scheduled::Start(id));
+    }
+
+    fn read_back(&mut self, id: ReplicaId, has_lied: bool) {
+        let Some(host) = &self.nodes[id.index()].host else { return };
+        match self.judge.read_back(id, host.state()) {
+            ReadBack::Sound => {}
+            ReadBack::Less | ReadBack::Strange if has_lied => self.lied_to(id),
+            ReadBack::Less => self.fail("sent data survives a power failure"),
+            ReadBack::Strange => self.fail("recovered data equals written data"),
+        }
+    }
+
+    /// Handles the loss of confirmed data. If a peer holds more of the replica's own records than the replica
+    /// itself, the replica must detect the loss. Otherwise nobody can detect it, and no guarantee remains.
+    fn lied_to(&mut self, id: ReplicaId) {
+        match self.is_known_to_lack(id) {
+            true => self.suspect(id, Suspect::LiedTo),
+            false => self.end = Some(End::Excused),
+        }
+    }
+
+    pub(super) fn suspect(&mut self, id: ReplicaId, why: Suspect) {
+        self.nodes[id.index()].suspect = Some(why);
+        self.nodes[id.index()].idle_until = 0;
+        for node in &mut self.nodes {
+            node.slow = (0, 0);
+        }
+        self.network.favoured = vec![id.0];
+    }
+
+    /// Returns whether a running peer holds more of the replica's own records than the replica itself.
+    pub(super) fn is_known_to_lack(&self, id: ReplicaId) -> bool {
+        let count = |node: &Node<J::Service>| {
+            node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id))
+        };
+        let own = count(&self.nodes[id.index()]);
+        let knows = self.nodes[id.index()].knows;
+        let peers = self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
+        let peers = peers.filter(|node| node.knows == knows && !node.waits);
+        self.common.group.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
+    }
+}

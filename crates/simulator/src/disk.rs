@@ -1,0 +1,254 @@
+//! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
+
+use crate::slips::{DiskSlip, StorageSlip};
+use chinwag::{
+    ReplicaId, Service,
+    protocol::{Change, Group},
+    storage::{
+        Disk, FaultyDisk, FileStorage, RESERVE, Saved, Storage, StorageError, decode_changes,
+        encode_changes,
+    },
+};
+use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc};
+
+/// A disk that can report a sync that it did not perform.
+#[derive(Clone, Debug, Default)]
+pub struct SimDisk {
+    /// The underlying disk, which can lose data, fill up and fail.
+    pub disk: FaultyDisk,
+    /// Whether syncs report success without any effect.
+    pub lies: bool,
+    /// Whether a false sync was reported, so that confirmed data may be lost.
+    pub has_lied: bool,
+    /// The seeded bug, if any.
+    pub slip: Option<DiskSlip>,
+    /// Whether there is written data for which no sync was reported.
+    pub dirty: bool,
+    /// Whether there is written data that was not really synced.
+    pub truly_dirty: bool,
+    /// The number of requested syncs.
+    pub syncs: u64,
+    /// Receives the contents of the disk at power loss, while the caller cannot get the disk back from a
+    /// function.
+    pub left: Option<Rc<RefCell<Option<FaultyDisk>>>>,
+}
+
+impl SimDisk {
+    /// Limits the free space to this many bytes.
+    pub fn fill(&mut self, room: usize) {
+        let files =
+            ["identity", "image", "journal", "identity.new", "image.new", "journal.new", RESERVE];
+        let mut size =
+            |name: &str| self.disk.read(name).ok().flatten().map_or(0, |bytes| bytes.len());
+        let used: usize = files.into_iter().map(&mut size).sum();
+        self.disk.space = Some(used + room);
+    }
+
+    /// Saves the contents if power is lost at the step that was just performed.
+    fn leave(&self) {
+        let is_off = self.disk.fails_at.is_some_and(|at| self.disk.steps() >= at);
+        if let (Some(left), true) = (&self.left, is_off) {
+            left.borrow_mut().get_or_insert_with(|| self.disk.clone());
+        }
+    }
+
+    /// Returns the disk after power loss.
+    pub fn lose_power(&self, piece: usize, survives: impl FnMut() -> bool) -> Self {
+        let disk = self.disk.lose_power(piece, survives);
+        Self { disk, has_lied: self.has_lied, slip: self.slip, ..Self::default() }
+    }
+}
+
+impl Disk for SimDisk {
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.disk.read(name)
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<()> {
+        let done = self.disk.create(name);
+        self.leave();
+        done
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        // The reserve contains only zeros, so it has nothing to lose.
+        if name != RESERVE {
+            (self.dirty, self.truly_dirty) = (true, true);
+        }
+        let done = self.disk.write_at(name, offset, bytes);
+        self.leave();
+        done
+    }
+
+    fn sync(&mut self, name: &str) -> io::Result<()> {
+        self.syncs += 1;
+        let slips = match self.slip {
+            Some(DiskSlip::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
+            Some(DiskSlip::NamesAreNotSynced) | None => false,
+        };
+        self.has_lied |= self.lies;
+        if self.lies || slips {
+            self.dirty = false;
+            return Ok(());
+        }
+        let done = self.disk.sync(name);
+        self.leave();
+        done?;
+        (self.dirty, self.truly_dirty) = (false, false);
+        Ok(())
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        let done = self.disk.rename(from, to);
+        self.leave();
+        done
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.disk.remove(name)
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        self.has_lied |= self.lies;
+        match self.lies || self.slip == Some(DiskSlip::NamesAreNotSynced) {
+            true => Ok(()),
+            false => {
+                let done = self.disk.sync_directory();
+                self.leave();
+                done
+            }
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.disk.path(name)
+    }
+}
+
+/// The changes that the host passed to its storage since the last check, by batch.
+pub type Written<S> = Rc<RefCell<Vec<Vec<Change<S>>>>>;
+
+/// The deployed storage on a simulated disk. It can also simulate a seeded bug of the storage.
+#[derive(Debug)]
+pub struct SimStorage<S: Service> {
+    /// The deployed storage.
+    pub file: FileStorage<SimDisk>,
+    /// The seeded bug, if any.
+    pub slip: Option<StorageSlip>,
+    /// The replica and its group.
+    pub me: (ReplicaId, Group),
+    /// The written changes.
+    pub written: Written<S>,
+    /// The batch that a seeded bug holds back.
+    pub late: Option<Vec<u8>>,
+    /// The type of the service.
+    pub service: PhantomData<S>,
+}
+
+impl<S: Service> SimStorage<S> {
+    /// A seeded bug: replaces the journal by an equal one, but the disk has no journal in between.
+    fn write_anew(&mut self) -> io::Result<()> {
+        let disk = self.file.disk();
+        let Some(bytes) = disk.read("journal")? else { return Ok(()) };
+        disk.create("journal")?;
+        disk.sync_directory()?;
+        disk.write_at("journal", 0, &bytes)?;
+        disk.sync("journal")
+    }
+
+    /// Returns the batch without the changes that came by gossip.
+    fn without_gossip(&self, batch: &[u8]) -> Vec<u8> {
+        let changes = decode_changes::<S>(self.me.1, batch).unwrap_or_default();
+        let gossiped = |change: &Change<S>| match change {
+            Change::Log { records, .. } => records.iter().any(|r| r.origin != self.me.0),
+            _ => false,
+        };
+        let kept: Vec<_> = changes.into_iter().filter(|change| !gossiped(change)).collect();
+        encode_changes(&kept).unwrap_or_default()
+    }
+}
+
+impl<S: Service> Storage for SimStorage<S> {
+    fn directories(&self) -> Vec<u32> {
+        self.file.directories()
+    }
+
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        self.file.pin(peer, directory)
+    }
+
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        if self.slip == Some(StorageSlip::RecoversByRewriting) {
+            self.write_anew().map_err(|error| StorageError::Io {
+                doing: "write it anew",
+                path: PathBuf::from("journal"),
+                error,
+            })?;
+        }
+        let mut saved = self.file.load()?;
+        match self.slip {
+            Some(StorageSlip::DropsTheLastBatch) => drop(saved.batches.pop()),
+            Some(StorageSlip::ForgetsTheImage) => saved.image = None,
+            Some(StorageSlip::ForgetsTheJournal) if saved.image.is_some() => saved.batches.clear(),
+            _ => {}
+        }
+        Ok(saved)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
+        match self.slip {
+            Some(StorageSlip::ReservesNothing) => Ok(()),
+            _ => self.file.reserve(bytes),
+        }
+    }
+
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        match self.slip {
+            Some(StorageSlip::ReservesNothing) => Ok(()),
+            _ => self.file.reserve_for_update(bytes),
+        }
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        if let Ok(changes) = decode_changes::<S>(self.me.1, batch) {
+            self.written.borrow_mut().push(changes);
+        }
+        match self.slip {
+            Some(StorageSlip::ForgetsGossip) => {
+                let kept = self.without_gossip(batch);
+                if kept.is_empty() { Ok(()) } else { self.file.append(&kept) }
+            }
+            Some(StorageSlip::WritesLater) => {
+                let before = self.late.replace(batch.to_vec());
+                before.map_or(Ok(()), |before| self.file.append(&before))
+            }
+            _ => self.file.append(batch),
+        }
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        match self.slip {
+            Some(StorageSlip::NeverSyncs) => {
+                self.file.disk().dirty = false;
+                Ok(())
+            }
+            _ => self.file.sync(),
+        }
+    }
+
+    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+        match self.slip {
+            // The storage keeps the journal and never writes the image.
+            Some(StorageSlip::SkipsCheckpoints) => Ok(()),
+            _ => {
+                let before = (self.file.disk().dirty, self.file.disk().truly_dirty);
+                let done = self.file.checkpoint(image);
+                // Without space, the storage abandons the new file, and the journal is as durable as before.
+                if let Err(StorageError::NoSpace { .. }) = done {
+                    (self.file.disk().dirty, self.file.disk().truly_dirty) = before;
+                }
+                done
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The interface of the judges: `exact` checks every property with the model checker's view, and `by_sums`
+//! checks sums.
+
+use crate::{
+    driver::Driver,
+    node::{Common, Notes},
+    plan::{Plan, Task},
+};
+use chinwag::{
+    ReplicaId, Service,
+    protocol::{Change, FrontEndId, ManagerState},
+    session::ClientSetup,
+};
+use std::time::Duration;
+
+/// A client of a run: a deployed session, and notes about its requests and observations.
+pub trait Caller<S: Service> {
+    /// Returns its session.
+    fn driver(&mut self) -> &mut Driver<S>;
+
+    /// Processes the results of its session.
+    fn look(&mut self, now: Duration);
+
+    /// Starts a request, or a message to another client.
+    fn ask(&mut self, now: Duration, task: Task);
+
+    /// Receives a message from another client in this datagram.
+    fn hear(&mut self, now: Duration, _from: FrontEndId, _body: &[u8], datagram: &[u8]) {
+        self.driver().handle_datagram(now, datagram);
+        self.look(now);
+    }
+
+    /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
+    fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common);
+
+    /// Returns the number of requests that the client has not sent, or that have no result.
+    fn left(&self) -> usize;
+
+    /// Returns whether all requests have a result.
+    fn is_through(&self) -> bool {
+        self.left() == 0
+    }
+}
+
+/// The step of a host for a batch of inputs.
+pub struct HostStep<'a, S: Service> {
+    /// The replica.
+    pub me: ReplicaId,
+    /// The replica's state after the step.
+    pub state: &'a ManagerState<S>,
+    /// The replica's inputs and messages.
+    pub notes: &'a Notes<S>,
+    /// The changes for its storage.
+    pub written: &'a [Vec<Change<S>>],
+    /// Whether the disk has reported all written data as synced.
+    pub synced: bool,
+    /// Whether the written data is really synced.
+    pub truly_synced: bool,
+    /// Whether it stopped with an error. Then it sends nothing, and any part of the written data can remain.
+    pub stopped: bool,
+}
+
+/// The recovered state after power loss or the end of a process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadBack {
+    /// The state contains all updates that the replica has mentioned to others.
+    Sound,
+    /// The state lacks updates that the replica has mentioned to others.
+    Less,
+    /// The replica never had this state.
+    Strange,
+}
+
+/// The moment at which a run is judged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// After an event.
+    Any,
+    /// When all replicas should be equal, although some links are severed.
+    Spread,
+    /// When all replicas should be equal, with no work left.
+    End,
+}
+
+/// Judges a run by the properties of the protocol. By default, it checks nothing.
+pub trait Judge {
+    /// The replicated service.
+    type Service: Service;
+    /// The type of the clients.
+    type Caller: Caller<Self::Service>;
+
+    /// Creates a judge before the first event.
+    fn new(plan: &Plan, common: &Common) -> Self;
+
+    /// Creates this client before its first request.
+    fn caller(&self, client: u16, driver: Driver<Self::Service>) -> Self::Caller;
+
+    /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
+    /// applied.
+    fn boast(&self) -> <Self::Service as Service>::Op;
+
+    /// Processes a step of a host.
+    fn note(&mut self, _step: HostStep<'_, Self::Service>) {}
+
+    /// Compares the state with which a host was started with the states that it could have had.
+    fn read_back(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> ReadBack {
+        ReadBack::Sound
+    }
+
+    /// The replica is lost permanently.
+    fn lost(&mut self, _me: ReplicaId) {}
+
+    /// The replica has recorded the replacement.
+    fn recorded(&mut self, _me: ReplicaId) {}
+
+    /// A new replica has copied this state.
+    fn copied(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) {}
+
+    /// Returns whether the client waits for an update that was lost with a replica.
+    fn waits_in_vain(&self, _caller: &Self::Caller) -> bool {
+        false
+    }
+
+    /// Returns the violated property, if any. `vanished` clients need no answer. `judged` omits replicas that
+    /// may have lost state, and contains all replicas at the end.
+    fn broken(
+        &mut self,
+        _callers: &[Self::Caller],
+        _vanished: &[bool],
+        _judged: &[bool],
+        _moment: Moment,
+    ) -> Option<String> {
+        None
+    }
+
+    /// Returns the number of checks.
+    fn looks(&self) -> u64 {
+        0
+    }
+}

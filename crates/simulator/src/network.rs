@@ -1,0 +1,200 @@
+//! The fate of a datagram in flight. Each link has its own random numbers, which depend on the number of its
+//! datagrams.
+
+use crate::{plan::Setting, random::Random};
+use chinwag::{
+    Service,
+    wire::{Codec, DATAGRAM_BYTES_MAX},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A sender or receiver: replicas first, then clients.
+pub type Place = u16;
+
+/// The longest transit of a datagram after the end of all faults, in milliseconds.
+const CALM_MS: u64 = 10;
+
+/// The delay of a late copy, in milliseconds: the shortest and the longest.
+const LATE_MS: (u64, u64) = (60_000, 240_000);
+
+/// The number of datagrams, by their fate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Weather {
+    /// Sent datagrams.
+    pub sent: u64,
+    /// Lost by chance.
+    pub lost: u64,
+    /// Lost at a partition.
+    pub cut: u64,
+    /// Delayed by a clogged link.
+    pub clogged: u64,
+    /// Arrived twice within a short time.
+    pub twice: u64,
+    /// Arrived again minutes later.
+    pub late: u64,
+    /// Changed in transit.
+    pub corrupt: u64,
+    /// Changed datagrams that could still be decoded. They were dropped, as the checksum of UDP would do.
+    pub checksum: u64,
+    /// Took up to a hundred times as long as others.
+    pub stray: u64,
+}
+
+/// The links between all replicas and clients.
+#[derive(Debug)]
+pub struct Network {
+    seed: u64,
+    /// The delays and the probabilities of faults.
+    pub set: Setting,
+    counts: BTreeMap<(Place, Place), u64>,
+    cut: BTreeMap<(Place, Place), u64>,
+    clogged: BTreeMap<(Place, Place), u64>,
+    severed: BTreeSet<(Place, Place)>,
+    /// The exact delay of some links, in microseconds. Other links have random delays.
+    pub fixed: BTreeMap<(Place, Place), u64>,
+    /// Replicas and clients whose datagrams are not subject to faults.
+    pub favoured: Vec<Place>,
+    /// Whether the faults have ended.
+    pub calm: bool,
+    /// Numbers of events.
+    pub weather: Weather,
+}
+
+impl Network {
+    /// Creates a network without datagrams.
+    pub fn new(seed: u64, set: Setting) -> Self {
+        Self {
+            seed,
+            set,
+            counts: BTreeMap::new(),
+            cut: BTreeMap::new(),
+            clogged: BTreeMap::new(),
+            severed: BTreeSet::new(),
+            fixed: BTreeMap::new(),
+            favoured: Vec::new(),
+            calm: false,
+            weather: Weather::default(),
+        }
+    }
+
+    /// Drops all datagrams on this link until the given time.
+    pub fn cut(&mut self, link: (Place, Place), until: u64) {
+        let known = self.cut.entry(link).or_default();
+        *known = until.max(*known);
+    }
+
+    /// Delays all datagrams on this link until the given time.
+    pub fn clog(&mut self, link: (Place, Place), until: u64) {
+        let known = self.clogged.entry(link).or_default();
+        *known = until.max(*known);
+    }
+
+    /// Drops all datagrams in both directions until [`Network::join`].
+    pub fn sever(&mut self, (a, b): (Place, Place)) {
+        self.severed.extend([(a, b), (b, a)]);
+    }
+
+    /// Repairs all links except severed ones.
+    pub fn mend(&mut self) {
+        self.calm = true;
+        self.cut.clear();
+        self.clogged.clear();
+    }
+
+    /// Repairs the severed links. Returns whether there were any.
+    pub fn join(&mut self) -> bool {
+        !std::mem::take(&mut self.severed).is_empty()
+    }
+
+    /// Returns whether a link is severed.
+    pub fn is_severed(&self) -> bool {
+        !self.severed.is_empty()
+    }
+
+    /// Returns the arrival times and contents of the copies, if any arrive. Times are in microseconds.
+    pub fn send<S: Service>(
+        &mut self,
+        now: u64,
+        link: (Place, Place),
+        codec: &Codec,
+        bytes: Vec<u8>,
+    ) -> Vec<(u64, Vec<u8>)> {
+        let count = self.counts.entry(link).or_default();
+        *count += 1;
+        let mut dice = Random::of(&[self.seed, link.0.into(), link.1.into(), *count]);
+        self.weather.sent += 1;
+        let favoured = [link.0, link.1].iter().any(|place| self.favoured.contains(place));
+        if self.severed.contains(&link) && !favoured {
+            self.weather.cut += 1;
+            return Vec::new();
+        }
+        if self.calm || favoured {
+            return vec![(now + dice.between(100, CALM_MS * 1_000), bytes)];
+        }
+        if self.cut.get(&link).is_some_and(|until| now < *until) {
+            self.weather.cut += 1;
+            return Vec::new();
+        }
+        if dice.chance(self.set.loss) {
+            self.weather.lost += 1;
+            return Vec::new();
+        }
+        let free = self.clogged.get(&link).copied().unwrap_or_default().max(now);
+        self.weather.clogged += u64::from(free > now);
+        let mut arrivals = Vec::new();
+        if dice.chance(self.set.twice) {
+            self.weather.twice += 1;
+            arrivals.push((free + self.delay(link, &mut dice), bytes.clone()));
+        }
+        if dice.chance(self.set.late) {
+            self.weather.late += 1;
+            let after = dice.between(LATE_MS.0, LATE_MS.1) * 1_000;
+            arrivals.push((free + after, bytes.clone()));
+        }
+        let at = free + self.delay(link, &mut dice);
+        match dice.chance(self.set.corrupt) {
+            false => arrivals.push((at, bytes)),
+            true => {
+                self.weather.corrupt += 1;
+                let changed = corrupt(&mut dice, bytes);
+                // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
+                // are dropped here.
+                match codec.decode::<S>(&changed) {
+                    Ok(_) => self.weather.checksum += 1,
+                    Err(_) => arrivals.push((at, changed)),
+                }
+            }
+        }
+        arrivals
+    }
+
+    fn delay(&mut self, link: (Place, Place), dice: &mut Random) -> u64 {
+        if let Some(delay) = self.fixed.get(&link) {
+            return *delay;
+        }
+        let usual = dice.between(100, self.set.delay_ms * 1_000);
+        if !dice.chance(self.set.stray) {
+            return usual;
+        }
+        self.weather.stray += 1;
+        usual * dice.between(2, 100)
+    }
+}
+
+fn corrupt(dice: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
+    match dice.below(4) {
+        0 => bytes.truncate(dice.below(bytes.len() as u64) as usize),
+        1 => bytes.extend((0..dice.between(1, 2 * DATAGRAM_BYTES_MAX as u64)).map(|i| i as u8)),
+        2 => {
+            let from = dice.below(bytes.len() as u64) as usize;
+            bytes[from..].fill(0xff);
+        }
+        _ => {
+            for _ in 0..dice.between(1, 4) {
+                let at = dice.below(bytes.len() as u64) as usize;
+                bytes[at] ^= 1 << dice.below(8);
+            }
+        }
+    }
+    bytes
+}

@@ -1,0 +1,348 @@
+//! A replica of a run: the deployed host, its disk, its clock, and its waiting datagrams.
+
+use crate::{
+    disk::{SimDisk, SimStorage, Written},
+    slips::{ClientSlip, HostSlip, Slip},
+};
+use chinwag::{
+    ReplicaId, Service,
+    host::{DropReason, Host, HostConfig, HostError, Observer},
+    protocol::{Destination, Event, Group, Message, ReplicaManager, Sender},
+    server::{START_GRACE, replacement},
+    storage::{Durability, FileStorage, Identity, StorageError},
+    telemetry::{Recorder, TraceHeader},
+    wire::{ClusterId, Codec, Schema},
+};
+use chinwag_models::trace::MODELS_SERVICE;
+use std::{
+    cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, path::PathBuf,
+    rc::Rc, time::Duration,
+};
+
+/// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
+/// the reserved space.
+pub const EXTENT: usize = 2_048;
+
+/// Datagrams that can wait for a replica. The others are lost, as in the buffer of a socket.
+pub const INBOX_MAX: usize = 256;
+
+/// The messages of a host since the last check.
+#[derive(Debug)]
+pub struct Notes<S: Service> {
+    /// Messages that its handlers received.
+    pub received: Vec<(Sender, Message<S>)>,
+    /// Messages that the replica sent.
+    pub sent: Vec<(Destination, Message<S>)>,
+    /// The number of datagrams that it dropped because they were unreadable.
+    pub unreadable: u64,
+}
+
+impl<S: Service> Default for Notes<S> {
+    fn default() -> Self {
+        Self { received: Vec::new(), sent: Vec::new(), unreadable: 0 }
+    }
+}
+
+/// An observer that notes the messages of a host.
+#[derive(Clone, Debug)]
+pub struct Watch<S: Service>(pub Rc<RefCell<Notes<S>>>);
+
+impl<S: Service> Observer<S> for Watch<S> {
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        self.0.borrow_mut().received.push((from, message.clone()));
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        if let DropReason::Undecodable(_) = why {
+            self.0.borrow_mut().unreadable += 1;
+        }
+    }
+
+    /// A deployed replica survives a panic of its service, but a run must report it.
+    fn event(&mut self, event: &Event<S>) {
+        if let Event::Panicked(panic) = event {
+            panic!("{panic}");
+        }
+    }
+
+    fn sent(&mut self, to: Destination, message: &Message<S>, _datagrams: usize) {
+        self.0.borrow_mut().sent.push((to, message.clone()));
+    }
+}
+
+/// A host of a run.
+pub type SimHost<S> = Host<S, SimStorage<S>, (Watch<S>, Option<Recorder>)>;
+
+/// The settings that all hosts of a run share.
+#[derive(Clone, Copy, Debug)]
+pub struct Common {
+    /// The members of the cluster at the beginning.
+    pub group: Group,
+    /// The replica that is replaced, if any.
+    pub replaced: Option<ReplicaId>,
+    /// The durability of acknowledged updates.
+    pub durability: Durability,
+    /// The number of replicas that must hold an update before its client gets the reply.
+    pub ack_replicas: u16,
+    /// Gossip is also sent after this many updates.
+    pub batch: u32,
+    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
+    pub fragment: usize,
+    /// The seeded bug, if any.
+    pub slip: Option<Slip>,
+}
+
+impl Common {
+    /// Returns the members of the cluster before or after the replacement. The group after it has a place for
+    /// every replica that ever takes part.
+    pub fn group(&self, after: bool) -> Group {
+        let old = self.replaced.filter(|_| after);
+        old.and_then(|old| self.group.replacing(old)).unwrap_or(self.group)
+    }
+
+    /// Returns the seeded bug of the clients' sessions, if any.
+    pub fn client_slip(&self) -> Option<ClientSlip> {
+        if let Some(Slip::Client(slip)) = self.slip { Some(slip) } else { None }
+    }
+
+    /// Returns the codec before or after the replacement.
+    pub fn codec(&self, after: bool) -> Codec {
+        let group = self.group(after);
+        let codec = Codec::new(ClusterId::of("simulated", "any", group), group);
+        if self.fragment == 0 { codec } else { codec.cutting(self.fragment) }
+    }
+
+    /// Returns the identity in the data directory of a replica, before or after the replacement.
+    pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
+        let (cluster, service) = ("simulated".to_owned(), "any".to_owned());
+        let (cluster_id, group) = (self.codec(after).cluster, self.group(after));
+        Identity { cluster, service, cluster_id, group, replica, types: Schema::default() }
+    }
+
+    fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {
+        let mut node = ReplicaManager::new(id, self.group(after));
+        node.batch = if self.ack_replicas > 1 { 1 } else { self.batch };
+        if let Some(Slip::Rules(mutant)) = self.slip {
+            node = node.with_rules(mutant.rules);
+        }
+        node
+    }
+
+    fn config(&self, id: ReplicaId, after: bool) -> HostConfig {
+        let node = self.manager(id, after);
+        let alone = self.group.replicas == 1;
+        let careless = matches!(self.slip, Some(Slip::Host(HostSlip::NoGrace)));
+        HostConfig {
+            node,
+            codec: self.codec(after),
+            gossip_every: Duration::from_millis(100),
+            grace: if alone || careless { Duration::ZERO } else { START_GRACE },
+            durability: self.durability,
+            ack_replicas: self.ack_replicas,
+        }
+    }
+}
+
+/// The reason why a running replica is not judged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Suspect {
+    /// The disk was replaced by another one.
+    Swapped,
+    /// The disk lost data that was reported as synced, and a peer knows of this data.
+    LiedTo,
+}
+
+/// A replica of a run.
+pub struct Node<S: Service> {
+    /// The number of the replica.
+    pub id: ReplicaId,
+    /// The host, while it is running.
+    pub host: Option<SimHost<S>>,
+    /// The disk, while the host is not running.
+    pub disk: Option<SimDisk>,
+    /// The replica's own disk, while it runs with another one.
+    pub own_disk: Option<SimDisk>,
+    /// A saved copy of the disk.
+    pub backup: Option<SimDisk>,
+    /// The messages of the host.
+    pub notes: Rc<RefCell<Notes<S>>>,
+    /// The directory to which each start records its steps, if any.
+    pub record: Option<PathBuf>,
+    /// The changes that the host has written.
+    pub written: Written<S>,
+    /// Datagrams that wait for the next step.
+    pub inbox: VecDeque<(SocketAddr, Vec<u8>)>,
+    /// The reason why it must refuse to serve when it hears from its peers, if there is one.
+    pub suspect: Option<Suspect>,
+    /// The time of the next step on the clock of the run. `None` if no step is scheduled.
+    pub due: Option<u64>,
+    /// The replica does nothing before this time.
+    pub idle_until: u64,
+    /// The duration of each step, and the time until which it applies.
+    pub slow: (u64, u64),
+    /// Whether the host may stop with an error, because a power loss or a failed sync was scheduled.
+    pub may_stop: bool,
+    /// The time until the next restart.
+    pub down_ms: u64,
+    /// After the next start, power is lost at this step of the disk.
+    pub start_fails: Option<u64>,
+    /// Whether the replica has run before.
+    pub was_up: bool,
+    /// Whether it is not a member of the cluster: not yet, or not any more.
+    pub absent: bool,
+    /// Whether its configuration contains the replacement.
+    pub knows: bool,
+    /// Whether this is a replacement replica that waits for its copy.
+    pub waits: bool,
+    clock: Clock,
+}
+
+/// The clock of a replica: its reading at a moment of the run, and its speed.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    at: u64,
+    shows: u64,
+    permille: u64,
+}
+
+impl<S: Service> Node<S> {
+    /// Creates a replica that has never started, with an empty disk. Each start records its steps to this
+    /// directory, if there is one.
+    pub fn new(id: ReplicaId, record: Option<PathBuf>) -> Self {
+        Self {
+            id,
+            host: None,
+            disk: None,
+            own_disk: None,
+            backup: None,
+            notes: Rc::default(),
+            record,
+            written: Rc::default(),
+            inbox: VecDeque::new(),
+            suspect: None,
+            due: None,
+            idle_until: 0,
+            slow: (0, 0),
+            may_stop: false,
+            down_ms: 0,
+            start_fails: None,
+            was_up: false,
+            absent: false,
+            knows: false,
+            waits: false,
+            clock: Clock { at: 0, shows: 0, permille: 1_000 },
+        }
+    }
+
+    /// Opens the host on this disk, as the program does. `first` is given only for the first start.
+    pub fn open(
+        &mut self,
+        common: &Common,
+        (disk, first): (SimDisk, Option<u64>),
+        now: u64,
+        address: impl Fn(ReplicaId) -> SocketAddr,
+    ) -> Result<(), HostError> {
+        self.notes = Rc::default();
+        self.written = Rc::default();
+        self.inbox.clear();
+        (self.due, self.slow) = (None, (0, 0));
+        self.may_stop = disk.disk.fails_at.is_some();
+        // Each process has its own monotonic clock, which begins at zero.
+        self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
+        let disk = if first.is_none() { self.record_replacement(common, disk)? } else { disk };
+        let identity = common.identity(self.id, self.knows);
+        let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
+        let slip = if let Some(Slip::Storage(slip)) = common.slip { Some(slip) } else { None };
+        let storage = SimStorage {
+            file,
+            slip,
+            me: (self.id, common.group(self.knows)),
+            written: Rc::clone(&self.written),
+            late: None,
+            service: PhantomData,
+        };
+        let watch = Watch(Rc::clone(&self.notes));
+        let config = common.config(self.id, self.knows);
+        let group = config.node.group;
+        let observer = (watch, self.recorder(&config)?);
+        let mut host = Host::open(config, storage, observer, self.time(now))?;
+        group.members().for_each(|peer| host.set_peer(peer, address(peer)));
+        // The time of the start is unique, so it identifies the process.
+        host.identify((now ^ (now >> 16)) as u16);
+        let mut random = [1; 24];
+        random[..8].copy_from_slice(&(!now).to_le_bytes());
+        host.propose_secret(chinwag::protocol::ClusterSecret::new(random));
+        if self.knows {
+            host.set_earlier(vec![common.codec(false)]);
+        }
+        self.waits = host.has_no_copy();
+        self.host = Some(host);
+        Ok(())
+    }
+
+    /// Records the replacement in the data directory if its identity is the earlier one, as the program does
+    /// at each start.
+    fn record_replacement(&self, common: &Common, disk: SimDisk) -> Result<SimDisk, HostError> {
+        let earlier = common.identity(self.id, false);
+        let look = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
+        let is_earlier = self.knows && look().is_ok();
+        if !is_earlier {
+            return Ok(disk);
+        }
+        let (node, next) = (common.manager(self.id, false), common.identity(self.id, true));
+        let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
+        replacement::record_in::<S, _>(storage, &node, &next)
+    }
+
+    /// Returns whether the new replica has received the copy for which it waited.
+    pub fn got_copy(&self) -> bool {
+        self.waits && self.host.as_ref().is_some_and(|host| !host.has_no_copy())
+    }
+
+    fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {
+        let Some(directory) = &self.record else { return Ok(None) };
+        let service = (MODELS_SERVICE, 1);
+        let header = TraceHeader::of(&config.node, config.codec.cluster, service);
+        let recorder = Recorder::create(directory, &header).map_err(|error| {
+            let (doing, path) = ("record to", directory.clone());
+            StorageError::Io { doing, path, error }
+        });
+        Ok(Some(recorder?))
+    }
+
+    /// Marks the end of the recording as regular.
+    pub fn finish(&mut self) {
+        if let Some(recorder) = self.host.as_mut().and_then(|host| host.observer_mut().1.as_mut()) {
+            let _ = recorder.finish(); // If something is missing, the file says so.
+        }
+    }
+
+    /// Returns the reading of its clock.
+    pub fn time(&self, now: u64) -> Duration {
+        let Clock { at, shows, permille } = self.clock;
+        Duration::from_micros(shows + (now - at) * permille / 1_000)
+    }
+
+    /// Returns the time of the run at which the clock will show `time`.
+    pub fn moment(&self, now: u64, time: Duration) -> u64 {
+        let wait = time.saturating_sub(self.time(now)).as_micros() as u64;
+        now + (wait * 1_000).div_ceil(self.clock.permille)
+    }
+
+    /// Moves the clock forward.
+    pub fn jump(&mut self, now: u64, micros: u64) {
+        let shows = self.time(now).as_micros() as u64 + micros;
+        self.clock = Clock { at: now, shows, ..self.clock };
+    }
+
+    /// Changes the speed of the clock.
+    pub fn drift(&mut self, now: u64, permille: u64) {
+        self.jump(now, 0);
+        self.clock.permille = permille;
+    }
+
+    /// Returns the disk of a running host.
+    pub fn disk(&mut self) -> Option<&mut SimDisk> {
+        self.host.as_mut().map(|host| host.storage_mut().file.disk())
+    }
+}

@@ -1,0 +1,230 @@
+//! The complete description of a run. It is drawn from a seed, and has a text form that can be read again. A
+//! reduced failing run is also a plan.
+
+use crate::fault::{Fault, Kind};
+use chinwag::{ReplicaId, storage::Level};
+use chinwag_models::model::Serves;
+
+/// The largest number of lines in the text of a plan.
+pub const LINES_MAX: usize = 100_000;
+
+/// A bank account with deposits and withdrawals.
+pub const BANK: Serves = Serves::Bank("dwdww");
+
+/// A bank account that also pays interest.
+pub const INTEREST: Serves = Serves::Bank("dwdiwww");
+
+/// The largest number of replicas.
+pub const REPLICAS_MAX: u16 = 9;
+
+/// The largest number of clients.
+pub const CLIENTS_MAX: u16 = 12;
+
+/// The plan begins after a line that begins with these words. The lines before it describe the original
+/// run.
+pub const PLAN_BEGINS: &str = "# the plan";
+
+/// The largest time and duration, in milliseconds: one day.
+pub const MILLISECONDS_MAX: u64 = 86_400_000;
+
+/// The complete input of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The seed of the network and of power losses.
+    pub seed: u64,
+    /// The numeric settings: see [`Setting::NAMES`].
+    pub set: Setting,
+    /// The service that is replicated.
+    pub serves: Serves,
+    /// The durability of acknowledged updates.
+    pub level: Level,
+    /// The operations of clients, by time.
+    pub errands: Vec<Errand>,
+    /// The faults, by time.
+    pub faults: Vec<Fault>,
+}
+
+macro_rules! settings {
+    ($($(#[$doc:meta])* $name:ident: $least:literal..=$most:literal;)*) => {
+        /// The numbers of a plan.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        pub struct Setting { $($(#[$doc])* pub $name: u64,)* }
+
+        impl Setting {
+            /// The names of the settings, each with its smallest and largest value.
+            pub const NAMES: &[(&str, u64, u64)] = &[$((stringify!($name), $least, $most),)*];
+
+            /// Returns all settings, in the order of the names.
+            pub fn all(&mut self) -> Vec<&mut u64> { vec![$(&mut self.$name,)*] }
+        }
+    };
+}
+
+settings! {
+    /// The number of replicas.
+    replicas: 1..=9;
+    /// The number of replicas that accept updates.
+    writable: 1..=9;
+    /// The number of clients.
+    clients: 1..=12;
+    /// The number of replicas to which a client sends each update at once.
+    copies: 1..=3;
+    /// Gossip is also sent after this many updates. If zero, only the timer sends it.
+    batch: 0..=64;
+    /// The number of replicas that must hold an update before its client gets the reply.
+    ack_replicas: 1..=9;
+    /// The end of all faults, in milliseconds.
+    calm_ms: 0..=86_400_000;
+    /// Lost datagrams in a thousand.
+    loss: 0..=1000;
+    /// Datagrams in a thousand that arrive twice.
+    twice: 0..=1000;
+    /// Datagrams in a thousand that arrive again minutes later.
+    late: 0..=1000;
+    /// Datagrams in a thousand that are changed or cut.
+    corrupt: 0..=1000;
+    /// Datagrams in a thousand that take up to a hundred times as long as others.
+    stray: 0..=1000;
+    /// The longest transit of other datagrams, in milliseconds.
+    delay_ms: 1..=10_000;
+    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
+    fragment: 0..=64;
+    /// 1: thousands of updates, judged by sums; 0: a few, judged by every property.
+    large: 0..=1;
+}
+
+/// An operation of a client at a given time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Errand {
+    /// When, in milliseconds.
+    pub at_ms: u64,
+    /// The number of the client.
+    pub client: u16,
+    /// The operation.
+    pub what: Task,
+}
+
+/// An operation of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    /// The client sends an update.
+    Update,
+    /// The client sends an update that does not depend on its own outstanding updates.
+    Independent,
+    /// The client sends a query.
+    Query,
+    /// The client sends its timestamp to another client.
+    Tell(u16),
+}
+
+impl Plan {
+    /// Returns the number of updates that the clients send.
+    pub fn updates(&self) -> usize {
+        let is_update = |e: &&Errand| matches!(e.what, Task::Update | Task::Independent);
+        self.errands.iter().filter(is_update).count()
+    }
+
+    /// Returns the replaced replica, if any.
+    pub fn replaced(&self) -> Option<ReplicaId> {
+        let fault = self.faults.iter().find(|fault| fault.kind == Kind::Replace);
+        fault.map(|fault| ReplicaId(fault.who))
+    }
+
+    /// Checks the constraints between several lines.
+    pub(crate) fn sound(&self) -> Result<(), String> {
+        let Setting { replicas, writable, clients, ack_replicas, large, .. } = self.set;
+        if writable > replicas || ack_replicas > writable {
+            return Err("writable must not exceed replicas, and ack_replicas must not exceed \
+                 writable"
+                .into());
+        }
+        let stranger = |e: &Errand| {
+            let told = if let Task::Tell(to) = e.what { to } else { 0 };
+            u64::from(e.client.max(told)) >= clients
+        };
+        if self.errands.iter().any(stranger) {
+            return Err(format!("there are {clients} clients, from 0"));
+        }
+        let away = |f: &Fault| {
+            let newcomers = u64::from(self.replaced().is_some() && f.kind != Kind::Replace);
+            let bound = if f.kind.is_clients() { clients } else { replicas + newcomers };
+            let other =
+                matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.much >= replicas;
+            u64::from(f.who) >= bound || other || f.kind == Kind::Drift && f.much == 0
+        };
+        if let Some(fault) = self.faults.iter().find(|f| away(f)) {
+            return Err(format!(
+                "`{}` at {} ms has no valid target",
+                fault.kind.name(),
+                fault.at_ms
+            ));
+        }
+        self.can_be_replaced()?;
+        self.is_connected()?;
+        let few = chinwag_models::application::TAGS_MAX;
+        match large == 0 && self.updates() > few {
+            true => Err(format!("more than {few} updates: set large to 1")),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the conditions of a replacement: there is at most one, and all other replicas can be reached
+    /// and judged.
+    fn can_be_replaced(&self) -> Result<(), String> {
+        let count = |kind| self.faults.iter().filter(|fault| fault.kind == kind).count();
+        let Setting { replicas, writable, large, .. } = self.set;
+        let wrong = match count(Kind::Replace) {
+            0 => return Ok(()),
+            2.. => "only one replica is replaced in a run: leave out a `fault .. replace`",
+            1 if replicas != writable => {
+                "read-only replicas rule out a replacement: set writable to replicas"
+            }
+            1 if replicas < 2 => "a new replica copies the data of a peer: set replicas to 2",
+            1 if large == 1 => "a large run supports no replacement: set large to 0",
+            1 if count(Kind::Sever) > 0 => {
+                "a new replica waits for all others: leave out `fault .. sever`, or `fault .. \
+                 replace`"
+            }
+            _ => return Ok(()),
+        };
+        Err(wrong.into())
+    }
+
+    /// Links may be severed only if updates still reach all replicas, and the replicas that must acknowledge
+    /// them. Read-only replicas forward nothing.
+    fn is_connected(&self) -> Result<(), String> {
+        let severed: Vec<_> = self.faults.iter().filter(|f| f.kind == Kind::Sever).collect();
+        if severed.is_empty() {
+            return Ok(());
+        }
+        if self.set.ack_replicas > 1 {
+            return Err(
+                "severed links can block acknowledgements: leave out `fault .. sever`, or set \
+                 ack_replicas to 1"
+                    .into(),
+            );
+        }
+        let replicas = self.set.replicas as u16;
+        let hear = |a: u16, b: u16| {
+            let ends = |f: &&Fault| [(a, b), (b, a)].contains(&(f.who, f.much as u16));
+            !severed.iter().any(ends)
+        };
+        let mut reached = vec![0];
+        let mut next = 0;
+        while let Some(&from) = reached.get(next) {
+            next += 1;
+            if u64::from(from) < self.set.writable {
+                let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
+                let new: Vec<_> = new.collect();
+                reached.extend(new);
+            }
+        }
+        match reached.len() == usize::from(replicas) {
+            true => Ok(()),
+            false => {
+                Err("the severed links partition the cluster permanently: leave one of them out"
+                    .into())
+            }
+        }
+    }
+}

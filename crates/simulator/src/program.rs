@@ -1,0 +1,371 @@
+//! `simulate`: runs clusters of the deployed hosts under virtual time, and judges them.
+//!
+//! The program only passes its options on. `simulate --help` lists the exit codes.
+
+use crate::{
+    End, PLAN_BEGINS, Plan, RunResult, draw,
+    hunt::{self, Hunted, Sum},
+    recorded, run, shrink,
+    slips::{self, Slip},
+    users,
+};
+use chinwag::command::Services;
+use chinwag_models::shard::Shard;
+use clap::Parser;
+use serde_json::json;
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant, SystemTime},
+};
+
+const AFTER: &str = "Examples:
+  simulate --seed 7                      one run, with a summary
+  simulate --seed 7 --story              the same, event by event
+  simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
+  simulate --seeds 20 --large            runs of thousands of updates
+  simulate --seed 7 --record DIR         record one run for `check explore DIR`
+  simulate --plan FILE                   repeat the plan that a failing run printed
+  simulate --mutants                     how soon the seeded bugs are found
+  simulate --mutant \"makes a single\" --seeds 100
+                                         the smallest plan that finds one
+
+Exit codes:
+  0  no violation; with --mutants, all bugs were found except the harmless ones
+  1  a violation; with --mutants, a bug was missed or a harmless one was reported
+  2  error in the command line or in a file that it names
+  3  cut off: the timeout expired before all seeds were run
+  4  internal error, or the output could not be written";
+
+/// Runs the deployed replicas and clients on simulated networks, disks and clocks that fail.
+#[derive(Parser)]
+#[command(version, after_help = AFTER, max_term_width = 110, allow_negative_numbers = true)]
+struct Cli {
+    /// The first seed. If it is missing, the clock chooses one. The program always prints it.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The number of seeds, one after the other.
+    #[arg(long, default_value_t = 1)]
+    seeds: u64,
+    /// Run only a share of the seeds, to split the work over machines; `check merge` joins the reports.
+    #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "mutants"])]
+    shard: Option<Shard>,
+    /// Write a report of many seeds as JSON.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "mutants"])]
+    json: Option<PathBuf>,
+    /// Run thousands of updates, judged by sums. Otherwise up to 32, judged by every property.
+    #[arg(long)]
+    large: bool,
+    /// Use ordered updates in every run, and cut the power of their leaders again and again.
+    #[arg(long, conflicts_with = "plan")]
+    kill_leaders: bool,
+    /// The number of threads.
+    #[arg(long, default_value_t = 1)]
+    threads: usize,
+    /// Start no further run after this many seconds.
+    #[arg(long, value_name = "SECONDS")]
+    timeout: Option<u64>,
+    /// Run the plan in this file instead.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "large"])]
+    plan: Option<PathBuf>,
+    /// Print the plan and each event, and for a failing run also its causes.
+    #[arg(long)]
+    story: bool,
+    /// Simulate this seeded bug: its name, or a unique part of the name.
+    #[arg(long, value_name = "NAME")]
+    mutant: Option<String>,
+    /// Search for each seeded bug, with at most --seeds runs each.
+    #[arg(long, conflicts_with_all = ["mutant", "plan"])]
+    mutants: bool,
+    /// Record the steps of a single run to this new directory, for `check conformance` and `check explore`.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seeds", "large", "mutants"])]
+    record: Option<PathBuf>,
+    /// Do not reduce a failing run.
+    #[arg(long)]
+    no_shrink: bool,
+}
+
+impl Cli {
+    fn draw(&self, seed: u64) -> Plan {
+        let draw = if self.kill_leaders { draw::with_crashing_leaders } else { draw::plan };
+        draw(seed, self.large)
+    }
+}
+
+/// Runs the program `simulate`, and returns the exit code of the process.
+pub fn main() -> ExitCode {
+    execute(&Cli::parse())
+}
+
+/// Runs the simulation for the services of another program. `words` are the arguments after the word
+/// `simulate`.
+pub fn simulate<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let name = format!("{program} simulate");
+    let cli = Cli::parse_from([OsString::from(name)].into_iter().chain(words));
+    if let Err(why) = users::install::<P>() {
+        eprintln!("error: {why}");
+        return ExitCode::from(2);
+    }
+    execute(&cli)
+}
+
+fn execute(cli: &Cli) -> ExitCode {
+    hunt::quiet_panics();
+    let ended = std::panic::catch_unwind(|| perform(cli));
+    let ended = ended.unwrap_or_else(|cause| match unwritten(&*cause) {
+        Some(why) => Err((4, why)),
+        None => Err((4, "internal error".into())),
+    });
+    ExitCode::from(ended.unwrap_or_else(|(code, why)| {
+        eprintln!("error: {why}");
+        code
+    }))
+}
+
+/// Returns an error message if the panic came from `println!`. That macro panics if the disk is full, or if
+/// the reader of a pipe has closed it (`| head`). The output is then incomplete, so the program must not
+/// report success.
+fn unwritten(cause: &(dyn std::any::Any + Send)) -> Option<String> {
+    let what = cause.downcast_ref::<String>()?;
+    let why = what.strip_prefix("failed printing to stdout: ")?;
+    Some(format!("the output is incomplete: {why}"))
+}
+
+type Failure = (u8, String);
+
+fn perform(cli: &Cli) -> Result<u8, Failure> {
+    let slip = cli.mutant.as_deref().map(named).transpose()?;
+    let first = cli.seed.unwrap_or_else(of_the_clock);
+    let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
+    let last = last.ok_or_else(|| {
+        (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
+    })?;
+    let seeds = first..=last;
+    if let Some(path) = &cli.plan {
+        let text = std::fs::read_to_string(path).map_err(|error| {
+            let remedy = match error.kind() {
+                std::io::ErrorKind::NotFound => "; a failing run prints one, and so does --story",
+                _ => "",
+            };
+            (2, format!("--plan {}: {error}{remedy}", path.display()))
+        })?;
+        let plan = Plan::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
+        let plan = plan.map_err(|why| (2, format!("--plan {}: {why}", path.display())))?;
+        return one(&plan, slip, cli);
+    }
+    if cli.mutants {
+        return Ok(mutants(cli, seeds));
+    }
+    println!("seed {first}, {} in all", cli.seeds);
+    if cli.seeds == 1 && cli.json.is_none() {
+        return one(&cli.draw(first), slip, cli);
+    }
+    let shard = cli.shard.unwrap_or(Shard::WHOLE);
+    let (begun, limit) = (Instant::now(), cli.timeout.map(Duration::from_secs));
+    let sum = hunt::seeds(
+        (seeds, shard),
+        |seed| cli.draw(seed),
+        (slip, cli.threads),
+        limit,
+        slip.is_some(),
+    );
+    report(&sum, begun.elapsed());
+    if let Some(path) = &cli.json {
+        write_json(path, &sum, first, cli)?;
+    }
+    if let Some((seed, _)) = sum.broken.first() {
+        println!("\nthe first failing seed, {seed}:");
+        one(&cli.draw(*seed), slip, cli)?;
+        return Ok(1);
+    }
+    Ok(if sum.not_run > 0 { 3 } else { 0 })
+}
+
+fn named(part: &str) -> Result<Slip, Failure> {
+    let all = slips::all();
+    let exact = all.iter().find(|(name, ..)| *name == part);
+    let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
+    match (exact, found.as_slice()) {
+        (Some((_, slip, _)), _) | (None, [(_, slip, _)]) => Ok(*slip),
+        (None, []) => Err((2, format!("no seeded bug is called `{part}`"))),
+        (None, several) => {
+            let names = several.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join("; ");
+            Err((2, format!("`{part}` is part of several names: {names}")))
+        }
+    }
+}
+
+fn of_the_clock() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| u64::from(since.subsec_nanos()) << 20)
+}
+
+/// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
+fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
+    let outcome = match &cli.record {
+        Some(directory) => {
+            fresh(directory, plan)?;
+            recorded(plan, slip, cli.story, directory)
+        }
+        None => run(plan, slip, cli.story),
+    };
+    if cli.story {
+        print!("{plan}");
+        outcome.story.iter().for_each(|line| println!("{line}"));
+    }
+    show(&outcome);
+    if !matches!(outcome.end, End::Broken(_)) {
+        return Ok(0);
+    }
+    if !cli.no_shrink {
+        let (small, runs) = shrink::shrink(plan, slip);
+        let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
+        println!("\n# the smallest plan found in {runs} runs; again by");
+        println!("{PLAN_BEGINS}: simulate --plan FILE{}", with.unwrap_or_default());
+        print!("{small}");
+        if !cli.story {
+            println!("# its end:");
+            let story = run(&small, slip, true).story;
+            story.iter().rev().take(24).rev().for_each(|line| println!("# {line}"));
+        }
+    }
+    Ok(1)
+}
+
+/// Creates the directory of a recording. It must be empty, because its files could belong to another run.
+fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
+    let wrong = |why: String| (2, format!("--record {}: {why}", directory.display()));
+    if plan.set.large == 1 {
+        return Err(wrong("a run of thousands of updates is not recorded".into()));
+    }
+    if plan.replaced().is_some() {
+        let why = "a run with a replacement is not recorded, because `check conformance` cannot check \
+             it; leave out the `fault .. replace`";
+        return Err(wrong(why.into()));
+    }
+    std::fs::create_dir_all(directory).map_err(|error| wrong(error.to_string()))?;
+    let mut files = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
+    match files.next() {
+        Some(_) => Err(wrong("is not empty: name a new directory".into())),
+        None => Ok(()),
+    }
+}
+
+fn show(outcome: &RunResult) {
+    let RunResult { end, digest, virtual_ms, healed_ms, counts, .. } = outcome;
+    let end = match end {
+        End::Sound => "sound".to_owned(),
+        End::Broken(what) => format!("BROKEN: {what}"),
+        End::Refused => {
+            "a disk lost synced data, and its replica was refused: ended there".to_owned()
+        }
+        End::Excused => {
+            "a disk lost synced data, which no peer could detect: ended there".to_owned()
+        }
+    };
+    println!("{end}");
+    let healed =
+        healed_ms.map(|ms| format!(", converged {ms} ms after the last fault")).unwrap_or_default();
+    println!(
+        "{} events in {virtual_ms} ms of virtual time{healed}; digest {digest:016x}",
+        counts.events
+    );
+}
+
+/// Writes the report for `check merge`.
+fn write_json(path: &Path, sum: &Sum, first: u64, cli: &Cli) -> Result<(), Failure> {
+    let exit = match (sum.broken.is_empty(), sum.not_run) {
+        (false, _) => 1,
+        (true, 0) => 0,
+        _ => 3,
+    };
+    let size = if cli.large { ", large" } else { "" };
+    let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
+    let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
+    let broken =
+        sum.broken.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
+    let version = env!("CARGO_PKG_VERSION");
+    let told = json!({
+        "format": "chinwag-simulate/1",
+        "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
+        "shard": cli.shard.unwrap_or(Shard::WHOLE).to_string(),
+        "exit": exit,
+        "runs": sum.runs,
+        "not_run": sum.not_run,
+        "broken": broken.collect::<Vec<_>>(),
+    });
+    let failed = |error| (4, format!("--json {}: {error}", path.display()));
+    std::fs::write(path, format!("{told:#}\n")).map_err(failed)
+}
+
+fn report(sum: &Sum, took: Duration) {
+    let hours = sum.virtual_ms as f64 / 3_600_000.0;
+    let minutes = took.as_secs_f64() / 60.0;
+    println!(
+        "{} runs, {} updates, {hours:.1} virtual hours in {:.0} s: {:.1} hours a minute",
+        sum.runs,
+        sum.updates,
+        took.as_secs_f64(),
+        hours / minutes
+    );
+    println!("properties checked {} times; longest healing {} ms", sum.looks, sum.healed_ms_max);
+    let [refused, excused] = sum.ended_early;
+    println!(
+        "ended early because a disk lost synced data: {refused} refused, {excused} undetectable"
+    );
+    for (name, count) in &sum.counts {
+        println!("  {count:>12}  {name}");
+    }
+    if sum.not_run > 0 {
+        println!("CUT OFF: {} seeds were not run", sum.not_run);
+    }
+    for (seed, what) in sum.broken.iter().take(20) {
+        println!("BROKEN, seed {seed}: {what}");
+    }
+    println!("{} of {} runs broken", sum.broken.len(), sum.runs);
+}
+
+fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
+    println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
+    let all = slips::all();
+    let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..cli.threads.max(1) {
+            scope.spawn(|| {
+                while let Some(mutant) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let hunted = hunt::hunt(*mutant, seeds.clone(), |seed| cli.draw(seed));
+                    if let Ok(mut found) = found.lock() {
+                        line(&hunted);
+                        found.push(hunted);
+                    }
+                }
+            });
+        }
+    });
+    let found = found.into_inner().unwrap_or_default();
+    let wrong = found.iter().filter(|h| h.found.is_some() == h.equivalent.is_some()).count();
+    let alive = found.iter().filter(|h| h.found.is_none() && h.equivalent.is_none());
+    let alive: Vec<_> = alive.map(|h| h.name).collect();
+    println!(
+        "{} seeded bugs, {wrong} not as expected; not found: {}",
+        found.len(),
+        alive.join("; ")
+    );
+    u8::from(wrong > 0)
+}
+
+fn line(hunted: &Hunted) {
+    let Hunted { name, equivalent, found, runs, virtual_ms } = hunted;
+    let by = match (found, equivalent) {
+        (Some((_, what)), None) => what.chars().take(90).collect(),
+        (Some((_, what)), Some(_)) => format!("FOUND, although it should be harmless: {what}"),
+        (None, None) => "NOT FOUND".to_owned(),
+        (None, Some(_)) => "not found, as expected".to_owned(),
+    };
+    println!("| {name} | {runs} | {:.0} | {by} |", *virtual_ms as f64 / 1_000.0);
+}

@@ -1,0 +1,135 @@
+//! Reads and writes the text form of a plan. `plan.rs` checks the constraints between its lines.
+
+use crate::{
+    draw,
+    fault::{Fault, Kind},
+    plan::{
+        BANK, CLIENTS_MAX, Errand, INTEREST, LINES_MAX, MILLISECONDS_MAX, PLAN_BEGINS, Plan,
+        Setting, Task,
+    },
+    users,
+};
+use chinwag::storage::Level;
+use chinwag_models::model::Serves;
+use std::fmt;
+
+const SERVICES: &[(Serves, &str)] = &[
+    (Serves::Transcript, "transcript"),
+    (Serves::Counter, "counter"),
+    (Serves::Set, "set"),
+    (Serves::Registers, "registers"),
+    (Serves::Board, "board"),
+    (BANK, "bank"),
+    (INTEREST, "interest"),
+];
+
+const LEVELS: &[(Level, &str)] =
+    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Os, "os")];
+
+impl Plan {
+    /// Reads the text form.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut plan = draw::plan(0, false);
+        (plan.errands, plan.faults) = (Vec::new(), Vec::new());
+        if text.lines().count() > LINES_MAX {
+            return Err(format!("more than {LINES_MAX} lines: leave some out"));
+        }
+        let begins = text.lines().position(|line| line.starts_with(PLAN_BEGINS));
+        let lines = (1..).zip(text.lines()).skip(begins.unwrap_or(0));
+        if lines.clone().all(|(_, line)| line.split('#').next().is_none_or(|l| l.trim().is_empty()))
+        {
+            return Err("there is no plan in it".into());
+        }
+        for (number, line) in lines {
+            let line = line.split('#').next().unwrap_or_default();
+            let words: Vec<_> = line.split_whitespace().collect();
+            let read = plan.line(&words);
+            read.map_err(|what| format!("line {number}: {what}"))?;
+        }
+        plan.sound().map(|()| plan)
+    }
+
+    fn line(&mut self, words: &[&str]) -> Result<(), String> {
+        match words {
+            [] => {}
+            ["service", "model", model] => {
+                let there = users::operations(whole(model, u64::MAX)?);
+                self.serves = there.ok_or("only the program of that service can run this plan")?;
+            }
+            ["service", name] => self.serves = known(SERVICES, name)?,
+            ["durability", name] => self.level = known(LEVELS, name)?,
+            ["seed", value] => self.seed = whole(value, u64::MAX)?,
+            ["do", at, client, rest @ ..] => {
+                let what = match rest {
+                    ["update"] => Task::Update,
+                    ["independent"] => Task::Independent,
+                    ["query"] => Task::Query,
+                    ["tell", to] => Task::Tell(whole(to, u64::from(CLIENTS_MAX) - 1)? as u16),
+                    _ => return Err("a client does update, independent, query or tell N".into()),
+                };
+                let client = whole(client, u64::from(CLIENTS_MAX) - 1)? as u16;
+                self.errands.push(Errand { at_ms: whole(at, MILLISECONDS_MAX)?, client, what });
+            }
+            ["fault", at, kind, who, much, length] => self.faults.push(Fault {
+                at_ms: whole(at, MILLISECONDS_MAX)?,
+                kind: Kind::named(kind).ok_or(format!("there is no fault `{kind}`"))?,
+                who: whole(who, u64::from(CLIENTS_MAX) - 1)? as u16,
+                much: whole(much, MILLISECONDS_MAX)?,
+                for_ms: whole(length, MILLISECONDS_MAX)?,
+            }),
+            [name, value] => {
+                let at = Setting::NAMES.iter().position(|(known, ..)| known == name);
+                let at = at.ok_or(format!("unknown name `{name}`"))?;
+                let (_, least, most) = Setting::NAMES[at];
+                let value = whole(value, most)?;
+                if value < least {
+                    return Err(format!("`{name}` must be at least {least}"));
+                }
+                *self.set.all()[at] = value;
+            }
+            _ => return Err(format!("cannot parse `{}`", words.join(" "))),
+        }
+        Ok(())
+    }
+}
+
+fn known<T: Copy>(all: &[(T, &str)], name: &str) -> Result<T, String> {
+    let found = all.iter().find(|(_, known)| *known == name);
+    let names = || all.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ");
+    found.map(|(value, _)| *value).ok_or_else(|| format!("`{name}` is none of {}", names()))
+}
+
+fn whole(text: &str, most: u64) -> Result<u64, String> {
+    let number = text.parse().ok().filter(|number| *number <= most);
+    number.ok_or_else(|| format!("`{text}` is not a number up to {most}"))
+}
+
+/// The text that [`Plan::parse`] reads.
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
+        writeln!(f, "seed {}", self.seed)?;
+        match self.serves {
+            Serves::User(_) => writeln!(f, "service model {}", users::number(self.serves))?,
+            serves => writeln!(f, "service {}", name(serves).unwrap_or("transcript"))?,
+        }
+        writeln!(f, "durability {}", self.level)?;
+        let mut set = self.set;
+        for ((name, ..), value) in Setting::NAMES.iter().zip(set.all()) {
+            writeln!(f, "{name} {value}")?;
+        }
+        for Errand { at_ms, client, what } in &self.errands {
+            let what = match what {
+                Task::Update => "update".to_owned(),
+                Task::Independent => "independent".to_owned(),
+                Task::Query => "query".to_owned(),
+                Task::Tell(to) => format!("tell {to}"),
+            };
+            writeln!(f, "do {at_ms} {client} {what}")?;
+        }
+        for Fault { at_ms, kind, who, much, for_ms } in &self.faults {
+            writeln!(f, "fault {at_ms} {} {who} {much} {for_ms}", kind.name())?;
+        }
+        Ok(())
+    }
+}

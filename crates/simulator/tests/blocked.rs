@@ -1,0 +1,116 @@
+//! Records that stay blocked although every replica has them.
+
+use crate::support::blocking::Shared;
+use chinwag::{
+    ClientError, ReplicaId, RequestId, Route, Timestamp,
+    protocol::{FrontEndId, Group, Refusal, ReplicaManager, Serial, Update},
+    services::Counter,
+};
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const PATIENCE: Duration = Duration::from_secs(10);
+const LOG_RECORDS_MAX: u64 = 60;
+
+/// Three replicas that take updates and a read-only one, with short logs.
+fn cluster() -> Shared<Counter> {
+    let cluster = Shared::starting(4, 3);
+    cluster.pass(1_000 * MS);
+    (0..4).for_each(|replica| cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX));
+    cluster
+}
+
+/// An update that adds 1,000, and depends on the first updates of rm0.
+fn after_rm0(client: u64, count: u64) -> Update<Counter> {
+    let id = RequestId { front_end: FrontEndId(1_000 + client), serial: Serial::default() };
+    Update { id, acknowledged: id.serial, prev: Timestamp::from_iter([count, 0, 0]), op: 1_000 }
+}
+
+/// Adds 1 at rm1, five times as often as the log has room.
+fn write_many(cluster: &Shared<Counter>) {
+    let mut client = cluster.client_of(1, PATIENCE);
+    for _ in 0..5 * LOG_RECORDS_MAX {
+        client.update(1).unwrap();
+        cluster.pass(30 * MS);
+    }
+    cluster.pass(2_000 * MS);
+}
+
+/// The value, and the lengths of the log and of the deduplication table.
+fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
+    [0, 1, 2, 3].map(|id| {
+        let value = cluster.client_of(id, PATIENCE).query(()).unwrap();
+        let host = cluster.host(id);
+        let replica = &host.state().replica;
+        assert!(replica.is_sound(3));
+        (value, replica.log().len(), replica.executed().len())
+    })
+}
+
+#[test]
+fn logs_drain_and_gossip_ends_behind_a_blocked_record() {
+    let cluster = cluster();
+    cluster.send_update(1, after_rm0(0, 1));
+
+    write_many(&cluster);
+
+    assert_eq!(contents(&cluster), [(300, 1, 1); 4]);
+    for id in 0..4 {
+        cluster.restart(id);
+    }
+    cluster.pass(2_000 * MS);
+    for id in 0..4 {
+        let host = cluster.host(id);
+        assert!(host.status().lag.iter().all(|lag| *lag == 0), "no peer lacks anything");
+        let node = ReplicaManager::new(ReplicaId(id), Group::of(3).and_read_only(1));
+        let mut peers = (0..4).filter(|peer| *peer != id).map(ReplicaId);
+        assert!(peers.all(|peer| !node.has_reason(host.state(), peer)), "rm{id} sends gossip");
+    }
+}
+
+#[test]
+fn blocked_record_survives_restarts_and_is_applied_once() {
+    let cluster = cluster();
+    cluster.send_update(1, after_rm0(0, 1));
+    cluster.send_update(2, after_rm0(0, 1));
+    write_many(&cluster);
+    cluster.host(1).checkpoint().unwrap();
+    cluster.host(3).checkpoint().unwrap();
+    (0..4).for_each(|id| cluster.restart(id));
+    cluster.pass(2_000 * MS);
+
+    cluster.client_of(0, PATIENCE).update(1).unwrap();
+    cluster.pass(2_000 * MS);
+    (0..3).for_each(|id| cluster.send_update(id, after_rm0(0, 1)));
+    cluster.pass(2_000 * MS);
+    (0..4).for_each(|id| cluster.restart(id));
+    cluster.pass(2_000 * MS);
+
+    assert_eq!(contents(&cluster), [(1_301, 0, 3); 4], "one identifier for each client");
+}
+
+#[test]
+fn blocked_records_leave_room_for_other_updates() {
+    let cluster = cluster();
+    for client in 0..3 * LOG_RECORDS_MAX {
+        cluster.send_update(
+            (client % 3) as u16,
+            Update {
+                prev: Timestamp::zero(3).with(ReplicaId(((client + 1) % 3) as u16), 1 << 40),
+                ..after_rm0(client, 0)
+            },
+        );
+    }
+
+    write_many(&cluster);
+    let mut roaming = cluster.client_of(1, PATIENCE);
+    roaming.update(1).unwrap();
+    roaming.set_route(Route::Only(ReplicaId(2)));
+    let too_early = roaming.update(1).unwrap_err();
+    cluster.pass(10 * MS);
+    roaming.update(1).unwrap();
+    cluster.pass(2_000 * MS);
+
+    assert!(matches!(too_early, ClientError::Refused(Refusal::Overloaded)), "{too_early}");
+    assert_eq!(contents(&cluster), [(302, 30, 2); 4], "half of the log is blocked");
+}

@@ -1,0 +1,383 @@
+//! The replicas that the deployed client contacts, how often it does so, and its errors.
+
+use crate::support::blocking::Shared;
+use chinwag::{
+    ClientError, ReplicaId, Route, Service, SessionError, SessionToken,
+    config::MissingDependencies,
+    host::SILENT_AFTER,
+    net::Clock,
+    protocol::Refusal,
+    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
+    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingUpdates, PROBE_EVERY, RequestPolicy},
+};
+use chinwag_simulator::cluster::clients::RETRY_AFTER;
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const PATIENCE: Duration = Duration::from_secs(10);
+const PLAIN: RequestPolicy = RequestPolicy { query_copies: 1, update_copies: 1, hedge: Hedge::Off };
+
+fn cluster(replicas: u16) -> Shared<Counter> {
+    Shared::new(replicas)
+}
+
+#[test]
+fn client_prefers_the_fastest_replica() {
+    let cluster = cluster(3);
+    cluster.delays([40, 2, 20]);
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+
+    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    let [_, queries, probes] = cluster.sent();
+    assert_eq!(queries, [2, 8, 0], "the first is asked until the answers of others have come");
+    assert_eq!(
+        probes,
+        [0, 1, 1],
+        "and they are asked once the session proves to be more than one call"
+    );
+}
+
+#[test]
+fn session_with_one_request_contacts_one_replica() {
+    let cluster = cluster(3);
+    let mut client = cluster.client(1, PATIENCE, RequestPolicy::default());
+    client.query(()).unwrap();
+    assert_eq!(cluster.sent(), [vec![0; 3], vec![0, 1, 0], vec![0; 3]]);
+}
+
+#[test]
+fn client_notices_a_replica_that_becomes_fast_or_returns() {
+    let cluster = cluster(2);
+    cluster.delays([2, 20]);
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    cluster.cut_off(0);
+    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    let [_, queries, _] = cluster.sent();
+    assert_eq!(queries, [11, 10], "one went unanswered, and no further one was risked");
+
+    cluster.delays([2, 20]);
+    let back = PROBE_EVERY + RETRY_AFTER;
+    let asked = back.as_millis() as u64 / 40;
+    (0..asked).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    cluster.sent();
+    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    assert_eq!(cluster.sent()[1], [10, 0]);
+}
+
+#[test]
+fn waiting_datagrams_do_not_change_measured_delays() {
+    let cluster = cluster(2);
+    cluster.delays([2, 4]);
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    for _ in 0..4 {
+        client.query(()).unwrap();
+        cluster.pass(Duration::from_secs(60));
+    }
+    assert_eq!(cluster.sent()[2], [0, 3], "its answers come when no request waits");
+
+    cluster.delays([40, 4]);
+    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    let [_, queries, _] = cluster.sent();
+    assert_eq!(queries, [2, 8], "the second one: home counts half");
+}
+
+#[test]
+fn late_query_is_repeated_at_a_second_replica() {
+    let cluster = cluster(2);
+    cluster.delays([2, 4]);
+    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    cluster.sent();
+
+    cluster.delays([90, 4]);
+    let start = cluster.now();
+    client.query(()).unwrap();
+    let took = cluster.now() - start;
+    assert_eq!(cluster.sent()[1], [1, 1]);
+    assert!(took < 30 * MS, "{took:?}");
+    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    let [_, queries, _] = cluster.sent();
+    assert!(queries[0] < 20, "and the slow one is left, {queries:?}");
+}
+
+#[test]
+fn few_queries_are_repeated_early() {
+    let cluster = cluster(2);
+    cluster.delays([2, 2]);
+    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    cluster.sent();
+
+    let mut asked = 0;
+    for round in 0..700 {
+        // In one round of seven, both replicas are slow.
+        cluster.delays(if round % 7 == 6 { [95; 2] } else { [2; 2] });
+        client.query(()).unwrap();
+        asked += 1;
+    }
+    let [_, queries, _] = cluster.sent();
+    let copies = queries.iter().sum::<u64>() - asked;
+    let allowed = u64::from(HEDGES_AT_ONCE) + asked / u64::from(HEDGE_ONE_IN);
+    assert!(
+        copies > 0 && copies <= allowed,
+        "{copies} of {asked} were sent twice, {allowed} may be"
+    );
+}
+
+#[test]
+fn late_and_copied_updates_are_applied_once() {
+    for sending in [
+        RequestPolicy { hedge: Hedge::All, ..PLAIN },
+        RequestPolicy { update_copies: 2, ..PLAIN },
+        RequestPolicy { update_copies: 3, query_copies: 3, hedge: Hedge::All },
+    ] {
+        let cluster = cluster(3);
+        let mut client = cluster.client(0, PATIENCE, sending);
+        for total in 1..=60 {
+            // Sometimes, all replicas but one are slow.
+            let late = |id| if total % 6 == 0 && total / 6 % 3 != id { 60 } else { 2 };
+            cluster.delays([late(0), late(1), late(2)]);
+            client.update(1).unwrap();
+            cluster.delays([2; 3]);
+            assert_eq!(client.query(()).unwrap(), total.into(), "{sending:?}");
+        }
+        let [updates, ..] = cluster.sent();
+        assert!(updates.iter().sum::<u64>() > 63, "some were sent twice: {updates:?} {sending:?}");
+        cluster.delays([1, 1, 1]);
+        cluster.pass(2_000 * MS);
+        let records = cluster.host(0).state().replica.replica_ts().weight();
+        assert!(records > 60, "some were recorded twice: {records} {sending:?}");
+        for replica in 0..3 {
+            assert_eq!(
+                cluster.host(replica).state().replica.value().answer(&()),
+                60,
+                "{sending:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn updates_are_sent_once_by_default() {
+    let cluster = cluster(3);
+    cluster.delays([2, 4, 4]);
+    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    for round in 0..60 {
+        cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
+        client.update(1).unwrap();
+    }
+    assert_eq!(cluster.sent()[0].iter().sum::<u64>(), 60, "updates are not, by default");
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    for round in 0..60 {
+        cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
+        client.query(()).unwrap();
+    }
+    assert_eq!(cluster.sent()[1].iter().sum::<u64>(), 60);
+}
+
+#[test]
+fn nearest_available_replica_answers_a_copied_query() {
+    let cluster = cluster(3);
+    cluster.delays([50, 4, 2]);
+    cluster.cut_off(2);
+    let mut client = cluster.client(0, PATIENCE, RequestPolicy { query_copies: 3, ..PLAIN });
+    let start = cluster.now();
+    client.query(()).unwrap();
+    assert_eq!(cluster.now() - start, 8 * MS);
+    assert_eq!(cluster.sent()[1], [1, 1, 1]);
+}
+
+/// Sends two updates to rm0 that no other replica receives. Returns the token of their session.
+fn phantom(cluster: &Shared<Counter>) -> SessionToken {
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.update(1).unwrap();
+    client.update(1).unwrap();
+    cluster.cut_off(0);
+    client.token()
+}
+
+const PHANTOM: [MissingUpdates; 1] = [MissingUpdates { origin: ReplicaId(0), from: 1, to: 2 }];
+
+#[test]
+fn query_with_lost_dependencies_ends_with_their_names() {
+    let cluster = cluster(3);
+    let token = phantom(&cluster);
+    for wait in [50 * MS, RETRY_AFTER, 1_000 * MS, PATIENCE] {
+        let mut client = cluster.client(1, wait, RequestPolicy::default());
+        client.merge_token(&token).unwrap();
+        let start = cluster.now();
+        let error = client.query(()).unwrap_err();
+        assert_eq!(cluster.now() - start, wait);
+        assert!(error.had_no_effect());
+        let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
+        assert_eq!(past.missing, PHANTOM);
+        assert_eq!(past.answered, [ReplicaId(1), ReplicaId(2)]);
+        assert_eq!(client.token(), token, "nothing is made up");
+    }
+}
+
+#[test]
+fn dependencies_on_some_replica_are_not_reported_as_lost() {
+    let cluster = cluster(3);
+    let token = phantom(&cluster);
+    cluster.delays([1, 1, 1]);
+    cluster.cut_off(1);
+    cluster.sever(0, 2);
+    let mut client = cluster.client(2, PATIENCE, PLAIN);
+    client.merge_token(&token).unwrap();
+    client.set_route(Route::Only(ReplicaId(1)));
+    assert!(matches!(client.query(()), Err(ClientError::TimedOut)), "rm0 holds it, rm1 is silent");
+    client.set_route(Route::Fastest);
+    assert_eq!(client.query(()).unwrap(), 2);
+}
+
+#[test]
+fn timeout_without_evidence_reports_no_lost_updates() {
+    let cluster = cluster(2);
+    let token = phantom(&cluster);
+    let mut client = cluster.client(1, PATIENCE, PLAIN);
+    assert_eq!(client.query(()).unwrap(), 0);
+    client.merge_token(&token).unwrap();
+    cluster.cut_off(1);
+    assert!(matches!(client.query(()), Err(ClientError::TimedOut)));
+}
+
+#[test]
+fn update_with_lost_dependencies_names_them() {
+    let refusing = cluster(3);
+    let token = phantom(&refusing);
+    (0..3).for_each(|replica| {
+        refusing.host(replica).set_missing_dependencies(MissingDependencies::Reject)
+    });
+    let mut client = refusing.client(1, PATIENCE, PLAIN);
+    client.merge_token(&token).unwrap();
+    let error = client.update(1).unwrap_err();
+    assert!(!error.had_no_effect(), "a copy may be on its way: {error}");
+    let ClientError::OutcomeUnknown { refused, missing, .. } = error else { panic!("{error}") };
+    assert_eq!(refused, Some(Refusal::Overloaded));
+    assert_eq!(missing.unwrap().missing, PHANTOM);
+
+    let accepting = cluster(3);
+    let mut client = accepting.client(1, PATIENCE, PLAIN);
+    client.merge_token(&phantom(&accepting)).unwrap();
+    client.update(1).unwrap();
+    assert!(
+        matches!(client.query(()), Err(ClientError::DependencyUnavailable(_))),
+        "nor is it shown"
+    );
+}
+
+/// A cluster in which rm2 has been absent for some time.
+fn without_rm2() -> Shared<Counter> {
+    let cluster = cluster(3);
+    cluster.cut_off(2);
+    cluster.client(0, PATIENCE, PLAIN).update(1).unwrap();
+    cluster.pass(SILENT_AFTER + 1_000 * MS);
+    cluster
+}
+
+#[test]
+fn full_log_refuses_updates_until_absent_replica_returns() {
+    let cluster = without_rm2();
+    (0..3).for_each(|replica| cluster.host(replica).set_log_records_max(30));
+    let mut client = cluster.client(0, PATIENCE, PLAIN);
+
+    let error = (0..100).find_map(|_| client.update(1).err()).unwrap();
+    let log = cluster.host(0).status().log;
+    let value = client.query(()).unwrap();
+    cluster.delays([1, 1, 1]);
+    cluster.pass(2_000 * MS);
+    client.update(1).unwrap();
+
+    assert!(matches!(error, ClientError::Refused(Refusal::LogFull)), "{error}");
+    assert!((20..25).contains(&log), "{log} records; the share of the two that are there is 20");
+    assert_eq!(client.query(()).unwrap(), value + 1, "a refused update has no effect");
+}
+
+#[test]
+fn update_fails_over_to_a_replica_with_log_space() {
+    let cluster = without_rm2();
+    cluster.host(0).set_log_records_max(1);
+    cluster.pass(100 * MS);
+
+    cluster.client(0, PATIENCE, PLAIN).update(1).unwrap();
+
+    assert_eq!(cluster.sent()[0], [2, 1, 0], "the absent one gets no copy");
+}
+
+/// Three replicas that gossip rarely, so each update of another session is at first on one replica only.
+#[test]
+fn first_update_of_a_session_builds_on_all_updates() {
+    let cluster = Shared::<Store>::new(3);
+    for number in 0..300 {
+        let mut client = cluster.client(number % 3, PATIENCE, PLAIN);
+        client.build_on_latest(true);
+        client.update(put(&number.to_string())).unwrap();
+    }
+
+    let mut reader = cluster.client(0, PATIENCE, PLAIN);
+    reader.catch_up().unwrap();
+    assert_eq!(reader.query(get()).unwrap(), StoreAnswer::Values(vec!["299".into()]));
+}
+
+#[test]
+fn first_update_needs_one_reachable_replica_and_none_else() {
+    let cluster = Shared::<Store>::new(3);
+    let client = |first| {
+        let mut client = cluster.client(first, PATIENCE, PLAIN);
+        client.build_on_latest(true);
+        client
+    };
+    client(0).update(put("open")).unwrap();
+    cluster.pass(1_000 * MS);
+    [0, 1].into_iter().for_each(|replica| cluster.cut_off(replica));
+    client(0).update(put("closed")).unwrap();
+    let mut reader = client(2);
+    assert_eq!(reader.query(get()).unwrap(), StoreAnswer::Values(vec!["closed".into()]));
+
+    cluster.cut_off(2);
+    let error = client(0).update(put("ajar")).unwrap_err();
+    assert!(error.had_no_effect(), "no update was sent: {error}");
+}
+
+fn put(value: &str) -> StoreOp {
+    StoreOp::Put { key: "door".into(), value: value.into() }
+}
+
+fn get() -> StoreQuery {
+    StoreQuery::Get("door".into())
+}
+
+#[test]
+fn token_is_valid_only_in_its_cluster() {
+    let cluster = cluster(2);
+    let mut writer = cluster.client(0, PATIENCE, PLAIN);
+    writer.update(5).unwrap();
+    let word = writer.token().to_string();
+    assert!(word.chars().all(char::is_alphanumeric), "{word}");
+    let as_json = serde_json::to_string(&writer.token()).unwrap();
+    assert_eq!(as_json, format!("{word:?}"));
+
+    let token: SessionToken = serde_json::from_str(&as_json).unwrap();
+    assert_eq!(token, word.parse().unwrap());
+    let mut reader = cluster.client(1, PATIENCE, PLAIN);
+    reader.merge_token(&token).unwrap();
+    assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
+
+    let mut other = Shared::<Counter>::new(3).client(0, PATIENCE, PLAIN);
+    assert!(other.merge_token(&token).is_err());
+    assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
+    assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());
+}
+
+#[test]
+fn fresh_read_without_a_fence_needs_all_replicas() {
+    let cluster = cluster(3);
+    cluster.client(0, PATIENCE, PLAIN).synchronize().unwrap();
+
+    cluster.cut_off(2);
+
+    assert!(matches!(cluster.client(1, PATIENCE, PLAIN).synchronize(), Err(ClientError::NoFence)));
+}

@@ -1,0 +1,353 @@
+//! Replicas that restart with their own disk, with an old copy of it, or with an empty one.
+
+use crate::support::blocking::Shared;
+use chinwag::{
+    ReplicaId, Timestamp,
+    services::Counter,
+    wire::{Conflict, GOSSIP_RECORDS_MAX},
+};
+use chinwag_simulator::{disk::SimDisk, random::Random};
+use std::time::Duration;
+
+/// The interval between gossip messages.
+const ROUND: Duration = Duration::from_millis(100);
+
+type Cluster = Shared<Counter>;
+
+/// Starts two replicas that take updates, and a read-only one.
+fn cluster() -> Cluster {
+    let cluster = Cluster::starting(3, 2);
+    cluster.pass(4 * ROUND);
+    cluster
+}
+
+fn takes_update(cluster: &Cluster, replica: u16) -> bool {
+    cluster.client_of(replica, ROUND / 10).update(1).is_ok()
+}
+
+fn held(cluster: &Cluster, replica: u16) -> Timestamp {
+    cluster.host(replica).state().replica.replica_ts().clone()
+}
+
+/// If a replica with an old copy of its data sent gossip, its peers would believe that gossip forever.
+#[test]
+fn restarted_replica_waits_before_it_gossips() {
+    let cluster = cluster();
+    cluster.cut(1, 0);
+    cluster.cut(2, 0);
+    cluster.isolate(&[0]);
+    assert!(takes_update(&cluster, 0));
+
+    cluster.restart(0);
+    cluster.isolate(&[]);
+
+    cluster.pass(2 * ROUND);
+    assert_eq!(held(&cluster, 1).weight(), 0);
+    cluster.pass(30 * ROUND);
+    assert_eq!(held(&cluster, 1).weight(), 1);
+}
+
+#[test]
+fn first_start_waits_for_every_peer() {
+    let cluster = Cluster::starting(3, 2);
+    cluster.isolate(&[2]);
+    cluster.pass(20 * ROUND);
+    assert!(!takes_update(&cluster, 0), "rm2 may know more of rm0 than rm0 does");
+
+    cluster.isolate(&[]);
+    cluster.pass(2 * ROUND);
+
+    assert!(takes_update(&cluster, 0));
+}
+
+/// A read-only replica has no updates of its own, but its peers no longer keep the records that it needs.
+#[test]
+fn wiped_replica_stops_when_its_peers_return() {
+    for wiped in [0, 2] {
+        let cluster = cluster();
+        assert!(takes_update(&cluster, 0));
+        cluster.pass(6 * ROUND);
+
+        cluster.isolate(&[wiped]);
+        cluster.restart_on(wiped, None);
+        cluster.pass(50 * ROUND);
+
+        assert!(!takes_update(&cluster, wiped) && !cluster.has_stopped(wiped));
+        cluster.isolate(&[]);
+        cluster.pass(2 * ROUND);
+        assert!(cluster.has_stopped(wiped), "rm{wiped}");
+    }
+}
+
+#[test]
+fn intact_replica_restarts_without_its_peers() {
+    let cluster = cluster();
+    assert!(takes_update(&cluster, 0));
+
+    cluster.isolate(&[0]);
+    cluster.restart(0);
+
+    assert!(!takes_update(&cluster, 0), "its peers had no time to answer");
+    cluster.pass(4 * ROUND);
+    assert!(takes_update(&cluster, 0));
+}
+
+#[test]
+fn restarted_peer_still_detects_an_old_copy() {
+    let cluster = cluster();
+    let old = cluster.disk(0);
+    cluster.isolate(&[2]);
+    assert!(takes_update(&cluster, 0));
+    cluster.pass(4 * ROUND);
+
+    cluster.restart(1);
+    cluster.restart_on(0, Some(old));
+    cluster.pass(2 * ROUND);
+
+    assert!(cluster.has_stopped(0));
+}
+
+/// The original and its copy both assign number 2 to an update. The peers know the update of the copy.
+#[test]
+fn original_does_not_serve_after_its_copy_has() {
+    let cluster = cluster();
+    assert!(takes_update(&cluster, 0));
+    cluster.pass(4 * ROUND);
+    let copy = cluster.disk(0);
+    cluster.isolate(&[0]);
+    assert!(takes_update(&cluster, 0));
+    let original = cluster.disk(0);
+    cluster.isolate(&[2]);
+    cluster.restart_on(0, Some(copy));
+    cluster.pass(6 * ROUND);
+    assert!(takes_update(&cluster, 0));
+    cluster.pass(4 * ROUND);
+
+    cluster.restart_on(0, Some(original));
+    cluster.pass(2 * ROUND);
+
+    assert!(cluster.has_stopped(0));
+}
+
+fn write(cluster: &Cluster, replica: u16, updates: u64) {
+    let mut client = cluster.client_of(replica, 50 * ROUND);
+    for _ in 0..updates {
+        client.update(1).unwrap();
+    }
+}
+
+fn stopped<S: chinwag::Service>(cluster: &Shared<S>) -> [bool; 3] {
+    [0, 1, 2].map(|id| cluster.has_stopped(id))
+}
+
+/// The copy accepts fewer, as many and more updates than it forgot. Everybody restarts before they meet, and
+/// the forgotten records have left all logs.
+#[test]
+fn old_copy_stops_however_late_it_meets_peers() {
+    for updates in [0, 1, 3, 4, 200] {
+        let cluster = cluster();
+        write(&cluster, 0, 1);
+        let old = cluster.disk(0);
+        write(&cluster, 0, 3);
+        cluster.pass(10 * ROUND);
+        assert_eq!(cluster.host(1).state().replica.log().len(), 0);
+        cluster.isolate(&[0]);
+        cluster.restart_on(0, Some(old));
+        write(&cluster, 0, updates);
+        cluster.host(1).checkpoint().unwrap();
+        for id in [0, 1, 2, 0] {
+            cluster.restart(id);
+            cluster.pass(50 * ROUND);
+        }
+
+        cluster.set_network(|set| set.delay_ms = 400);
+        cluster.isolate(&[]);
+        cluster.pass(50 * ROUND);
+
+        assert_eq!(stopped(&cluster), [true, false, false], "{updates} updates");
+        assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [4, 4], "{updates} updates");
+    }
+}
+
+#[test]
+fn peers_refuse_an_old_copy_that_hears_nobody() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+
+    cluster.cut(1, 0);
+    cluster.cut(2, 0);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 5);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!(held(&cluster, 1).weight(), 2);
+    assert_eq!(cluster.host(1).status().conflicts, [(ReplicaId(0), Conflict::OldCopy)]);
+}
+
+#[test]
+fn newest_directory_is_accepted_after_an_old_copy() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    let newest = cluster.disk(0);
+    cluster.isolate(&[0]);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 5);
+    cluster.set_network(|set| set.delay_ms = 400);
+    cluster.isolate(&[]);
+    cluster.pass(50 * ROUND);
+
+    cluster.restart_on(0, Some(newest));
+    write(&cluster, 0, 1);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!([0, 1, 2].map(|id| held(&cluster, id).weight()), [3; 3]);
+}
+
+/// rm1 has the forgotten update, and rm2 has the updates of the copy.
+#[test]
+fn peers_with_different_histories_report_and_keep_running() {
+    let cluster = Cluster::new(3);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    let old = cluster.disk(0);
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[1]);
+    cluster.restart_on(0, Some(old));
+    write(&cluster, 0, 3);
+    cluster.pass(30 * ROUND);
+
+    cluster.isolate(&[]);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+    assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [2, 4]);
+    for (id, peer) in [(1, 2), (2, 1)] {
+        let conflicts = cluster.host(id).status().conflicts;
+        assert!(conflicts.contains(&(ReplicaId(peer), Conflict::OtherHistory)), "{conflicts:?}");
+    }
+}
+
+#[test]
+fn old_copy_without_the_records_of_others_stops() {
+    let cluster = cluster();
+    write(&cluster, 0, 1);
+    let old = cluster.disk(0);
+    write(&cluster, 1, 2);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[0]);
+    cluster.restart_on(0, Some(old));
+    cluster.restart(1);
+    cluster.pass(50 * ROUND);
+
+    cluster.isolate(&[]);
+    cluster.pass(10 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+}
+
+/// rm0 has voted for an ordered update, but has not yet confirmed its record.
+#[test]
+fn old_copy_without_its_vote_stops() {
+    use chinwag::services::{BankAccount, BankOp};
+    let cluster = Shared::<BankAccount>::new(3);
+    let mut client = cluster.client_of(1, 50 * ROUND);
+    client.update(BankOp::Deposit(2)).unwrap();
+    client.update(BankOp::Withdraw(1)).unwrap();
+    cluster.pass(10 * ROUND + ROUND / 4);
+    let old = cluster.disk(0);
+    cluster.isolate(&[2]);
+    client.update(BankOp::Withdraw(1)).unwrap();
+
+    cluster.restart_on(0, Some(old));
+    assert_eq!(cluster.host(1).state().known_by_peer[0].ordered(), 1);
+    cluster.pass(10 * ROUND);
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+}
+
+/// The peer lacks more records than fit into one gossip message, and a restart has reset the timestamp table.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn long_absent_peer_catches_up_in_steps() {
+    let cluster = cluster();
+    cluster.isolate(&[0]);
+    let mut client = cluster.client_of(0, ROUND);
+    for _ in 0..=2 * GOSSIP_RECORDS_MAX {
+        client.update(1).unwrap();
+    }
+    let all = held(&cluster, 0);
+
+    cluster.isolate(&[2]);
+    cluster.pass(100 * ROUND);
+    assert_eq!(held(&cluster, 1), all);
+    cluster.restart(0);
+    cluster.pass(8 * ROUND);
+    assert_eq!(cluster.host(0).state().known_by_peer[1], all);
+    cluster.isolate(&[]);
+    cluster.pass(100 * ROUND);
+
+    assert_eq!(held(&cluster, 2), all);
+    assert_eq!(cluster.host(0).state().replica.log().len(), 0);
+}
+
+/// A restart recovers the whole replica. With an old copy, a replica stops if its peers rely on lost data.
+/// If none stops, all converge.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_restarts_recover_everything_or_stop() {
+    for seed in 0..256 {
+        let (cluster, mut random) = (cluster(), Random::of(&[seed]));
+        let mut copies = [0, 1, 2].map(|id| cluster.disk(id));
+        for _ in 0..random.below(80) {
+            let id = random.below(3) as u16;
+            match random.below(16) {
+                _ if cluster.has_stopped(id) => {}
+                0 => cluster.isolate(&[id][..random.below(2) as usize]),
+                1 => copies[usize::from(id)] = cluster.disk(id),
+                2 => put_back(&cluster, id, copies[usize::from(id)].clone(), seed),
+                3 => cluster.host(id).checkpoint().unwrap(),
+                4 | 5 => {
+                    let before = cluster.host(id).state().replica.clone();
+                    cluster.restart(id);
+                    assert_eq!(cluster.host(id).state().replica, before, "seed {seed}");
+                    cluster.pass(ROUND / 10);
+                }
+                6..11 => cluster.pass(ROUND),
+                _ => drop(takes_update(&cluster, id % 2)),
+            }
+        }
+
+        cluster.isolate(&[]);
+        cluster.pass(30 * ROUND);
+
+        if !(0..3).any(|id| cluster.has_stopped(id)) {
+            let value = |id| cluster.host(id).state().replica.value().clone();
+            let [a, b, c] = [0, 1, 2].map(|id| (held(&cluster, id), value(id)));
+            assert!(a == b && b == c, "seed {seed}: {a:?} {b:?} {c:?}");
+        }
+    }
+}
+
+/// Restarts a replica on an old copy. It may recover the updates of others from its peers, but not its own.
+fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
+    let me = ReplicaId(id);
+    let peers = (0..3).filter(|peer| *peer != id && !cluster.has_stopped(*peer));
+    let known: Vec<_> =
+        peers.map(|peer| cluster.host(peer).state().known_by_peer[me.index()].clone()).collect();
+    cluster.isolate(&[]);
+    cluster.restart_on(id, Some(copy));
+    let own = cluster.host(id).state().replica.count_of(me);
+    cluster.pass(2 * ROUND);
+    for known in known.iter().filter(|_| !cluster.has_stopped(id)) {
+        assert!(held(cluster, id).covers(known), "seed {seed}: rm{id} lacks {known:?}");
+        assert!(id == 2 || own >= known.get(me), "seed {seed}: rm{id} lost its updates");
+    }
+}

@@ -1,0 +1,62 @@
+//! The scenarios of `models/scenarios` on simulated hosts, beside the model.
+
+use chinwag_models::scenario::{PROTOCOL, Script, Stop};
+use chinwag_simulator::{follow::Followers, slips::StorageSlip};
+use std::{collections::BTreeMap, fs, path::Path};
+
+/// The number of scenarios.
+const SCENARIOS: usize = 45;
+
+/// Scenarios in which a replica with data crashes once.
+const CRASHES: [&str; 3] = ["c17_counter_survives", "c17b_gossip_is_journalled", "c19_phantom"];
+
+fn scenarios() -> BTreeMap<String, Script> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../models/scenarios");
+    let files = fs::read_dir(directory).expect("the scenarios can be read");
+    let paths = files.map(|file| file.expect("the scenarios can be read").path());
+    let texts = paths.filter(|path| path.extension().is_some_and(|e| e == "txt"));
+    let read = |path: std::path::PathBuf| {
+        let name = path.file_stem().expect("it is a file").to_string_lossy().into_owned();
+        let text = fs::read_to_string(&path).expect("scenarios are text");
+        let script = Script::read(&text).unwrap_or_else(|why| panic!("{name}: {why}"));
+        (name, script)
+    };
+    texts.map(read).collect()
+}
+
+/// Returns the difference between the simulated hosts and the model, if any.
+fn difference(script: &Script, hosts: &mut Followers) -> Option<String> {
+    match script.run(PROTOCOL, hosts) {
+        Ok((_, Some(Stop::Differs(why)))) | Err(why) => Some(why),
+        Ok(_) => None,
+    }
+}
+
+#[test]
+fn every_scenario_runs_alike_on_simulated_hosts() {
+    let (mut complaints, mut power_losses) = (Vec::new(), 0);
+    let scenarios = scenarios();
+    for (name, script) in &scenarios {
+        let mut hosts = Followers::default();
+        let why = difference(script, &mut hosts);
+        let silent = (hosts.datagrams == 0).then(|| "no datagram".to_owned());
+        complaints.extend(why.or(silent).map(|why| format!("{name}: {why}")));
+        power_losses += hosts.power_losses;
+    }
+    assert!(complaints.is_empty(), "\n{}", complaints.join("\n\n"));
+    assert_eq!((scenarios.len(), power_losses), (SCENARIOS, CRASHES.len()));
+}
+
+#[test]
+fn crashes_reveal_a_host_that_never_syncs() {
+    let mut found = Vec::new();
+    for (name, script) in scenarios() {
+        let mut hosts = Followers::with_slip(StorageSlip::NeverSyncs);
+        if difference(&script, &mut hosts).is_some() {
+            found.push(name);
+        }
+    }
+    // A backup contains only synced data.
+    let [counter, gossip, phantom] = CRASHES;
+    assert_eq!(found, [counter, gossip, "c18_restored_from_a_backup", phantom]);
+}

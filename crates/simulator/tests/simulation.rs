@@ -1,0 +1,343 @@
+//! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
+
+use crate::support::{self, OnlyModels};
+use chinwag_models::{recording::Judged, trace};
+use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
+use std::path::Path;
+
+use support::{broken, slip};
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn a_run_depends_on_its_seed_alone() {
+    for (seed, large) in [(3, false), (4, false), (1, true)] {
+        let plan = Plan::of_seed(seed, large);
+        let (once, again) = (run(&plan, None, false), run(&plan, None, false));
+        assert_eq!(once, again, "seed {seed}");
+        if !large {
+            let other = run(&Plan { seed: seed + 1, ..plan }, None, false);
+            assert_ne!(once.digest, other.digest, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn a_corpus_of_seeds_is_sound() {
+    let mut kinds = std::collections::BTreeSet::new();
+    for seed in 0..32 {
+        let outcome = run(&Plan::of_seed(seed, false), None, false);
+        assert!(!matches!(outcome.end, End::Broken(_)), "seed {seed}: {:?}", outcome.end);
+        kinds.extend(outcome.counts.faults.into_keys());
+    }
+    assert!(kinds.len() >= 20, "only {kinds:?} befell anyone");
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn a_run_of_thousands_of_updates_is_sound() {
+    let plan = Plan::of_seed(2, true);
+    assert!(plan.updates() > 1_200, "{}", plan.updates());
+    assert_eq!(run(&plan, None, false).end, End::Sound);
+}
+
+/// Finds each bug with one seed. `simulate --mutants` searches for all of them.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn seeded_bugs_of_every_layer_are_found() {
+    let found: [(&str, u64, &str); FOUND] = FINDS;
+    for (name, seed, by) in found {
+        let what = broken(&Plan::of_seed(seed, false), name);
+        assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
+    }
+}
+
+const FOUND: usize = 18;
+const FINDS: [(&str, u64, &str); FOUND] = [
+    ("repeats under a new number", 0, "an update is applied at most once"),
+    ("assumes that sent messages arrive", 0, "a replica never overestimates the data of a peer"),
+    ("makes a single pass", 1, "nothing stays blocked once its dependencies are met"),
+    ("answers too early", 1, "read your writes"),
+    ("records known updates again", 0, "a record is journalled once"),
+    ("storage: never syncs", 6, "sent data survives a power failure"),
+    ("wire: leaves out the dependencies", 1, "read your writes"),
+    ("wire: swaps entries", 0, "timestamps refer only to existing updates"),
+    ("disk: does not sync names", 6, "written data can be read back"),
+    ("host: stops at garbage", 3, "a replica runs as long as its disk works"),
+    ("sends only its own records", 0, "idle replicas are equal"),
+    ("a read-only replica takes updates", 3, "a read-only replica records no updates"),
+    (
+        "ignores other clients' timestamps",
+        21,
+        "updates are applied after everything their clients had seen",
+    ),
+    ("applies in key order", 668, "updates are applied in causal order"),
+    ("host: starts without a grace", 106, "every replica restarts"),
+    ("host: sends one datagram of many", 192, "every request is eventually answered"),
+    ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
+    (
+        "credits the new replica with the old one's data",
+        0,
+        "a replica without data loss is never refused",
+    ),
+];
+
+/// The purpose of the later kinds of faults: the kind, the bug, a seed that finds it, and the violated
+/// property.
+const LATER: [(Kind, &str, u64, &str); 5] = [
+    (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
+    (Kind::Return, "client: comes back under old numbers", 11, "every request"),
+    (Kind::Boast, "accepts any dependencies", 0, "the log has no gaps"),
+    (
+        Kind::Renew,
+        "client: keeps its incarnation",
+        0,
+        "updates are applied after everything their clients had seen",
+    ),
+    (
+        Kind::Replace,
+        "does not count the replacement",
+        47,
+        "a log record is discarded only after every replica has it",
+    ),
+];
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn each_later_fault_finds_a_bug_of_its_own() {
+    for (kind, name, seed, by) in LATER {
+        let what = broken(&Plan::of_seed(seed, false), name);
+        assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
+        for seed in (0..12).chain([seed]) {
+            let mut without = Plan::of_seed(seed, false);
+            // A replacement also restarts the client processes.
+            let ends = |other| kind == Kind::Renew && other == Kind::Replace;
+            without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
+            let there = |who: u16| u64::from(who) < without.set.replicas;
+            without.faults.retain(|fault| fault.kind.is_clients() || there(fault.who));
+            assert_eq!(broken(&without, name), None, "{name}, seed {seed} without {kind:?}");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn a_failing_run_is_made_small() {
+    let plan = Plan::of_seed(1, false);
+    let (small, _) = shrink(&plan, Some(slip("makes a single pass")));
+    let what = broken(&small, "makes a single pass");
+    assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
+    assert!(small.errands.len() <= 6 && small.faults.len() <= 1, "{small}");
+    assert!(small.errands.len() < plan.errands.len(), "{small}");
+    assert_eq!(run(&small, None, false).end, End::Sound);
+}
+
+#[test]
+fn a_plan_is_read_back_as_it_was_written() {
+    for seed in 0..200 {
+        let plan = Plan::of_seed(seed, seed % 50 == 0);
+        assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
+    }
+}
+
+#[test]
+fn a_plan_that_makes_no_sense_is_refused() {
+    let cases = [
+        ("replicas 10", "line 1: `10` is not a number up to 9"),
+        ("replicas 0", "line 1: `replicas` must be at least 1"),
+        ("", "there is no plan in it"),
+        ("# nothing\n\n", "there is no plan in it"),
+        ("\ncolour 3", "line 2: unknown name `colour`"),
+        ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
+        ("fault 5 flood 0 0 0", "there is no fault `flood`"),
+        ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
+        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 crash 2 0 0", "no valid target"),
+        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
+        // rm2 is read-only, so it does not forward the records of rm0 to rm1.
+        ("replicas 3\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
+        ("replicas 3\nwritable 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
+    ];
+    for (text, why) in cases {
+        let refused = Plan::parse(text).expect_err(text);
+        assert!(refused.contains(why), "{text}: {refused}");
+    }
+}
+
+#[test]
+fn failure_report_can_be_read_as_a_plan() {
+    let plan = Plan::of_seed(7, false);
+    let printed = format!(
+        "seed 7, 1 in all\nBROKEN: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
+    );
+    assert_eq!(Plan::parse(&printed), Ok(plan));
+}
+
+fn counter_of_three(rest: &str) -> Plan {
+    let text = format!(
+        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\n\
+         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
+         delay_ms 5\nlarge 0\n{rest}\n"
+    );
+    Plan::parse(&text).expect("it makes sense")
+}
+
+/// An update reaches the other end over the third replica, and a client reads it there. The logs wait for the
+/// acknowledgement of the unreachable peer, and become empty when the link works again.
+#[test]
+fn updates_find_their_way_around_a_severed_link() {
+    let asked = "do 1100 0 update\ndo 1300 2 update\ndo 1500 1 update\ndo 2000 0 query";
+    let plan = counter_of_three(&format!("clients 3\nfault 1000 sever 0 2 0\n{asked}"));
+    let outcome = run(&plan, None, true);
+
+    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
+    assert!(outcome.weather.cut > 0, "nothing was lost there");
+    assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
+    let stuck = broken(&plan, "sends only its own records");
+    assert_eq!(stuck.as_deref(), Some("idle replicas are equal (within 60000 ms of calm)"));
+    let logs = broken(&plan, "never discards");
+    assert_eq!(logs.as_deref(), Some("logs are eventually empty (within 60000 ms of calm)"));
+}
+
+/// A regression test of the simulator, which stopped the host before it looked for the copy.
+#[test]
+fn restore_without_a_backup_changes_nothing() {
+    let outcome = run(&counter_of_three("fault 5000 restore 2 0 100"), None, false);
+
+    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.counts.swapped, 0);
+}
+
+/// A replica that starts with an older copy or with an empty disk refuses to serve, and then continues with
+/// its own disk.
+#[test]
+fn replica_with_lost_state_refuses_to_serve() {
+    for swap in ["backup 0 0 0\nfault 4000 restore 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"] {
+        let plan = counter_of_three(&format!(
+            "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
+             do 5000 0 update\nfault 1500 {swap}"
+        ));
+        let outcome = run(&plan, None, false);
+        assert_eq!(outcome.end, End::Sound);
+        assert_eq!((outcome.counts.swapped, outcome.counts.refused), (1, 1));
+        assert!(
+            outcome.counts.faults.len() > 1 && !outcome.counts.faults.contains_key(&Kind::Crash)
+        );
+        assert!(broken(&plan, "host: ignores its peers' reports").is_some());
+    }
+}
+
+/// Seeds without disks that lose confirmed data and without exchanged disks. The model has no such faults, so
+/// `check conformance` would reject these runs.
+const RECORDED: [u64; 2] = [2, 13];
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn simulation_recording_conforms_to_the_model() {
+    for seed in RECORDED {
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
+        let _ = std::fs::remove_dir_all(&directory); // It need not be there.
+        let plan = Plan::of_seed(seed, false);
+        let outcome = recorded(&plan, None, false, &directory);
+        assert_eq!(outcome, run(&plan, None, false), "seed {seed}");
+        let verdict = trace::check_directory::<OnlyModels>(&directory).expect("it is a trace");
+        assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
+        let recording = trace::record_directory::<OnlyModels>(&directory).expect("it is a trace");
+        assert!(recording.moments.len() > 100 && recording.violated.is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
+fn recorded_seeded_bug_is_rejected_at_its_step() {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
+    let _ = std::fs::remove_dir_all(&directory); // It need not be there.
+    let plan = Plan::of_seed(RECORDED[0], false);
+    recorded(&plan, Some(slip("never discards")), false, &directory);
+    let recording = trace::record_directory::<OnlyModels>(&directory).expect("it is a trace");
+    let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
+    assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
+    // The last entry is the step itself, with the recorded and the computed result side by side.
+    let last = recording.run.steps.last().expect("it has steps");
+    assert!(last.violates.as_ref().is_some_and(|why| why.contains("different result")), "{last:?}");
+    assert_eq!(recording.judged, Judged::Bad);
+    assert_eq!(recording.beside.columns, ["recorded", "computed"]);
+    let (what, [was, is]) = &recording.beside.rows[0];
+    assert_eq!((what.as_str(), was.as_str()), ("journalled", "nothing"));
+    assert!(is.starts_with("discards all up to ["), "{is}");
+}
+
+/// Records the run of the first seed, and changes each of its files.
+fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::PathBuf {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let _ = std::fs::remove_dir_all(&directory); // It need not be there.
+    recorded(&Plan::of_seed(RECORDED[0], false), None, false, &directory);
+    for file in std::fs::read_dir(&directory).expect("it was just written") {
+        let path = file.expect("it can be listed").path();
+        let text = std::fs::read_to_string(&path).expect("a trace is text");
+        let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
+        std::fs::write(&path, change(&name, text)).expect("it can be written");
+    }
+    directory
+}
+
+#[test]
+fn traces_of_two_clusters_are_reported() {
+    let strange = |name: &str, text: String| match name.starts_with("rm1.") {
+        true => text.replacen(trace::MODELS_SERVICE, "counter", 1),
+        false => text,
+    };
+    let why = trace::check_directory::<OnlyModels>(&changed("two-services", strange))
+        .expect_err("there are two");
+    assert!(why.problem.starts_with("belongs to a different cluster"), "{why}");
+    assert!(
+        why.problem.ends_with("this one \"counter\"; use one directory for each cluster"),
+        "{why}"
+    );
+}
+
+#[test]
+fn traces_of_two_runs_are_reported() {
+    let directory = changed("two-runs", |_, text| text);
+    let first = std::fs::read_to_string(directory.join("rm0.00000.jsonl")).expect("it is there");
+    let is_free = |start: &usize| !directory.join(format!("rm0.{start:05}.jsonl")).exists();
+    let next = (1..).find(is_free).expect("there are not so many");
+    let again = first.replacen("\"boot\":0", &format!("\"boot\":{next}"), 1);
+    std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
+    let verdict = trace::check_directory::<OnlyModels>(&directory).expect("it is a trace");
+    let trace::Conformance::Refused(refused) = verdict else { panic!("{verdict:?}") };
+    assert!(refused.why.starts_with("the replica starts empty"), "{refused}");
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn byte_order_mark_before_a_trace_is_ignored() {
+    let marked = changed("marked", |_, text| format!("\u{feff}{text}"));
+    let verdict = trace::check_directory::<OnlyModels>(&marked).expect("it is a trace");
+    assert!(!verdict.is_refused(), "{verdict:?}");
+}
+
+/// Recovery takes three steps of the disk, and power is lost again at each of them.
+#[test]
+fn power_loss_during_recovery_loses_nothing() {
+    for step in 1..=3 {
+        let plan = counter_of_three(&format!(
+            "do 2000 0 update\ndo 2100 0 query\nfault 3000 crash-start 0 {step} 100\n\
+             do 3500 0 update\ndo 4000 0 query"
+        ));
+        let outcome = run(&plan, None, false);
+        assert_eq!(outcome.end, End::Sound);
+        assert_eq!(outcome.counts.recoveries_cut, 1, "step {step}");
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn false_dependencies_of_clients_are_rejected() {
+    let plan = counter_of_three(
+        "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
+         fault 4500 boast 0 10 0\nfault 4600 boast 1 10 0\ndo 5000 0 query",
+    );
+    let outcome = run(&plan, None, false);
+    assert_eq!((outcome.end, outcome.counts.faults[&Kind::Boast]), (End::Sound, 2));
+    assert!(broken(&plan, "accepts any dependencies").is_some());
+}

@@ -1,0 +1,284 @@
+//! Deployed blocking clients in the simulated cluster: time passes there while they wait.
+
+use chinwag::{
+    Client, ReplicaId, Route, Service,
+    net::{Clock, Transport},
+    protocol::{Message, Sender, Update},
+    session::{ClientSetup, RequestPolicy},
+    storage::Level,
+    wire::{Packet, Transfer},
+};
+use chinwag_models::model::Serves;
+use chinwag_simulator::{
+    Plan,
+    cluster::{Cluster, clients::Seat, node_address},
+    disk::SimDisk,
+    driver::Driver,
+    judge::{Caller, Judge},
+    node::{Common, SimHost},
+    plan::{Setting, Task},
+};
+use std::{
+    cell::{RefCell, RefMut},
+    io,
+    marker::PhantomData,
+    net::SocketAddr,
+    rc::Rc,
+    time::Duration,
+};
+
+/// A simulated cluster that several clients share.
+pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
+
+struct World<S: Service> {
+    cluster: Cluster<Unjudged<S>>,
+    /// The updates, queries and status requests of all clients, by replica. A long query counts as an update.
+    sent: [Vec<u64>; 3],
+}
+
+/// The socket of a client.
+pub struct Socket<S: Service>(Shared<S>, SocketAddr);
+
+pub type TestClient<S> = Client<S, Socket<S>, Shared<S>>;
+
+impl<S: Service> Clone for Shared<S> {
+    fn clone(&self) -> Self {
+        Self(Rc::clone(&self.0))
+    }
+}
+
+impl<S: Service> Shared<S> {
+    /// Replicas that have started and know each other.
+    pub fn new(replicas: u16) -> Self {
+        let shared = Self::starting(replicas, replicas);
+        shared.pass(Duration::from_secs(1));
+        shared
+    }
+
+    /// Replicas that have sent nothing yet. The first ones take updates.
+    pub fn starting(replicas: u16, writable: u16) -> Self {
+        let set = Setting {
+            replicas: replicas.into(),
+            writable: writable.into(),
+            ack_replicas: 1,
+            delay_ms: 1,
+            ..Setting::default()
+        };
+        let (serves, level) = (Serves::Transcript, Level::Fsync);
+        let plan = Plan { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
+        let cluster = Cluster::new(&plan, None, false, None);
+        let sent = [(); 3].map(|()| vec![0; replicas.into()]);
+        Self(Rc::new(RefCell::new(World { cluster, sent })))
+    }
+
+    /// Repairs all links, and then separates these replicas from their peers. Clients still reach them.
+    pub fn isolate(&self, replicas: &[u16]) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        cluster.network.join();
+        for peer in 0..cluster.nodes.len() as u16 {
+            replicas.iter().for_each(|replica| cluster.network.sever((*replica, peer)));
+        }
+    }
+
+    /// Returns a copy of the disk of a replica.
+    pub fn disk(&self, replica: u16) -> SimDisk {
+        self.host(replica).storage_mut().file.disk().clone()
+    }
+
+    /// Restarts a replica on this disk, or on an empty one.
+    pub fn restart_on(&self, replica: u16, disk: Option<SimDisk>) {
+        self.0.borrow_mut().cluster.restart_on(ReplicaId(replica), disk);
+    }
+
+    pub fn restart(&self, replica: u16) {
+        self.restart_on(replica, Some(self.disk(replica)));
+    }
+
+    pub fn has_stopped(&self, replica: u16) -> bool {
+        self.0.borrow().cluster.nodes[usize::from(replica)].host.is_none()
+    }
+
+    /// A client that uses this replica only.
+    pub fn client_of(&self, replica: u16, give_up_after: Duration) -> TestClient<S> {
+        let mut client = self.client(replica, give_up_after, RequestPolicy::default());
+        client.set_route(Route::Only(ReplicaId(replica)));
+        client
+    }
+
+    /// From now on, one replica receives nothing from the other one.
+    pub fn cut(&self, from: u16, to: u16) {
+        self.0.borrow_mut().cluster.network.cut((from, to), u64::MAX);
+    }
+
+    /// Repairs all links. From now on, datagrams between clients and each replica take this long.
+    pub fn delays<const N: usize>(&self, ms: [u64; N]) {
+        let network = &mut self.0.borrow_mut().cluster.network;
+        network.join();
+        for (replica, ms) in (0..).zip(ms) {
+            let links = [(replica, N as u16), (N as u16, replica)];
+            network.fixed.extend(links.map(|link| (link, ms * 1_000)));
+        }
+    }
+
+    /// From now on, datagrams between these replicas take this long.
+    pub fn distance(&self, replicas: u16, ms: u64) {
+        let links = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
+        self.0.borrow_mut().cluster.network.fixed.extend(links.map(|link| (link, ms * 1_000)));
+    }
+
+    /// From now on, two replicas do not hear each other. The number after the last replica stands for all
+    /// clients.
+    pub fn sever(&self, a: u16, b: u16) {
+        self.0.borrow_mut().cluster.network.sever((a, b));
+    }
+
+    /// From now on, the replica hears neither clients nor peers, and they do not hear it.
+    pub fn cut_off(&self, replica: u16) {
+        let clients = self.0.borrow().cluster.nodes.len() as u16;
+        (0..=clients).for_each(|other| self.sever(replica, other));
+    }
+
+    /// A client that tries `first` first, because the first choice follows from the client's number.
+    pub fn client(
+        &self,
+        first: u16,
+        give_up_after: Duration,
+        sending: RequestPolicy,
+    ) -> TestClient<S> {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let number = (cluster.guests.len() * cluster.nodes.len()) as u16 + first;
+        let seat = Seat::new(number);
+        cluster.guests.insert(seat.address, Default::default());
+        let setup = seat.setup(&cluster.plan, &cluster.common);
+        let setup = ClientSetup { give_up_after, sending, ..setup };
+        Client::new(setup, Socket(self.clone(), seat.address), self.clone())
+    }
+
+    /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
+    pub fn send_update(&self, replica: u16, update: Update<S>) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let client = update.id.front_end;
+        let from = Seat::new(client.0 as u16).address;
+        cluster.guests.entry(from).or_default();
+        let packet = Packet::Message(Message::Update(update));
+        let bytes = cluster.common.codec(false).encode(Sender::FrontEnd(client), &packet).unwrap();
+        cluster.send(from, node_address(ReplicaId(replica)), bytes);
+    }
+
+    /// Changes the delays or the faults of all links.
+    pub fn set_network(&self, change: fn(&mut Setting)) {
+        change(&mut self.0.borrow_mut().cluster.network.set);
+    }
+
+    /// Returns the number of all datagrams so far.
+    pub fn datagrams(&self) -> u64 {
+        self.0.borrow().cluster.network.weather.sent
+    }
+
+    /// Time passes.
+    pub fn pass(&self, time: Duration) {
+        let cluster = &mut self.0.borrow_mut().cluster;
+        let end = cluster.now + time.as_micros() as u64;
+        while cluster.next(end) {}
+        assert_eq!(cluster.end, None);
+    }
+
+    pub fn host(&self, replica: u16) -> RefMut<'_, SimHost<S>> {
+        RefMut::map(self.0.borrow_mut(), |world| {
+            let node = &mut world.cluster.nodes[usize::from(replica)];
+            node.host.as_mut().expect("the replica runs")
+        })
+    }
+
+    /// Returns the number of updates, queries and status requests to each replica since the last call.
+    pub fn sent(&self) -> [Vec<u64>; 3] {
+        let sent = &mut self.0.borrow_mut().sent;
+        let none = sent.clone().map(|counts| vec![0; counts.len()]);
+        std::mem::replace(sent, none)
+    }
+}
+
+impl<S: Service> Clock for Shared<S> {
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.0.borrow().cluster.now)
+    }
+}
+
+impl<S: Service> Transport for Socket<S> {
+    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        let World { cluster, sent } = &mut *self.0.0.borrow_mut();
+        let codec = cluster.common.codec(false);
+        let kind = match codec.decode::<S>(bytes).expect("a client sends valid datagrams").1 {
+            Packet::Message(Message::Update(_)) | Packet::Transfer(_, Transfer::Offer(_)) => {
+                Some(0)
+            }
+            Packet::Message(Message::Query { .. }) => Some(1),
+            Packet::StatusRequest { .. } => Some(2),
+            Packet::Transfer(..) | Packet::Poll(_) => None,
+            other => panic!("a client sends {other:?}"),
+        };
+        if let Some(kind) = kind {
+            sent[kind][usize::from(to.port() - 4_000)] += 1;
+        }
+        cluster.send(self.1, to, bytes.to_vec());
+        Ok(())
+    }
+
+    fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        wait: Duration,
+    ) -> io::Result<Option<(usize, SocketAddr)>> {
+        let cluster = &mut self.0.0.borrow_mut().cluster;
+        let end = cluster.now + wait.as_nanos().div_ceil(1_000) as u64;
+        loop {
+            let inbox = cluster.guests.get_mut(&self.1).expect("the client has an address");
+            if let Some((from, bytes)) = inbox.pop_front() {
+                buffer[..bytes.len()].copy_from_slice(&bytes);
+                return Ok(Some((bytes.len(), from)));
+            }
+            if !cluster.next(end) {
+                assert_eq!(cluster.end, None);
+                return Ok(None);
+            }
+        }
+    }
+}
+
+/// Leaves all judgement to the test, and has no clients of a plan.
+struct Unjudged<S>(PhantomData<S>);
+
+enum Nobody {}
+
+impl<S: Service> Judge for Unjudged<S> {
+    type Service = S;
+    type Caller = Nobody;
+
+    fn new(_: &Plan, _: &Common) -> Self {
+        Self(PhantomData)
+    }
+
+    fn caller(&self, _: u16, _: Driver<S>) -> Nobody {
+        unreachable!("the plan has no clients")
+    }
+
+    fn boast(&self) -> S::Op {
+        unreachable!("the plan has no faults")
+    }
+}
+
+impl<S: Service> Caller<S> for Nobody {
+    fn driver(&mut self) -> &mut Driver<S> {
+        match *self {}
+    }
+
+    fn look(&mut self, _: Duration) {}
+
+    fn ask(&mut self, _: Duration, _: Task) {}
+
+    fn renew(&mut self, _: Duration, _: ClientSetup, _: &Common) {}
+
+    fn left(&self) -> usize {
+        0
+    }
+}

@@ -1,0 +1,36 @@
+//! Helpers of several tests.
+
+pub mod blocking;
+
+use chinwag::command::{Services, WithService};
+use chinwag_simulator::{
+    End, Plan, run,
+    slips::{self, Slip},
+};
+
+/// The seeded bug of this name.
+pub fn slip(name: &str) -> Slip {
+    let found = slips::all().into_iter().find(|(known, ..)| *known == name);
+    found.expect("the table has it").1
+}
+
+/// Returns the property that the plan violates with this bug, if any.
+pub fn broken(plan: &Plan, name: &str) -> Option<String> {
+    match run(plan, Some(slip(name)), false).end {
+        End::Broken(what) => Some(what),
+        End::Sound | End::Refused | End::Excused => None,
+    }
+}
+
+/// No service besides that of the models. The trace checker is compiled again for each service.
+pub struct OnlyModels;
+
+impl Services for OnlyModels {
+    fn names() -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    fn with<W: WithService>(_: &str, _: W) -> Option<W::Output> {
+        None
+    }
+}

@@ -1,0 +1,124 @@
+//! Session tokens and positions that were edited, or that have outlived their cluster.
+
+use crate::support::blocking::{Shared, TestClient};
+use chinwag::{
+    ClientError, Position, SessionToken, Since, protocol::Refusal, services::Counter,
+    session::RequestPolicy,
+};
+use std::{str::FromStr, time::Duration};
+
+const PATIENCE: Duration = Duration::from_secs(5);
+
+fn client(cluster: &Shared<Counter>) -> TestClient<Counter> {
+    cluster.client(0, PATIENCE, RequestPolicy::default())
+}
+
+/// Returns a client that has made one update at this replica.
+fn writer(cluster: &Shared<Counter>, replica: u16) -> TestClient<Counter> {
+    let mut client = cluster.client_of(replica, PATIENCE);
+    client.update(1).unwrap();
+    client
+}
+
+fn position(client: &mut TestClient<Counter>) -> Position {
+    client.subscribe(&(), Since::Now).unwrap();
+    client.next_notification(PATIENCE).unwrap().unwrap().position
+}
+
+/// Returns each readable value that differs from this one in a single character.
+fn edits<T: ToString + FromStr>(value: &T) -> Vec<T> {
+    let text = value.to_string();
+    let edit = |(at, old)| {
+        format!("{}{}{}", &text[..at], if old == '7' { '3' } else { '7' }, &text[at + 1..])
+            .parse()
+            .ok()
+    };
+    text.char_indices().filter_map(edit).collect()
+}
+
+fn is_unknown<T>(result: Result<T, ClientError>) -> bool {
+    matches!(result, Err(ClientError::Refused(Refusal::UnknownSession)))
+}
+
+#[test]
+fn edited_token_never_reaches_a_log() {
+    let cluster = Shared::new(3);
+    let mut writer = writer(&cluster, 0);
+
+    for token in edits::<SessionToken>(&writer.token()) {
+        assert!(writer.merge_token(&token).is_err(), "{token}");
+        let mut new = client(&cluster);
+        if new.merge_token(&token).is_ok() {
+            assert!(is_unknown(new.update(1)) && is_unknown(new.query(())), "{token}");
+            assert!(writer.merge_token(&new.token()).is_err(), "the session has signed {token}");
+        }
+    }
+
+    assert_eq!(cluster.sent()[0], [1, 0, 0]);
+}
+
+#[test]
+fn edited_position_is_refused() {
+    let cluster = Shared::new(3);
+    let mut new = client(&cluster);
+
+    for position in edits(&position(&mut writer(&cluster, 0))) {
+        let begun = new.subscribe(&(), Since::Position(position.clone()));
+        assert!(begun.is_err() || is_unknown(new.next_notification(PATIENCE)), "{position}");
+    }
+
+    assert!(new.query(()).is_ok());
+}
+
+#[test]
+fn new_cluster_with_the_same_name_refuses_old_sessions() {
+    let cluster = Shared::new(3);
+    let mut old = writer(&cluster, 0);
+    let position = position(&mut old);
+    cluster.isolate(&[0, 1, 2]);
+    cluster.pass(PATIENCE);
+
+    (0..3).for_each(|id| cluster.restart_on(id, None));
+    cluster.isolate(&[]);
+    let mut new = writer(&cluster, 0);
+
+    assert_eq!(new.seen(), old.seen());
+    assert!(is_unknown(old.update(1)) && is_unknown(old.query(())) && is_unknown(old.catch_up()));
+    assert!(is_unknown(old.next_notification(PATIENCE)));
+    assert!(new.merge_token(&old.token()).is_err());
+    let mut other = client(&cluster);
+    other.subscribe(&(), Since::Position(position)).unwrap();
+    assert!(is_unknown(other.next_notification(PATIENCE)));
+    other.merge_token(&old.token()).unwrap();
+    assert!(is_unknown(other.query(())));
+}
+
+#[test]
+fn isolated_replica_verifies_merged_tokens_after_a_restart() {
+    let cluster = Shared::new(3);
+    let mut offline = client(&cluster);
+    for replica in [0, 1] {
+        offline.merge_token(&writer(&cluster, replica).token()).unwrap();
+    }
+    cluster.pass(PATIENCE);
+    cluster.cut_off(0);
+    cluster.cut_off(1);
+    cluster.restart(2);
+
+    let mut reader = client(&cluster);
+    reader.merge_token(&offline.token()).unwrap();
+
+    assert_eq!(reader.seen().weight(), 2);
+    assert_eq!(reader.query(()).unwrap(), 2);
+}
+
+#[test]
+fn first_replica_without_data_keeps_the_cluster_secret() {
+    let cluster = Shared::new(3);
+
+    cluster.restart_on(0, None);
+    let mut reader = cluster.client_of(1, PATIENCE);
+    reader.merge_token(&writer(&cluster, 0).token()).unwrap();
+
+    assert_eq!(reader.query(()).unwrap(), 1);
+}

@@ -1,0 +1,230 @@
+//! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
+
+use crate::model::{Asks, Links, Model, Net, PLAIN, Serves};
+use chinwag::protocol::Limits;
+
+/// Limits of one, and three requests in progress.
+const NARROW: Limits = Limits {
+    barrier_tries: 1,
+    in_flight: 3,
+    pending_updates: 1,
+    waiting_queries: 1,
+    gossip_records: 1,
+    ordered_batch: 1,
+    answer_records: 1,
+    ..Limits::STANDARD
+};
+
+/// Blocked updates beyond the limit, and logs on both sides that need several messages.
+pub const FULL: Model = Model {
+    name: "full",
+    purpose: "room for one blocked update, and for one record in each gossip message",
+    scripts: &["uu", "uu"],
+    asks: Asks::Route(&[&[0, 1], &[0, 1]]),
+    limits: NARROW,
+    pinned: (47_245, 31),
+    ..PLAIN
+};
+
+/// Blocked queries beyond the limit.
+pub const FULL_QUERIES: Model = Model {
+    name: "full-queries",
+    purpose: "room for one blocked query, and clients that repeat their queries",
+    scripts: &["uq", "uq"],
+    asks: Asks::Route(&[&[0, 1], &[0, 1]]),
+    limits: NARROW,
+    retries: 1,
+    pulls: true,
+    pinned: (119_988, 26),
+    ..PLAIN
+};
+
+/// More requests than a client may have in progress.
+pub const BUSY: Model = Model {
+    name: "busy",
+    purpose: "a client with more independent updates than may be in progress at once",
+    scripts: &["aiii"],
+    asks: Asks::Home(&[0]),
+    limits: NARROW,
+    pinned: (97_321, 25),
+    ..PLAIN
+};
+
+/// Several requests in progress, which can all get lost.
+pub const PATIENCE: Model = Model {
+    name: "patience",
+    purpose: "several requests of one client in progress, each repeated until its reply arrives",
+    scripts: &["ii"],
+    asks: Asks::Home(&[0]),
+    retries: 2,
+    pinned: (32_865, 23),
+    ..PLAIN
+};
+
+/// Timestamps that do not fit inline.
+pub const WIDE: Model = Model {
+    name: "wide",
+    purpose: "two replicas that remain after five replacements: long timestamps",
+    writable: 7,
+    gone: &[1, 2, 3, 4, 5],
+    scripts: &["uu"],
+    asks: Asks::Home(&[0]),
+    copies: 2,
+    pinned: (17_197, 27),
+    ..PLAIN
+};
+
+/// A replica with several gossip partners.
+pub const FAN: Model = Model {
+    name: "fan",
+    purpose: "a full batch for two partners, and a missing update that only one partner has",
+    writable: 3,
+    scripts: &["uu"],
+    asks: Asks::Route(&[&[2, 0]]),
+    links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
+    batch: 1,
+    pulls: true,
+    pinned: (4_797, 22),
+    ..PLAIN
+};
+
+/// No gossip at all.
+pub const ALONE: Model = Model {
+    name: "alone",
+    purpose: "a single replica, which empties its log without a peer",
+    writable: 1,
+    scripts: &["uu", "q"],
+    pinned: (27, 6),
+    ..PLAIN
+};
+
+/// A read-only replica refuses every copy of an update.
+pub const REFUSED_TWICE: Model = Model {
+    name: "refused-twice",
+    purpose: "an update that is sent to a read-only replica first, and is repeated",
+    writable: 1,
+    read_only: 1,
+    retries: 1,
+    scripts: &["u"],
+    asks: Asks::Home(&[1]),
+    copies: 2,
+    pinned: (182, 10),
+    ..PLAIN
+};
+
+/// Read-only replicas keep no records for each other.
+pub const TWO_READERS: Model = Model {
+    name: "two-readers",
+    purpose: "two read-only replicas that can crash",
+    writable: 1,
+    read_only: 2,
+    scripts: &["u"],
+    crashes: &[0, 1],
+    pinned: (132, 11),
+    ..PLAIN
+};
+
+/// Fragments of gossip that contains a timestamp table.
+pub const RELAYS: Model = Model {
+    name: "relays",
+    purpose: "two replicas that relay knowledge about others, in fragments",
+    scripts: &["uu", "u"],
+    asks: Asks::Home(&[0, 1]),
+    links: Links::Ring,
+    records_per_gossip_max: 1,
+    pinned: (12_343, 31),
+    ..PLAIN
+};
+
+/// A blocked update, and later updates from the same replica that are not blocked.
+pub const OVERTAKEN: Model = Model {
+    name: "overtaken",
+    purpose: "an update that depends on an update which does not exist yet",
+    scripts: &["u", "u", "u"],
+    asks: Asks::Home(&[0, 1, 1]),
+    liar: true,
+    pinned: (5_791, 21),
+    ..PLAIN
+};
+
+/// A query that is blocked until the next update.
+pub const ORACLE: Model = Model {
+    name: "early-query",
+    purpose: "a query that depends on an update which does not exist yet",
+    scripts: &["u", "q"],
+    asks: Asks::Home(&[0, 0]),
+    liar: true,
+    pinned: (32, 8),
+    ..PLAIN
+};
+
+/// A replacement and fragments.
+pub const REPLACE_FRAGMENTS: Model = Model {
+    name: "replace-fragments",
+    purpose: "a replica is replaced while gossip travels in fragments",
+    writable: 3,
+    scripts: &["uu"],
+    asks: Asks::Home(&[1]),
+    replaces: true,
+    records_per_gossip_max: 1,
+    serves: Serves::Registers,
+    pinned: (24_516, 26),
+    ..PLAIN
+};
+
+/// A client that loses its state.
+pub const REBORN: Model = Model {
+    name: "restarted-client",
+    purpose: "a client that restarts without its state while old replies are in flight",
+    scripts: &["uuq"],
+    asks: Asks::Home(&[0]),
+    restarts: 1,
+    pinned: (500, 16),
+    ..PLAIN
+};
+
+/// Messages between clients at any time.
+pub const INTERRUPTED: Model = Model {
+    name: "interrupted",
+    purpose: "a client is told about an update while its own requests are in progress",
+    scripts: &["ut1", "au"],
+    pinned: (2_568, 17),
+    ..PLAIN
+};
+
+/// The second replacement.
+pub const REPLACE_AGAIN: Model = Model {
+    name: "replace-again",
+    purpose: "a second replacement in the same cluster",
+    writable: 4,
+    gone: &[0],
+    scripts: &["u"],
+    replaces: true,
+    pinned: (3_002, 20),
+    ..PLAIN
+};
+
+/// One replica has two records of an update, and can apply neither of them.
+pub const TWINS: Model = Model {
+    name: "twins",
+    purpose: "two records of one update that are blocked at a third replica",
+    writable: 3,
+    scripts: &["uu"],
+    copies: 2,
+    net: Net::Copies,
+    links: Links::Only(&[(1, 2)]),
+    pinned: (6_579, 22),
+    ..PLAIN
+};
+
+#[cfg(test)]
+mod tests {
+    use crate::catalogue::CATALOGUE;
+
+    #[test]
+    fn only_unrepeated_requests_get_eager_replies() {
+        for model in CATALOGUE.iter().filter(|model| model.eager) {
+            assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
+        }
+    }
+}

@@ -1,0 +1,386 @@
+//! A client of a model: the protocol's front end, its script and its ghosts.
+
+use super::{Disk, Sent, broken, client_duties::ClientStep};
+use crate::application::{Answer, Application, Operations, Tag, Tags};
+use chinwag::{
+    RequestId, Timestamp,
+    protocol::{
+        Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Request, Sender,
+    },
+};
+
+/// The next action of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Line {
+    /// Sends an update.
+    Update(Tag),
+    /// Sends an update that does not depend on requests in progress.
+    Independent(Tag),
+    /// Sends a query, and waits for the answer.
+    Query,
+    /// Sends a query, and continues without the answer.
+    Ask,
+    /// Sends the timestamp of this client to another client.
+    Tell(u64),
+    /// Waits for a message from another client.
+    Wait,
+}
+
+/// A client with its front end.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// The protocol's node.
+    pub node: FrontEnd,
+    /// The actions of the client, in order.
+    pub script: Vec<Line>,
+    /// The replica for each request, by its number. Without a route, any replica.
+    pub route: Option<&'static [u16]>,
+    /// How often the client may time out.
+    pub retries: u8,
+    /// How often the client may lose its state and start again, under the next incarnation.
+    pub restarts: u8,
+    /// The updates that the client claims to have seen at the start. This is only non-zero for a malicious
+    /// client.
+    pub seen: Timestamp,
+    /// The operation for each tag.
+    pub op: Operations,
+    /// Whether the client keeps its whole history for the history checkers.
+    pub keeps_history: bool,
+    /// Whether the client gives up after some repetitions, because the updates that it has seen may be
+    /// lost.
+    pub gives_up: bool,
+    /// Which requests of the protocol the driver ignores.
+    pub driver: Disk,
+    /// Is each step judged by itself?
+    pub duties: bool,
+}
+
+/// The dependencies of an update from the client's point of view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Cause {
+    /// The update.
+    pub tag: Tag,
+    /// The client's own earlier updates that it builds on.
+    pub own: Tags,
+    /// The updates that the client had read.
+    pub read: Tags,
+    /// The updates that other clients had mentioned.
+    pub told: Tags,
+}
+
+/// An answer as its client saw it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Seen {
+    /// The timestamp of the answer.
+    pub ts: Timestamp,
+    /// The answer.
+    pub answer: Answer,
+}
+
+/// One thing that a client did or saw.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Happening {
+    /// The client sent an update.
+    Updated(Tag),
+    /// The client sent a query, and waits for the answer.
+    Asked,
+    /// The client read these updates, in this order.
+    Read(Vec<Tag>),
+    /// The client passed its timestamp to another client.
+    Told(u64),
+    /// The client heard from another client, which had told this many times before.
+    Heard(u64),
+}
+
+/// The state of a client in a model.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClientLocal {
+    /// The state of the protocol.
+    pub state: FrontEndState<Application>,
+    /// The next line of the script.
+    pub at: usize,
+    /// Retries left.
+    pub retries: u8,
+    /// Restarts so far.
+    pub restarts: u8,
+    /// Ghost: updates that were in progress at a restart. They may be lost, because nobody repeats them.
+    pub abandoned: Tags,
+    /// How often it asked again since the last answer, if it gives up.
+    pub in_vain: u8,
+    /// Ghost: updates asked for.
+    pub own: Tags,
+    /// Ghost: of these, the ones that have a timestamp.
+    pub stamped: Tags,
+    /// Ghost: updates seen in answers.
+    pub read: Tags,
+    /// Ghost: updates that others told of.
+    pub told: Tags,
+    /// Ghost state: the clients that have sent a message.
+    pub heard: u32,
+    /// Ghost state: the dependencies of each update.
+    pub causes: Vec<Cause>,
+    /// Ghost state: the updates that the answer in progress must contain.
+    pub must: Option<Cause>,
+    /// Ghost: the last answer.
+    pub last: Option<Seen>,
+    /// Ghost: everything, if the model asks for it.
+    pub history: Vec<Happening>,
+    /// Ghost: properties broken in a step.
+    pub broken: u32,
+}
+
+/// Handles a request of a client, and updates its state.
+type Ask<'a> = &'a mut dyn FnMut(&mut ClientLocal, Request<Application>);
+
+impl Client {
+    /// The first state, and the first requests.
+    pub fn start(&self) -> (ClientLocal, Vec<Sent>) {
+        let mut local = ClientLocal {
+            state: self.node.start(self.seen.clone()),
+            at: 0,
+            retries: self.retries,
+            restarts: 0,
+            abandoned: Tags::default(),
+            in_vain: 0,
+            own: Tags::default(),
+            stamped: Tags::default(),
+            read: Tags::default(),
+            told: Tags::default(),
+            heard: 0,
+            causes: Vec::new(),
+            must: None,
+            last: None,
+            history: Vec::new(),
+            broken: 0,
+        };
+        if self.duties && local.state.ts != self.seen {
+            local.broken |= broken::SEEN;
+        }
+        self.begin(local)
+    }
+
+    /// Runs one handler and the reaction of the client.
+    pub fn step(&self, local: &ClientLocal, input: Input<Application>) -> (ClientLocal, Vec<Sent>) {
+        let mut next = local.clone();
+        let mut fx = Effects::default();
+        if let Input::Timer(_) = input {
+            next.retries = next.retries.saturating_sub(1);
+            next.in_vain += u8::from(self.gives_up);
+        }
+        if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
+            self.hear(&mut next, from.0, body);
+        }
+        self.handle(&mut next, input, &mut fx);
+        let events = std::mem::take(&mut fx.events);
+        self.react(local, &mut next, events, &mut |next, request| {
+            self.handle(next, Input::Request(request), &mut fx);
+        });
+        (next, self.routed(fx.sends))
+    }
+
+    /// The client takes in the events of a step, and does all that it can do without waiting. `next` has the
+    /// state after the step. `ask` handles a request, with the protocol's front end or a deployed session.
+    pub fn react(
+        &self,
+        before: &ClientLocal,
+        next: &mut ClientLocal,
+        events: Vec<Event<Application>>,
+        ask: Ask<'_>,
+    ) {
+        for event in events {
+            self.observe(before, next, event);
+        }
+        if !next.state.ts.covers(&before.state.ts) {
+            next.broken |= broken::MONOTONE;
+        }
+        self.go_on(next, ask);
+    }
+
+    /// One handler of the front end, judged by itself.
+    fn handle(
+        &self,
+        local: &mut ClientLocal,
+        input: Input<Application>,
+        fx: &mut Effects<Application>,
+    ) {
+        let (before, mut own) = (local.state.clone(), Effects::default());
+        let node = self.node_of(local);
+        node.handle(&mut local.state, input.clone(), &mut own);
+        if let Disk::Drops(asked) = self.driver {
+            asked.drop_from(&input, &mut own);
+        }
+        let (node, before, after) = (&node, &before, &local.state);
+        if self.duties {
+            local.broken |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
+        }
+        fx.sends.append(&mut own.sends);
+        fx.events.append(&mut own.events);
+    }
+
+    /// The front end in its present incarnation.
+    fn node_of(&self, local: &ClientLocal) -> FrontEnd {
+        let mut node = self.node.clone();
+        node.incarnation += u128::from(local.restarts);
+        node
+    }
+
+    /// The client loses its state and continues its script in a new session. It sends unsent requests
+    /// again.
+    pub fn restart(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
+        let unsent: Tags = local.state.outbox.iter().filter_map(tag).collect();
+        let open = local.state.in_flight.values().filter_map(|sent| tag(&sent.request));
+        let mut next = ClientLocal {
+            state: self.node.start(Timestamp::zero(self.seen.len())),
+            at: local.at - local.state.outbox.len(),
+            restarts: local.restarts + 1,
+            abandoned: open.fold(local.abandoned, Tags::with),
+            own: Tags::default(),
+            stamped: Tags::default(),
+            read: Tags::default(),
+            told: Tags::default(),
+            must: None,
+            last: None,
+            ..local.clone()
+        };
+        next.causes.retain(|cause| !unsent.has(cause.tag));
+        self.begin(next)
+    }
+
+    /// The script has grown: the client continues with it.
+    pub fn resume(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
+        self.begin(local.clone())
+    }
+
+    /// Sends the first requests.
+    fn begin(&self, mut local: ClientLocal) -> (ClientLocal, Vec<Sent>) {
+        let mut fx = Effects::default();
+        self.go_on(&mut local, &mut |local, request| {
+            self.handle(local, Input::Request(request), &mut fx);
+        });
+        (local, self.routed(fx.sends))
+    }
+
+    /// Replaces "any" by the replica that the client's route names.
+    fn routed(&self, sends: Vec<Sent>) -> Vec<Sent> {
+        let Some(route) = self.route else { return sends };
+        let to = |id: RequestId| {
+            Destination::Replica(chinwag::ReplicaId(route[id.serial.number as usize]))
+        };
+        let along = |(destination, message)| match &message {
+            Message::Update(update) => (to(update.id), message),
+            Message::Query { id, .. } => (to(*id), message),
+            _ => (destination, message),
+        };
+        sends.into_iter().map(along).collect()
+    }
+
+    /// Handles a message from another client.
+    pub fn hear(&self, next: &mut ClientLocal, from: u64, body: &[u8]) {
+        let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
+        next.told = next.told.or(Tags(u32::from_le_bytes(word)));
+        if next.heard >> from & 1 == 0 {
+            next.heard |= 1 << from;
+            self.record(next, Happening::Heard(from));
+        }
+    }
+
+    fn observe(&self, before: &ClientLocal, next: &mut ClientLocal, event: Event<Application>) {
+        next.in_vain = 0;
+        match event {
+            Event::Stamped { id, .. } => {
+                let request = before.state.in_flight.get(&id.serial.number).map(|r| &r.request);
+                if let Some(Request::Update(op) | Request::Independent(op)) = request {
+                    next.stamped = next.stamped.with(op.tag);
+                }
+            }
+            Event::Answered { id, answer, ts } => {
+                let must = next.must.take().unwrap_or(NOTHING);
+                let order: Tags = answer.order.iter().copied().collect();
+                let asked = &before.state.in_flight[&id.serial.number].prev;
+                for (holds, promise) in [
+                    (must.own.within(order), broken::OWN_WRITES),
+                    (must.read.within(order), broken::READS),
+                    (must.told.within(order), broken::HEARSAY),
+                    (ts.covers(asked), broken::FRESH),
+                ] {
+                    next.broken |= if holds { 0 } else { promise };
+                }
+                next.read = next.read.or(order);
+                // The answer must contain only the updates that the client knew when it sent the query.
+                if let Some(asked) = next.history.iter_mut().rfind(|h| **h == Happening::Asked) {
+                    *asked = Happening::Read(answer.order.clone());
+                }
+                next.last = Some(Seen { ts, answer });
+            }
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
+        }
+    }
+
+    /// The client does all that it can do without waiting.
+    fn go_on(&self, local: &mut ClientLocal, ask: Ask<'_>) {
+        while let Some(line) = self.script.get(local.at) {
+            let unheard = local.heard.count_ones() < self.waits_before(local.at + 1);
+            let asks = |line: &Line| matches!(line, Line::Query | Line::Ask);
+            let waits =
+                || self.script[..local.at].iter().rfind(|line| asks(line)) != Some(&Line::Ask);
+            let unanswered = local.must.is_some() && (asks(line) || waits());
+            if unanswered || *line == Line::Wait && unheard {
+                return;
+            }
+            local.at += 1;
+            if let Some(request) = self.request(local, *line) {
+                ask(local, request);
+            }
+        }
+    }
+
+    fn waits_before(&self, at: usize) -> u32 {
+        self.script[..at].iter().filter(|line| **line == Line::Wait).count() as u32
+    }
+
+    fn request(&self, local: &mut ClientLocal, line: Line) -> Option<Request<Application>> {
+        let cause = |tag, own| Cause { tag, own, read: local.read, told: local.told };
+        match line {
+            Line::Update(tag) => {
+                local.causes.push(cause(tag, local.own));
+                local.own = local.own.with(tag);
+                self.record(local, Happening::Updated(tag));
+                Some(Request::Update(self.op.get(tag)))
+            }
+            Line::Independent(tag) => {
+                local.causes.push(cause(tag, local.stamped));
+                local.own = local.own.with(tag);
+                self.record(local, Happening::Updated(tag));
+                Some(Request::Independent(self.op.get(tag)))
+            }
+            Line::Query | Line::Ask => {
+                local.must = Some(cause(0, local.own));
+                self.record(local, Happening::Asked);
+                Some(Request::Query(()))
+            }
+            Line::Tell(to) => {
+                let knows = local.own.or(local.read).or(local.told);
+                self.record(local, Happening::Told(to));
+                let body = knows.0.to_le_bytes().to_vec();
+                Some(Request::Tell { to: chinwag::protocol::FrontEndId(to), body })
+            }
+            Line::Wait => None,
+        }
+    }
+
+    fn record(&self, local: &mut ClientLocal, happening: Happening) {
+        if self.keeps_history {
+            local.history.push(happening);
+        }
+    }
+}
+
+/// The update that a request asks for.
+fn tag(request: &Request<Application>) -> Option<Tag> {
+    match request {
+        Request::Update(op) | Request::Independent(op) => Some(op.tag),
+        Request::Query(()) | Request::Tell { .. } => None,
+    }
+}
+
+const NOTHING: Cause = Cause { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };

@@ -1,0 +1,250 @@
+//! The duties of a client in each single step. The judgement uses only this step: the state before and
+//! after it, the input and the effects.
+//!
+//! `Client` keeps the ghost state for properties over time.
+
+use super::broken;
+use crate::application::Application;
+use chinwag::{
+    ReplicaId, RequestId, Timestamp,
+    protocol::{
+        Destination, Effects, Event, FrontEnd, FrontEndState, Group, InFlight, Input, Message,
+        Refusal, Request, Routing, Sender, Serial, Timer,
+    },
+};
+
+type State = FrontEndState<Application>;
+
+/// One step of a front end.
+pub struct ClientStep<'a> {
+    /// The front end.
+    pub node: &'a FrontEnd,
+    /// The state before the step.
+    pub before: &'a State,
+    /// The input.
+    pub input: &'a Input<Application>,
+    /// The state after the step.
+    pub after: &'a State,
+    /// The effects.
+    pub fx: &'a Effects<Application>,
+}
+
+impl ClientStep<'_> {
+    /// The properties that the step breaks, as bits of [`broken`].
+    pub fn judge(&self) -> u32 {
+        let promises = [
+            (self.acknowledges_what_is_finished(), broken::ACKNOWLEDGED),
+            (self.requests_stay_the_same(), broken::SAME_REQUEST),
+            (self.sends_what_is_due(), broken::RETRIED),
+            (self.reports_each_answer_once(), broken::REPORTED),
+            (self.waits_only_for_replies(), broken::NEEDLESS_WAIT),
+            (self.has_seen_its_replies(), broken::SEEN),
+            (self.after.in_flight.len() <= self.node.limits.in_flight, broken::LIMIT),
+            (self.timers_run(), broken::TIMERS),
+        ];
+        promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
+    }
+
+    /// Requests that this step issued.
+    fn issued(&self) -> impl Iterator<Item = (u64, &InFlight<Application>)> {
+        let is_new = |number: &u64| !self.before.in_flight.contains_key(number);
+        self.after.in_flight.iter().map(|(n, sent)| (*n, sent)).filter(move |(n, _)| is_new(n))
+    }
+
+    fn serial(&self, number: u64) -> Serial {
+        Serial { incarnation: self.node.incarnation, number }
+    }
+
+    fn is_mine(&self, id: RequestId) -> bool {
+        id.front_end == self.node.id && id.serial.incarnation == self.node.incarnation
+    }
+
+    /// An update acknowledges all requests before the oldest one in progress, and no others.
+    fn acknowledges_what_is_finished(&self) -> bool {
+        let Some(oldest) = self.after.in_flight.keys().next() else { return true };
+        self.issued().all(|(_, sent)| sent.acknowledged == self.serial(*oldest))
+    }
+
+    /// A request has a number that no earlier one had, and keeps its content until it is answered.
+    fn requests_stay_the_same(&self) -> bool {
+        let (was, is) = (self.before, self.after);
+        let unchanged = |(n, sent): (&u64, &_)| is.in_flight.get(n).is_none_or(|same| same == sent);
+        let is_sent = |message: &Message<Application>| match message {
+            Message::Update(update) => {
+                self.is_mine(update.id) && {
+                    is.in_flight.get(&update.id.serial.number).is_some_and(|sent| {
+                        let (Request::Update(op) | Request::Independent(op)) = &sent.request else {
+                            return false;
+                        };
+                        (&update.prev, update.acknowledged, &update.op)
+                            == (&sent.prev, sent.acknowledged, op)
+                    })
+                }
+            }
+            Message::Query { id, prev, .. } => {
+                self.is_mine(*id) && {
+                    let sent = is.in_flight.get(&id.serial.number);
+                    sent.is_some_and(|s| matches!(s.request, Request::Query(())) && s.prev == *prev)
+                }
+            }
+            _ => true,
+        };
+        was.in_flight.iter().all(unchanged)
+            && self.issued().all(|(n, _)| (was.next..is.next).contains(&n))
+            && is.next >= was.next
+            && self.fx.sends.iter().all(|(_, message)| is_sent(message))
+    }
+
+    /// A new request goes out in as many copies as it should, to different replicas that can serve it. A
+    /// request whose reply is overdue goes out again, from the next replica onwards, and no other one does.
+    fn sends_what_is_due(&self) -> bool {
+        let is_open = |number| self.before.in_flight.contains_key(&number);
+        let (repeated, copies) = match self.input {
+            Input::Timer(Timer::Retry { number }) if is_open(*number) => {
+                (Some(*number), self.node.copies)
+            }
+            Input::Message(_, Message::Refused { id, reason: Refusal::ReadOnly })
+                if self.is_mine(*id) && is_open(id.serial.number) =>
+            {
+                (Some(id.serial.number), 1)
+            }
+            _ => (None, 0),
+        };
+        let contact = match repeated {
+            Some(_) => next_member(self.node.group, self.before.contact),
+            None => self.before.contact,
+        };
+        let issued = self.issued();
+        let issued = issued.map(|(n, sent)| (n, self.places(sent, contact, self.node.copies)));
+        let again = repeated.map(|n| (n, self.places(&self.before.in_flight[&n], contact, copies)));
+        let due = again
+            .into_iter()
+            .chain(issued)
+            .flat_map(|(n, to)| to.into_iter().map(move |to| (to, n)));
+        let sent = self.fx.sends.iter().filter_map(|(to, message)| match message {
+            Message::Update(update) => Some((*to, update.id.serial.number)),
+            Message::Query { id, .. } => Some((*to, id.serial.number)),
+            _ => None,
+        });
+        self.after.contact == contact && sent.eq(due)
+    }
+
+    /// Where a request goes.
+    fn places(
+        &self,
+        sent: &InFlight<Application>,
+        contact: ReplicaId,
+        copies: u16,
+    ) -> Vec<Destination> {
+        let is_query = matches!(sent.request, Request::Query(()));
+        let copies = if is_query { 1 } else { copies };
+        let mut at = contact;
+        let mut place = || match (self.node.routing, is_query) {
+            (Routing::Home(_), _) => {
+                let place = Destination::Replica(at);
+                at = next_member(self.node.group, at);
+                place
+            }
+            (Routing::Any, true) => Destination::AnyReplica,
+            (Routing::Any, false) => Destination::AnyWritable,
+        };
+        (0..copies).map(|_| place()).collect()
+    }
+
+    /// The client is told of the reply that ends its request, once, and a request ends in no other way.
+    fn reports_each_answer_once(&self) -> bool {
+        let open = |id: &RequestId| {
+            self.is_mine(*id) && self.before.in_flight.contains_key(&id.serial.number)
+        };
+        let answered = match self.input {
+            Input::Message(_, Message::UpdateReply { id, .. } | Message::QueryReply { id, .. })
+                if open(id) =>
+            {
+                Some(*id)
+            }
+            _ => None,
+        };
+        let ended = self.before.in_flight.keys().filter(|n| !self.after.in_flight.contains_key(n));
+        let told = self.fx.events.iter().filter_map(|event| match event {
+            Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
+        });
+        told.eq(answered) && ended.copied().eq(answered.map(|id| id.serial.number))
+    }
+
+    /// Requests leave in their order, and the first one that is left needs a reply that has not come, or has
+    /// no room.
+    fn waits_only_for_replies(&self) -> bool {
+        let (outbox, in_flight) = (&self.after.outbox, &self.after.in_flight);
+        let asked = match self.input {
+            Input::Request(request) => Some(request),
+            _ => None,
+        };
+        let queue: Vec<_> = self.before.outbox.iter().chain(asked).collect();
+        let in_order = queue.ends_with(&outbox.iter().collect::<Vec<_>>());
+        let is_full = in_flight.len() >= self.node.limits.in_flight;
+        let must_wait = match outbox.front() {
+            None => true,
+            Some(Request::Independent(_)) => is_full,
+            Some(_) => is_full || !in_flight.is_empty(),
+        };
+        let oldest = in_flight.keys().next();
+        let in_turn = |(n, sent): (u64, &InFlight<_>)| {
+            matches!(sent.request, Request::Independent(_)) || oldest == Some(&n)
+        };
+        in_order && must_wait && self.issued().all(in_turn)
+    }
+
+    /// The session's timestamp covers every reply to the client and all that it was told, and nothing else.
+    /// New requests carry it.
+    fn has_seen_its_replies(&self) -> bool {
+        let open = |id: &RequestId| self.before.in_flight.contains_key(&id.serial.number);
+        let mut seen: Timestamp = self.before.ts.clone();
+        match self.input {
+            // A late reply counts too, because another replica may have recorded the update under a further
+            // timestamp.
+            Input::Message(Sender::Replica(_), Message::UpdateReply { id, ts, .. })
+                if self.is_mine(*id) =>
+            {
+                seen.merge(ts);
+            }
+            Input::Message(Sender::Replica(_), Message::QueryReply { id, ts, .. })
+                if self.is_mine(*id) && open(id) =>
+            {
+                seen.merge(ts);
+            }
+            Input::Message(Sender::FrontEnd(_), Message::Tell { ts, .. }) => seen.merge(ts),
+            _ => {}
+        }
+        let told = self.fx.sends.iter().all(|(_, message)| match message {
+            Message::Tell { ts, .. } => *ts == seen,
+            _ => true,
+        });
+        self.after.ts == seen && told && self.issued().all(|(_, sent)| sent.prev == seen)
+    }
+
+    /// A retry timer runs for each request in progress, and for no other. The check assumes this before the
+    /// step, and that a timer stops when it fires.
+    fn timers_run(&self) -> bool {
+        let number = |timer: &Timer| match timer {
+            Timer::Retry { number } => Some(*number),
+            Timer::Gossip { .. } | Timer::Order => None,
+        };
+        let fired = match self.input {
+            Input::Timer(timer) => number(timer),
+            _ => None,
+        };
+        let ran = self.before.in_flight.keys().copied().filter(|n| Some(*n) != fired);
+        let mut running: std::collections::BTreeSet<_> =
+            ran.chain(self.fx.start_timers.iter().filter_map(number)).collect();
+        let stopped: Vec<_> = self.fx.cancel_timers.iter().filter_map(number).collect();
+        running.retain(|n| !stopped.contains(n));
+        running.iter().eq(self.after.in_flight.keys())
+    }
+}
+
+/// The next member, going round.
+fn next_member(group: Group, at: ReplicaId) -> ReplicaId {
+    let after = group.members().find(|member| *member > at);
+    after.or_else(|| group.members().next()).unwrap_or(at)
+}

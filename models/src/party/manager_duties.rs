@@ -1,0 +1,415 @@
+//! The duties of a replica in each single step. The judgement uses only this step: the state before and
+//! after it, the input and the effects.
+//!
+//! `Manager` keeps the ghost state for properties over time.
+
+use super::broken;
+use crate::application::Application;
+use chinwag::{
+    AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
+    protocol::{
+        Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState, Message,
+        Refusal, ReplicaManager, Sender, Serial, Timer, Update,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+type State = ManagerState<Application>;
+
+/// One step of a replica.
+pub struct ManagerStep<'a> {
+    /// The replica.
+    pub node: &'a ReplicaManager,
+    /// The state before the step.
+    pub before: &'a State,
+    /// The input.
+    pub input: &'a Input<Application>,
+    /// The state after the step.
+    pub after: &'a State,
+    /// The effects.
+    pub fx: &'a Effects<Application>,
+}
+
+impl ManagerStep<'_> {
+    /// The properties that the step breaks, as bits of [`broken`].
+    pub fn judge(&self) -> u32 {
+        let promises = [
+            (self.gives_due_replies() && self.keeps_queries(), broken::REPLIED),
+            (self.is_sound() && self.computes_its_value(), broken::UNSOUND),
+            (self.forgets_what_is_acknowledged(), broken::FORGOT),
+            (self.keeps_limits(), broken::LIMIT),
+            (self.gossip_is_exact(), broken::GOSSIP),
+            (self.hears_all(), broken::HEARD),
+            (self.reports_loss(), broken::LOSS),
+            (self.asks_for_what_it_lacks(), broken::PULL),
+            (self.sends_full_batches(), broken::BATCH),
+            (self.collects_all(), broken::COLLECTED),
+            (self.timers_run(), broken::TIMERS),
+            (self.vote_timer_runs(), broken::VOTE_TIMER),
+        ];
+        promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
+    }
+
+    fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        let me = self.node.id;
+        self.node.group.members().filter(move |peer| *peer != me)
+    }
+
+    fn is_writable(&self) -> bool {
+        self.node.group.is_writable(self.node.id)
+    }
+
+    /// Returns whether the timestamp counts more updates of this replica than the replica has.
+    fn is_beyond(&self, ts: &Timestamp) -> bool {
+        self.is_writable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
+    }
+
+    /// Why an update must be refused, if it must.
+    fn refusal(&self, update: &Update<Application>) -> Option<Refusal> {
+        let replica = &self.before.replica;
+        let waits = !replica.value_ts().covers(&update.prev);
+        match () {
+            () if !self.is_writable() => Some(Refusal::ReadOnly),
+            () if self.is_beyond(&update.prev) => Some(Refusal::MissingDependency),
+            () if waits && replica.pending_count() >= self.node.limits.pending_updates => {
+                Some(Refusal::Overloaded)
+            }
+            () => None,
+        }
+    }
+
+    /// A replica replies to every update, also to one that it knows already, and answers every query that its
+    /// value is new enough for. It refuses a request only for a reason.
+    fn gives_due_replies(&self) -> bool {
+        let replies = |id: RequestId| {
+            self.fx.sends.iter().filter_map(move |(to, message)| match message {
+                Message::UpdateReply { id: of, .. } | Message::QueryReply { id: of, .. }
+                    if *of == id =>
+                {
+                    Some((*to == Destination::FrontEnd(id.front_end), None))
+                }
+                Message::Refused { id: of, reason } if *of == id => {
+                    Some((*to == Destination::FrontEnd(id.front_end), Some(*reason)))
+                }
+                _ => None,
+            })
+        };
+        match self.input {
+            // An ordered update gets its reply only after it has a position.
+            Input::Message(_, Message::Update(update))
+                if Application::order(&update.op) != Order::Causal =>
+            {
+                true
+            }
+            Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
+                let known = self.before.replica.known(update.id);
+                let expected = match known.executed || known.waiting {
+                    true => None,
+                    false => self.refusal(update),
+                };
+                known.finished || replies(update.id).eq([(true, expected)])
+            }
+            Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
+                let waiting = &self.before.waiting;
+                let is_full = waiting.len() >= self.node.limits.waiting_queries;
+                match () {
+                    () if self.before.replica.value_ts().covers(prev) => {
+                        replies(*id).eq([(true, None)])
+                    }
+                    () if is_full && !waiting.contains_key(id) => {
+                        replies(*id).eq([(true, Some(Refusal::Overloaded))])
+                    }
+                    () => replies(*id).next().is_none() && self.after.waiting.contains_key(id),
+                }
+            }
+            _ => true,
+        }
+    }
+
+    /// A replica keeps a blocked query until it is answered.
+    fn keeps_queries(&self) -> bool {
+        let is_answered = |id: &RequestId| {
+            let mut sent = self.fx.sends.iter();
+            sent.any(
+                |(_, message)| matches!(message, Message::QueryReply { id: of, .. } if of == id),
+            )
+        };
+        self.before.waiting.keys().all(|id| self.after.waiting.contains_key(id) || is_answered(id))
+    }
+
+    /// Is the state one that a replica can have, with its index of waiting updates?
+    fn is_sound(&self) -> bool {
+        self.after.replica.is_sound(self.node.group.writable.into())
+    }
+
+    /// The records that were in the log before, or came in this step.
+    fn records(&self) -> impl Iterator<Item = &Arc<LogRecord<Application>>> {
+        let came = self.fx.journal.iter().flat_map(|change| match change {
+            Change::Log { records, .. } => records.as_slice(),
+            _ => &[],
+        });
+        self.before.replica.log().chain(came)
+    }
+
+    /// Identifiers leave the deduplication table only when a log record that acknowledges them is
+    /// discarded. Before that, a replica without this record could still record a late duplicate.
+    fn forgets_what_is_acknowledged(&self) -> bool {
+        let (was, is) = (&self.before.replica, &self.after.replica);
+        let gone = |r: &&Arc<LogRecord<_>>| is.record(r.key()).is_none();
+        let mut acknowledged = BTreeMap::new();
+        for record in self.records().filter(gone) {
+            let upto: &mut Serial = acknowledged.entry(record.update.id.front_end).or_default();
+            *upto = (*upto).max(record.update.acknowledged);
+        }
+        let is_over =
+            |id: &RequestId| acknowledged.get(&id.front_end).is_some_and(|upto| id.serial < *upto);
+        let stays = |id: &RequestId| is.executed().contains_key(id);
+        was.executed().keys().all(|id| stays(id) || is_over(id))
+            && is.executed().keys().all(|id| !is_over(id) || is.known(*id).waiting)
+    }
+
+    /// The value comes from the one before by the operations that ran, each with the dependencies and the
+    /// timestamp of its record. Not judged where an update has several records.
+    fn computes_its_value(&self) -> bool {
+        let (was, is) = (self.before.replica.value(), self.after.replica.value());
+        let has_run = |r: &&Arc<LogRecord<_>>| {
+            self.before.replica.record(r.key()).is_some()
+                && self.before.replica.pending().all(|waiting| waiting.key() != r.key())
+        };
+        let records: Vec<_> = self.records().filter(|r| !has_run(r)).collect();
+        let mut ids = BTreeSet::new();
+        let is_known = |id| self.before.replica.known(id).executed;
+        if records.iter().any(|r| is_known(r.update.id) || !ids.insert(r.update.id)) {
+            return true;
+        }
+        let mut value = was.clone();
+        for tag in is.order.iter().skip(was.order.len()) {
+            let Some(record) = records.iter().find(|r| r.update.op.tag == *tag) else {
+                return false;
+            };
+            let Update { id, prev, op, .. } = &record.update;
+            value.apply(AppliedUpdate { op, id: *id, prev, ts: &record.ts });
+        }
+        value == *is
+    }
+
+    /// Client requests do not exceed the limits. Updates from gossip were checked by another replica.
+    fn keeps_limits(&self) -> bool {
+        let (was, is, limits) = (self.before, self.after, self.node.limits);
+        let pending = is.replica.pending_count();
+        let from_client = matches!(self.input, Input::Message(Sender::FrontEnd(_), _));
+        is.waiting.len() <= limits.waiting_queries.max(was.waiting.len())
+            && (!from_client || pending <= limits.pending_updates.max(was.replica.pending_count()))
+    }
+
+    fn gossip(&self) -> impl Iterator<Item = (ReplicaId, &Gossip<Application>)> {
+        self.fx.sends.iter().filter_map(|(to, message)| match (to, message) {
+            (Destination::Replica(to), Message::Gossip(gossip)) => Some((*to, gossip)),
+            _ => None,
+        })
+    }
+
+    /// A message of gossip carries each record that its receiver is not known to hold, the first ones of them
+    /// if there are too many, and no others. It claims all that the sender holds, and asks for an
+    /// acknowledgement as long as the sender cannot know that the receiver holds as much.
+    fn gossip_is_exact(&self) -> bool {
+        let (replica, limits) = (&self.after.replica, self.node.limits);
+        let held = replica.replica_ts();
+        self.gossip().all(|(to, gossip)| {
+            let (known, max) = match self.input {
+                Input::Message(_, Message::Pull { replica_ts }) => {
+                    (replica_ts, limits.answer_records)
+                }
+                _ => (&self.before.known_by_peer[to.index()], limits.gossip_records),
+            };
+            let mut known = known.clone();
+            if !matches!(self.input, Input::Message(_, Message::Pull { .. })) {
+                self.before.claimed.get(&to).into_iter().for_each(|claimed| known.merge(claimed));
+            }
+            known.merge(replica.discarded());
+            let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();
+            let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
+            let leaves_no_gap = keys.iter().all(|key| {
+                let previous = chinwag::protocol::RecordKey { seq: key.seq - 1, ..*key };
+                key.seq > known.get(key.origin)
+                    && (previous.seq <= known.get(key.origin) || keys.contains(&previous))
+            });
+            let knows_all = self.before.known_by_peer[to.index()].covers(held);
+            leaves_no_gap
+                && keys.len() == gossip.log.len()
+                && keys.len() == lacking.min(max)
+                && gossip.complete
+                && gossip.ts == *held
+                && gossip.epoch == self.node.group.epoch
+                && (gossip.asks || knows_all)
+                && (!gossip.asks || !knows_all || self.node.relays)
+                && gossip.table.is_empty() != self.node.relays
+        })
+    }
+
+    /// Gossip from a peer of the same epoch, unless it shows that state was lost.
+    fn heard(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
+        match self.input {
+            Input::Message(Sender::Replica(from), Message::Gossip(gossip))
+                if gossip.epoch == self.node.group.epoch && !self.is_beyond(&gossip.ts) =>
+            {
+                Some((*from, gossip))
+            }
+            _ => None,
+        }
+    }
+
+    /// The replica accepts all records of gossip up to the first gap. A complete message without a gap also
+    /// shows the updates that its sender and others have. Requested acknowledgements are sent.
+    fn hears_all(&self) -> bool {
+        let Some((from, gossip)) = self.heard() else {
+            return self.after.known_by_peer == self.before.known_by_peer;
+        };
+        let mut reached = self.before.replica.replica_ts().clone();
+        for record in &gossip.log {
+            if record.key().seq == reached.get(record.origin) + 1 {
+                reached.set(record.origin, record.key().seq);
+            }
+        }
+        let mut table = self.before.known_by_peer.clone();
+        if gossip.complete && reached.covers(&gossip.ts) {
+            table[from.index()].merge(&gossip.ts);
+            table.iter_mut().zip(&gossip.table).for_each(|(known, said)| known.merge(said));
+        }
+        let known = &self.before.known_by_peer[from.index()];
+        let is_old = known.covers(&gossip.ts) && *known != gossip.ts;
+        let answers = !gossip.asks || is_old || self.node.has_reason(self.after, from);
+        *self.after.replica.replica_ts() == reached && self.after.known_by_peer == table && answers
+    }
+
+    /// A peer that knows more updates of this replica than the replica itself shows that the replica has
+    /// lost data. The replica reports it and ignores the message.
+    fn reports_loss(&self) -> bool {
+        let known = |id| {
+            let known = self.before.replica.known(id);
+            known.finished || known.executed || known.waiting
+        };
+        let shows_loss = match self.input {
+            Input::Message(Sender::Replica(_), Message::Gossip(gossip)) => {
+                gossip.epoch == self.node.group.epoch && self.is_beyond(&gossip.ts)
+            }
+            Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
+                !known(update.id) && self.is_beyond(&update.prev)
+            }
+            _ => false,
+        };
+        let is_reported = self.fx.events.iter().any(|e| matches!(e, Event::StateLost { .. }));
+        shows_loss == is_reported && (!shows_loss || self.before == self.after)
+    }
+
+    /// A replica requests the first missing dependency of a request from the replica that accepted it, and
+    /// answers such requests.
+    fn asks_for_what_it_lacks(&self) -> bool {
+        // The vote on ordered updates requests more.
+        let is_vote = matches!(self.input, Input::Message(_, Message::Sequencing(_)));
+        if is_vote
+            || self.after.sequencer.offered.is_some()
+            || self.after.replica.votes().view.round > 0
+        {
+            return true;
+        }
+        let held = self.before.replica.replica_ts();
+        let lacks = |prev: &Timestamp| {
+            let missing = prev.entries().find(|(k, count)| *count > held.get(*k)).map(|(k, _)| k);
+            missing.filter(|k| self.node.pulls && self.peers().any(|peer| peer == *k))
+        };
+        let expected = match self.input {
+            Input::Message(_, Message::Update(update)) if self.makes_record() => {
+                lacks(&update.prev)
+            }
+            Input::Message(_, Message::Query { id, prev, .. })
+                if self.after.waiting.contains_key(id) =>
+            {
+                lacks(prev)
+            }
+            _ => None,
+        };
+        let pulls = self.fx.sends.iter().filter_map(|(to, message)| match message {
+            Message::Pull { replica_ts } => Some((*to, replica_ts)),
+            _ => None,
+        });
+        let held = self.after.replica.replica_ts();
+        let is_answered = match self.input {
+            Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
+                let answers = self.gossip().map(|(to, _)| to);
+                answers.eq((!replica_ts.covers(held)).then_some(*from))
+            }
+            _ => true,
+        };
+        is_answered && pulls.eq(expected.map(|origin| (Destination::Replica(origin), held)))
+    }
+
+    /// Does this step record an update of a client?
+    fn makes_record(&self) -> bool {
+        let count = |state: &State| state.replica.count_of(self.node.id);
+        matches!(self.input, Input::Message(Sender::FrontEnd(_), _))
+            && count(self.after) > count(self.before)
+    }
+
+    /// The update that fills a batch sends it to every partner.
+    fn sends_full_batches(&self) -> bool {
+        let Input::Message(Sender::FrontEnd(_), Message::Update(_)) = self.input else {
+            return true;
+        };
+        let unsent = self.before.unsent + u32::from(self.makes_record() && self.node.batch > 0);
+        let is_full = self.node.batch > 0 && unsent >= self.node.batch;
+        let to: Vec<_> = self.gossip().map(|(to, _)| to).collect();
+        match is_full {
+            true => to == self.node.partners && self.after.unsent == 0,
+            false => to.is_empty() && self.after.unsent == unsent,
+        }
+    }
+
+    /// Each record that is left in the log still waits here, or some peer is not known to hold it. A
+    /// read-only replica keeps nothing for another one.
+    fn collects_all(&self) -> bool {
+        let replica = &self.after.replica;
+        let matters = |peer: &ReplicaId| self.is_writable() || self.node.group.is_writable(*peer);
+        replica.log().map(|record| record.key()).all(|key| {
+            let lacks = |peer: ReplicaId| {
+                self.after.known_by_peer[peer.index()].get(key.origin) < key.seq
+                    && replica.discarded().get(key.origin) < key.seq
+            };
+            replica.pending().any(|r| r.key() == key) || self.peers().filter(matters).any(lacks)
+        })
+    }
+
+    /// The timer for gossip to a peer is started again when it fires, and never stopped.
+    fn timers_run(&self) -> bool {
+        let restarts = match self.input {
+            Input::Timer(timer @ Timer::Gossip { .. }) => self.fx.start_timers.contains(timer),
+            _ => true,
+        };
+        restarts && self.fx.cancel_timers.is_empty()
+    }
+
+    /// The models fire the timer of the vote whenever a replica waits for the vote, but a host fires it only
+    /// if a step has started it. So a step starts it if the wait begins, or goes on after a timeout.
+    fn vote_timer_runs(&self) -> bool {
+        let has_fired = *self.input == Input::Timer(Timer::Order);
+        let still_runs = self.node.awaits_order(self.before) && !has_fired;
+        still_runs || starts_vote_timer(self.node, self.after, self.fx)
+    }
+}
+
+/// Returns whether the effects start the timer of the vote, if the state needs it.
+fn starts_vote_timer(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> bool {
+    !node.awaits_order(state) || fx.start_timers.contains(&Timer::Order)
+}
+
+/// Does a replica that starts begin to gossip to every peer, and to wait for an unfinished vote?
+pub fn starts_its_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u32 {
+    if !starts_vote_timer(node, state, fx) {
+        return broken::VOTE_TIMER;
+    }
+    let mut peers = node.group.members().filter(|peer| *peer != node.id);
+    if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) { 0 } else { broken::TIMERS }
+}

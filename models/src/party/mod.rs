@@ -1,0 +1,206 @@
+//! The parties of a model: the protocol's own nodes, with a script for the client and ghosts for the judge.
+//!
+//! Ghost state is information for properties that no handler reads, such as the updates that a client had
+//! seen. It is part of the state that the checker enumerates, so it is as small as possible.
+
+mod client;
+mod client_duties;
+mod life;
+mod manager;
+mod manager_duties;
+mod replacing;
+
+pub use client::{Cause, Client, ClientLocal, Happening, Line, Seen};
+pub use life::{Life, Part};
+pub use manager::{FOREVER, Manager, ManagerLocal};
+pub use replacing::{Turn, word};
+
+use crate::application::Application;
+use chinwag::protocol::{Destination, Effects, Input, Message, Rules, Timer};
+
+/// A party of a model.
+#[derive(Clone, Debug)]
+pub enum Party {
+    /// A replica.
+    Manager(Manager),
+    /// A client with its front end.
+    Client(Client),
+}
+
+/// The state of a party.
+#[expect(clippy::large_enum_variant, reason = "one value a node: a box would only add a step")]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Local {
+    /// The state of a replica.
+    Manager(ManagerLocal),
+    /// The state of a client.
+    Client(ClientLocal),
+}
+
+impl Party {
+    /// The first state and messages.
+    pub fn start(&self) -> (Local, Vec<Sent>) {
+        match self {
+            Party::Manager(manager) => (Local::Manager(manager.start()), Vec::new()),
+            Party::Client(client) => {
+                let (local, sends) = client.start();
+                (Local::Client(local), sends)
+            }
+        }
+    }
+
+    /// One atomic step.
+    pub fn step(&self, local: &Local, input: Input<Application>) -> (Local, Vec<Sent>) {
+        match (self, local) {
+            (Party::Manager(manager), Local::Manager(local)) => {
+                let (next, sends) = manager.step(local, input);
+                (Local::Manager(next), sends)
+            }
+            (Party::Client(client), Local::Client(local)) => {
+                let (next, sends) = client.step(local, input);
+                (Local::Client(next), sends)
+            }
+            _ => unreachable!("a party's state has the party's kind"),
+        }
+    }
+
+    /// Returns the party with other rules.
+    pub fn with_rules(self, rules: &'static Rules) -> Self {
+        match self {
+            Party::Manager(m) => {
+                let part = match m.part {
+                    Part::Stays(after) => Part::Stays(Box::new(after.with_rules(rules))),
+                    other => other,
+                };
+                Party::Manager(Manager { node: m.node.with_rules(rules), part, ..m })
+            }
+            Party::Client(c) => Party::Client(Client { node: c.node.with_rules(rules), ..c }),
+        }
+    }
+}
+
+/// A message in a model.
+pub type Sent = (Destination, Message<Application>);
+
+/// Violations that are visible only in the step that causes them, as bits of `broken`.
+pub mod broken {
+    /// A reply to an update does not cover a record of it that the replier holds.
+    pub const REPLY: u32 = 1;
+    /// A timestamp of a node went down.
+    pub const MONOTONE: u32 = 1 << 1;
+    /// A message left that claims more than was durable.
+    pub const DURABLE: u32 = 1 << 2;
+    /// A record was journalled twice.
+    pub const TWICE: u32 = 1 << 3;
+    /// A record of a forgotten identifier came in.
+    pub const FORGOTTEN: u32 = 1 << 4;
+    /// A replica did not answer a request that it could answer alone.
+    pub const AVAILABLE: u32 = 1 << 5;
+    /// A client did not read its own write.
+    pub const OWN_WRITES: u32 = 1 << 6;
+    /// A client saw less than it had seen.
+    pub const READS: u32 = 1 << 7;
+    /// A client did not see an update that another client had mentioned.
+    pub const HEARSAY: u32 = 1 << 8;
+    /// The timestamp of an answer does not cover the dependencies of the query.
+    pub const FRESH: u32 = 1 << 9;
+    /// A read-only replica took an update.
+    pub const READ_ONLY: u32 = 1 << 10;
+    /// An update does not acknowledge exactly the finished requests.
+    pub const ACKNOWLEDGED: u32 = 1 << 11;
+    /// A request changed while it was in progress, or took the number of another one.
+    pub const SAME_REQUEST: u32 = 1 << 12;
+    /// A client did not repeat a request, or sent it to the wrong replica.
+    pub const RETRIED: u32 = 1 << 13;
+    /// A client was not told of a reply, or more than once.
+    pub const REPORTED: u32 = 1 << 14;
+    /// A request was held back without need, or overtook one that it must follow.
+    pub const NEEDLESS_WAIT: u32 = 1 << 15;
+    /// A session does not cover exactly the replies that its client got.
+    pub const SEEN: u32 = 1 << 16;
+    /// More was kept or sent than the limits allow.
+    pub const LIMIT: u32 = 1 << 17;
+    /// A timer that is needed does not run, or one runs that nobody needs.
+    pub const TIMERS: u32 = 1 << 18;
+    /// Gossip did not carry exactly the records that its receiver may lack.
+    pub const GOSSIP: u32 = 1 << 19;
+    /// The fragments of a message have another content than the message.
+    pub const FRAGMENTS: u32 = 1 << 20;
+    /// A replica did not take all that gossip brought.
+    pub const HEARD: u32 = 1 << 21;
+    /// Lost state was not reported.
+    pub const LOSS: u32 = 1 << 22;
+    /// A missing update was not requested, or not sent after a request.
+    pub const PULL: u32 = 1 << 23;
+    /// A full batch was not sent to every partner.
+    pub const BATCH: u32 = 1 << 24;
+    /// A record stayed in a log although everyone was known to hold it.
+    pub const COLLECTED: u32 = 1 << 25;
+    /// The state of a replica is not one that a replica can have.
+    pub const UNSOUND: u32 = 1 << 26;
+    /// A request got another reply than it was due, or none.
+    pub const REPLIED: u32 = 1 << 27;
+    /// A replica waits for the vote on ordered updates without a timer.
+    pub const VOTE_TIMER: u32 = 1 << 28;
+    /// The forgotten identifiers differ from those that a discarded record acknowledges.
+    pub const FORGOT: u32 = 1 << 29;
+    /// A reply reports another decision or position than the record of its ordered update.
+    pub const OUTCOME: u32 = 1 << 30;
+    /// A reply reports an ordered update that is not chosen yet.
+    pub const UNCHOSEN: u32 = 1 << 31;
+}
+
+/// An effect of a handler, except the journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asked {
+    /// To start a timer.
+    Timers,
+    /// To tell the client of a reply.
+    Reports,
+    /// To send a request again.
+    Retries,
+    /// To ask a peer for a missing update.
+    Pulls,
+    /// To gossip before the timer fires.
+    Batches,
+    /// To send more than the first fragment of a message.
+    Fragments,
+}
+
+impl Asked {
+    /// Removes this effect from the effects of a step.
+    fn drop_from(self, input: &Input<Application>, fx: &mut Effects<Application>) {
+        match self {
+            Asked::Timers => fx.start_timers.clear(),
+            Asked::Reports => fx.events.clear(),
+            Asked::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
+                fx.sends.clear()
+            }
+            Asked::Pulls => fx.sends.retain(|(_, m)| !matches!(m, Message::Pull { .. })),
+            Asked::Batches if matches!(input, Input::Message(_, Message::Update(_))) => {
+                fx.sends.retain(|(_, m)| !matches!(m, Message::Gossip(_)));
+            }
+            Asked::Retries | Asked::Batches | Asked::Fragments => {}
+        }
+    }
+}
+
+/// The behaviour of a replica's disk and driver: correct, or with a seeded bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Disk {
+    /// All journal entries are durable before a message leaves.
+    #[default]
+    Honest,
+    /// The driver sends first and journals with the next step.
+    Hasty,
+    /// The disk sometimes loses data that it has confirmed: every change with exactly one record.
+    Lying,
+    /// A handler does not write updates from gossip to the journal.
+    Forgetful,
+    /// A handler does not write its barrier to the journal.
+    NoBarrier,
+    /// The leader replies to ordered updates as soon as it proposes them.
+    Optimistic,
+    /// The driver ignores one kind of effect.
+    Drops(Asked),
+}

@@ -1,0 +1,197 @@
+//! Timestamps, logs, tables and the journal.
+
+use super::duties::kept;
+use crate::{
+    party::{ManagerLocal, broken},
+    view::View,
+};
+use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
+
+/// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
+/// one row for each member, and the value agrees with the deduplication table.
+/// See `docs/properties.md#replica-state-is-well-formed`.
+pub fn is_in_good_shape(view: &View<'_>) -> bool {
+    let entries = usize::from(view.setting.group.writable);
+    kept(view, broken::UNSOUND)
+        && view.managers.iter().all(|(_, m)| {
+            let (replica, table) = (&m.state.replica, &m.state.known_by_peer);
+            replica.value_ts().len() == entries
+                && replica.replica_ts().len() == entries
+                && table.len() == usize::from(view.setting.group.replicas)
+                && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
+                && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
+        })
+}
+
+/// No timestamp counts updates that its replica has not recorded.
+/// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
+pub fn nothing_from_the_future(view: &View<'_>) -> bool {
+    let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
+        !view.setting.group.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
+    };
+    let honest = view.setting.honest;
+    let managers = view.manager_pairs().all(|((_, a), (k, m))| {
+        let replica = &a.state.replica;
+        let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
+        issued(k, m, replica.replica_ts())
+            && (!honest || issued(k, m, replica.value_ts()))
+            && a.state.known_by_peer.iter().all(|row| issued(k, m, row))
+            && log
+    });
+    let clients = view.meetings().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
+    managers && clients
+}
+
+/// The timestamp of a record contains the updates that its client had seen, and the record itself. It
+/// contains nothing else, except for ordered updates if a barrier was raised.
+/// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
+pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        m.records().all(|r| {
+            let RecordKey { origin, seq } = r.key();
+            r.update.prev.get(origin) < seq && r.is_stamped()
+        })
+    })
+}
+
+/// No two records have the same key or the same timestamp. This includes lost records, because a client may
+/// have seen their numbers.
+/// See `docs/properties.md#timestamps-are-unique`.
+pub fn stamps_are_unique(view: &View<'_>) -> bool {
+    view.all_pairs().all(|(a, b)| {
+        // Equal timestamps have equal weights, which are faster to compare.
+        let others: Vec<_> = b.records().map(|s| (s.ts.weight(), s)).collect();
+        a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
+            && a.records().all(|r| {
+                let weight = r.ts.weight();
+                others.iter().all(|(w, s)| *w != weight || r.key() == s.key() || r.ts != s.ts)
+            })
+    })
+}
+
+/// The value contains only updates that are or were in the log.
+/// See `docs/properties.md#the-value-contains-only-received-updates`.
+pub fn value_within_log(view: &View<'_>) -> bool {
+    view.managers
+        .iter()
+        .all(|(_, m)| m.state.replica.replica_ts().covers(m.state.replica.value_ts()))
+}
+
+/// A replica has received exactly the updates in its replica timestamp. Its log contains those that
+/// collection has not passed, and the blocked ones.
+/// See `docs/properties.md#the-log-has-no-gaps`.
+pub fn log_has_no_holes(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let (held, gone) = (replica.replica_ts(), replica.discarded());
+        let complete = held.entries().all(|(origin, count)| {
+            (1..=count).all(|seq| {
+                let key = RecordKey { origin, seq };
+                let logged = replica.record(key).is_some();
+                let is_blocked = replica.pending().any(|r| r.key() == key);
+                m.received.contains_key(&key) && logged == (seq > gone.get(origin) || is_blocked)
+            })
+        });
+        complete && m.received.keys().all(|key| key.seq <= held.get(key.origin))
+    })
+}
+
+/// No timestamp decreases, except after a crash.
+/// See `docs/properties.md#timestamps-never-decrease`.
+pub fn timestamps_grow(view: &View<'_>) -> bool {
+    kept(view, broken::MONOTONE)
+}
+
+/// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
+/// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
+pub fn knowledge_is_true(view: &View<'_>) -> bool {
+    view.manager_pairs().all(|((_, a), (j, b))| {
+        let known = &a.state.known_by_peer[j.index()];
+        b.state.replica.replica_ts().covers(known) && a.state.replica.replica_ts().covers(known)
+    })
+}
+
+/// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
+/// for each other.
+/// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
+pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
+    let group = view.setting.group;
+    view.manager_pairs().all(|((i, a), (j, b))| {
+        let matters = group.is_writable(i) || group.is_writable(j);
+        !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
+    })
+}
+
+/// Discarded records are applied.
+/// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
+pub fn discarded_has_run(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let (ran, replica) = (m.ran(), &m.state.replica);
+        let gone = |r: &&crate::view::Record| replica.record(r.key()).is_none();
+        m.records()
+            .filter(gone)
+            .all(|r| ran.has(r.update.op.tag) && replica.value_ts().covers(&r.ts))
+    })
+}
+
+/// A reply covers every record of its update that the replying replica holds.
+/// See `docs/properties.md#a-reply-covers-every-record-of-its-update`.
+pub fn replies_cover(view: &View<'_>) -> bool {
+    kept(view, broken::REPLY)
+}
+
+/// A read-only replica takes no update: it has no entry to count it in.
+/// See `docs/properties.md#a-read-only-replica-records-no-updates`.
+pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
+    kept(view, broken::READ_ONLY)
+}
+
+/// All updates in a sent message are on disk.
+/// See `docs/properties.md#nothing-is-sent-before-it-is-durable`.
+pub fn durable_before_sent(view: &View<'_>) -> bool {
+    kept(view, broken::DURABLE)
+}
+
+/// The journal reproduces the replica from an empty one.
+/// See `docs/properties.md#the-journal-reproduces-the-replica`.
+pub fn journal_accounts(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| m.disk == m.state.replica)
+}
+
+/// The replica replies to every update, and to every query whose dependencies it has applied, without
+/// contact to others.
+/// See `docs/properties.md#an-isolated-replica-still-serves-clients`.
+pub fn alone_it_serves(view: &View<'_>) -> bool {
+    kept(view, broken::AVAILABLE)
+}
+
+/// However often an update is requested of one replica, it makes one record of it.
+/// See `docs/properties.md#a-replica-records-an-update-once`.
+pub fn one_record_each(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(i, m)| {
+        let own = || m.records().filter(|r| r.origin == *i).map(|r| r.update.id);
+        own().collect::<std::collections::BTreeSet<_>>().len() == own().count()
+    })
+}
+
+/// The log is a set: nothing is written twice.
+/// See `docs/properties.md#a-record-is-journalled-once`.
+pub fn journalled_once(view: &View<'_>) -> bool {
+    kept(view, broken::TWICE)
+}
+
+/// No record of a forgotten identifier comes in.
+/// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
+pub fn forgotten_stays_away(view: &View<'_>) -> bool {
+    kept(view, broken::FORGOTTEN)
+}
+
+/// When a replica forgets an identifier, it has received every record of that update.
+/// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
+pub fn forgotten_everywhere(view: &View<'_>) -> bool {
+    view.manager_pairs().all(|((_, a), (_, b))| {
+        let known = |r: &crate::view::Record| a.received.contains_key(&r.key());
+        a.forgotten.is_empty()
+            || b.records().all(|r| !a.forgotten.contains(&r.update.id) || known(r))
+    })
+}

@@ -1,0 +1,145 @@
+//! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
+//! stateright's `eventually` misses violations at joins and cycles of the state graph.
+
+use crate::{
+    application::{Application, Tags},
+    party::ManagerLocal,
+    view::View,
+};
+use chinwag::{
+    Order, RequestId, Service,
+    protocol::{LogRecord, Replica, Request},
+};
+
+/// After a step, no update or query with met dependencies is still blocked.
+/// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
+pub fn nothing_ready_waits(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
+        let waits = |r: &LogRecord<_>| {
+            !value_ts.covers(&r.update.prev) || r.awaited_barrier(value_ts).is_some()
+        };
+        replica.pending().all(|r| waits(r))
+            && m.state.waiting.values().all(|q| !value_ts.covers(&q.prev))
+    })
+}
+
+/// Two replicas with one value timestamp have executed the same updates, and have the same value.
+/// See `docs/properties.md#replicas-with-equal-timestamps-have-equal-values`.
+pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
+    view.manager_pairs().all(|((_, a), (_, b))| {
+        let (x, y) = (&a.state.replica, &b.state.replica);
+        let same = || x.value().value == y.value().value || !view.setting.lawful;
+        x.value_ts() != y.value_ts() || a.ran() == b.ran() && same()
+    })
+}
+
+/// Two replicas with the same updates give the same answers, independent of the order.
+/// See `docs/properties.md#replicas-with-equal-updates-give-equal-answers`.
+pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
+    view.manager_pairs().all(|((_, a), (_, b))| {
+        let show = |m: &ManagerLocal| m.state.replica.value().value.show();
+        a.ran() != b.ran() || show(a) == show(b)
+    })
+}
+
+/// The value of each replica has the properties that the service itself demands.
+/// See `docs/properties.md#values-have-the-properties-of-their-service`.
+pub fn services_own(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
+}
+
+/// When no message is in flight and nobody has a reason to send one, all replicas have received and applied
+/// the same updates.
+/// See `docs/properties.md#idle-replicas-are-equal`.
+pub fn idle_is_equal(view: &View<'_>) -> bool {
+    view.manager_pairs().all(|((_, a), (_, b))| {
+        let (x, y) = (&a.state.replica, &b.state.replica);
+        x.replica_ts() == y.replica_ts() && x.value_ts() == y.value_ts() && a.ran() == b.ran()
+    })
+}
+
+/// Every replica has applied every update, except lost updates and those that depend on them.
+/// See `docs/properties.md#every-update-is-eventually-applied-everywhere`.
+pub fn all_executed_everywhere(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let waiting: Tags = replica.pending().map(|r| r.update.op.tag).collect();
+        let abandoned = view.clients.iter().fold(Tags::default(), |all, c| all.or(c.abandoned));
+        let known = m.ran().or(waiting).or(lost_updates(view)).or(abandoned);
+        replica.pending().all(|r| view.waits_for_lost(&r.update.prev))
+            && view.setting.asked.within(known)
+    })
+}
+
+/// Returns the updates that only a lost replica had, and the updates that clients never send because they
+/// depend on lost ones.
+fn lost_updates(view: &View<'_>) -> Tags {
+    let held = |r: &&crate::view::Record| {
+        view.managers.iter().any(|(_, m)| m.received.contains_key(&r.key()))
+    };
+    let alone = view.lost.iter().flat_map(|(_, ghost)| ghost.records()).filter(|r| !held(r));
+    let alone: Tags = alone.map(|r| r.update.op.tag).collect();
+    let mut asked_for = Tags::default();
+    view.clients.iter().for_each(|c| asked_for = asked_for.or(c.own));
+    let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
+    let stuck = blocked().any(|c| c.must.is_some());
+    // An ordered update gets no position without its dependencies, and later requests wait for its reply.
+    let is_ordered = |request: &Request<Application>| match request {
+        Request::Update(op) | Request::Independent(op) => Application::order(op) != Order::Causal,
+        Request::Query(()) | Request::Tell { .. } => false,
+    };
+    let unordered =
+        blocked().filter(|c| c.state.in_flight.values().any(|sent| is_ordered(&sent.request)));
+    let alone = unordered.fold(alone, |all, c| all.or(Tags(c.own.0 & !c.stamped.0)));
+    let unasked = Tags(view.setting.asked.0 & !asked_for.0);
+    alone.or(if stuck { unasked } else { Tags::default() })
+}
+
+/// Every client has finished its requests, except clients that wait for a lost update which they have seen.
+/// See `docs/properties.md#every-query-is-eventually-answered`.
+pub fn all_answered(view: &View<'_>) -> bool {
+    view.clients.iter().all(|c| {
+        c.must.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
+            || view.waits_for_lost(&c.state.ts)
+    })
+}
+
+/// All logs are empty, except for records that depend on a lost update.
+/// See `docs/properties.md#logs-are-eventually-empty`.
+pub fn logs_drain(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let stuck = replica.pending().filter(|r| view.waits_for_lost(&r.update.prev));
+        replica.log().eq(stuck)
+    })
+}
+
+/// The deduplication table contains only updates without a later acknowledgement, unless the acknowledging
+/// record cannot leave a log.
+/// See `docs/properties.md#the-deduplication-table-eventually-holds-only-unacknowledged-updates`.
+pub fn executed_table_drains(view: &View<'_>) -> bool {
+    view.managers.iter().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let is_stuck = |client| replica.waiting_of(client).next().is_some();
+        needless(replica).all(|id| is_stuck(id.front_end))
+    })
+}
+
+/// Counts the acknowledged updates in the deduplication table.
+///
+/// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
+/// identifier stays until the next update of this client, and does not count.
+pub fn needless_identifiers<S: Service>(replica: &Replica<S>) -> usize {
+    needless(replica).count()
+}
+
+fn needless<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = &RequestId> {
+    let is_needless = |id: &&RequestId| {
+        let finished = replica.finished(id.front_end);
+        let is_abandoned =
+            replica.decided(**id).is_some() && id.serial.incarnation < finished.incarnation;
+        id.serial < finished && !is_abandoned
+    };
+    replica.executed().keys().filter(is_needless)
+}

@@ -1,0 +1,104 @@
+//! Messages in flight between the parties of a scenario.
+
+use super::{
+    Follower, Kind, Pick, Stop, Which,
+    chronicle::arrives,
+    show,
+    stage::{Packet, Stage},
+};
+use crate::{
+    application::Application,
+    party::{Local, Sent},
+};
+use chinwag::protocol::{Destination, Input, Message};
+
+impl<F: Follower> Stage<F> {
+    /// Turns a sent message into a packet in flight.
+    pub fn packet(&mut self, from: usize, (to, message): Sent) -> Packet {
+        let managers = self.managers();
+        let may = match to {
+            Destination::Replica(id) => id.index()..id.index() + 1,
+            Destination::FrontEnd(id) => {
+                let client = managers + id.0 as usize;
+                client..client + 1
+            }
+            Destination::AnyReplica => 0..managers,
+            Destination::AnyWritable => 0..self.model.writable.into(),
+        };
+        let contact = match &self.locals[from] {
+            Local::Client(client) => client.state.contact.index(),
+            Local::Manager(_) => 0,
+        };
+        self.sent += 1;
+        let to = may.start + contact % may.len();
+        Packet { id: self.sent, from, to, may, message }
+    }
+
+    /// Returns the index of the selected message among those in flight.
+    pub fn find(&self, pick: &Pick) -> Result<Option<usize>, Stop> {
+        let (from, to) = (self.node(&pick.from)?, self.node(&pick.to)?);
+        let mut fit = self.fitting(pick.kind, from, to);
+        Ok(match pick.which {
+            Which::Oldest => fit.next(),
+            Which::Newest => fit.next_back(),
+            Which::After(others) => fit.nth(others),
+        })
+    }
+
+    /// Returns the indices of the matching messages, oldest first.
+    pub fn fitting(
+        &self,
+        kind: Kind,
+        from: usize,
+        to: usize,
+    ) -> impl DoubleEndedIterator<Item = usize> {
+        let all = self.flight.iter().enumerate();
+        let fits =
+            move |p: &Packet| p.from == from && p.may.contains(&to) && kind_of(&p.message) == kind;
+        all.filter(move |(_, packet)| fits(packet)).map(|(place, _)| place)
+    }
+
+    /// Removes a packet from the network. Returns whether it was in flight.
+    pub fn take(&mut self, packet: &Packet) -> bool {
+        let place = self.flight.iter().position(|other| other == packet);
+        place.map(|place| self.flight.remove(place)).is_some()
+    }
+
+    /// Returns the printed name of the receivers.
+    pub fn receiver_name(&self, packet: &Packet) -> String {
+        if packet.may.len() > 1 { "any".into() } else { self.node_name(packet.to) }
+    }
+
+    /// Delivers a message. Returns its effect as text and as messages.
+    pub fn arrive(&mut self, packet: &Packet, out: &mut Vec<String>) -> Result<Vec<Packet>, Stop> {
+        let Packet { from, to, message, .. } = packet;
+        if self.halted.get(*to) == Some(&true) {
+            out.push(format!("{} is down", self.node_name(*to)));
+            self.lost(packet);
+            return Ok(Vec::new());
+        }
+        let before = self.locals[*to].clone();
+        let input = Input::Message(self.sender(*from), message.clone());
+        let others = self.flight.len();
+        let stepped = self.step_with(*to, input, Some(arrives(packet)));
+        // Its messages are in flight even if the step violates a property.
+        let sent = self.flight[others..].to_vec();
+        out.push(show::arrival(self, packet, &before, &sent));
+        stepped
+    }
+}
+
+/// Returns the kind of the message.
+pub(super) fn kind_of(message: &Message<Application>) -> Kind {
+    match message {
+        Message::Update(_) => Kind::Update,
+        Message::Query { .. } => Kind::Query,
+        Message::UpdateReply { .. } | Message::QueryReply { .. } | Message::Refused { .. } => {
+            Kind::Reply
+        }
+        Message::Gossip(_) => Kind::Gossip,
+        Message::Pull { .. } => Kind::Pull,
+        Message::Sequencing(_) => Kind::Vote,
+        Message::Tell { .. } => Kind::Tell,
+    }
+}

@@ -1,0 +1,365 @@
+//! The state of a scenario: the parties, the messages in flight, and the judge.
+
+use super::{By, Follower, Stop, command::CLIENTS_MAX};
+use crate::{
+    application::{Act, Application, Op, Operations, Tag, Tags, name},
+    model::{Links, Model, PLAIN, Serves, operation},
+    mutants::{MUTANTS, Mutant},
+    party::{Client, FOREVER, Life, Local, ManagerLocal, Party, Sent},
+    properties::{Kind as Meant, PROPERTIES, Scope, is_of_a_step},
+    recording::Recording,
+    render::{MessageRef, RunStep},
+    story,
+    system::Happens,
+    view::{Setting, View},
+};
+use chinwag::{
+    ReplicaId, Timestamp,
+    protocol::{FrontEnd, FrontEndId, Input, Message, Routing, Sender, Timer},
+    services::StoreOp,
+};
+use std::ops::Range;
+
+/// The violated property if messages never end. The engine judges it, so it has no predicate.
+pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
+
+/// Maximum number of messages in flight.
+const FLIGHT_MAX: usize = 1_000;
+
+/// Characters of the key of an update that fills a message: two do not fit one datagram.
+const FILLING: usize = 700;
+
+/// A recording while it is made.
+#[derive(Debug, Default)]
+pub(super) struct Chronicle {
+    pub recording: Recording,
+    /// The line that is carried out.
+    pub line: String,
+}
+
+/// A message in flight.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Packet {
+    /// The identifier of the message, which its copies share.
+    pub id: u64,
+    pub from: usize,
+    /// The receiver, unless the scenario names another one.
+    pub to: usize,
+    /// The possible receivers.
+    pub may: Range<usize>,
+    pub message: Message<Application>,
+}
+
+/// The parties, replicas first, and the messages between them.
+#[derive(Debug)]
+pub(super) struct Stage<F> {
+    pub model: Model,
+    pub fragments: bool,
+    /// The gossip links, or `None` for a full mesh.
+    pub links: Option<Vec<(u16, u16)>>,
+    pub parties: Vec<Party>,
+    pub locals: Vec<Local>,
+    /// The party of the last step, and its previous state.
+    pub previous: Option<(usize, Local)>,
+    pub flight: Vec<Packet>,
+    /// Replicas that have stopped.
+    pub halted: Vec<bool>,
+    /// Names of clients, in order.
+    pub clients: Vec<String>,
+    pub asked: Tags,
+    /// The seeded bug that the scenario itself asks for.
+    pub bug: Option<&'static Mutant>,
+    /// The property that alone is judged.
+    claim: Option<&'static str>,
+    /// The recorded steps, if recording is on.
+    pub chronicle: Option<Chronicle>,
+    /// Messages so far.
+    pub(super) sent: u64,
+    pub(super) by: By,
+    pub(super) follower: F,
+}
+
+impl<F: Follower> Stage<F> {
+    pub fn new(by: By, follower: F) -> Self {
+        let model = Model { crashes: &[FOREVER; 16], late: true, duties: false, ..PLAIN };
+        Self {
+            model,
+            fragments: false,
+            links: None,
+            parties: Vec::new(),
+            locals: Vec::new(),
+            previous: None,
+            flight: Vec::new(),
+            halted: Vec::new(),
+            clients: Vec::new(),
+            asked: Tags::default(),
+            bug: None,
+            claim: None,
+            chronicle: None,
+            sent: 0,
+            by,
+            follower,
+        }
+    }
+
+    /// Starts the replicas, after their setup is complete.
+    pub fn begin(&mut self) -> Result<(), Stop> {
+        if !self.parties.is_empty() {
+            return Ok(());
+        }
+        if self.fragments {
+            self.model.records_per_gossip_max = 1;
+        }
+        self.parties = self.model.parties(self.by.rules, self.by.disk);
+        for party in &mut self.parties {
+            let Party::Manager(manager) = party else { continue };
+            if let Some(links) = &self.links {
+                let own = links.iter().filter(|(from, _)| *from == manager.node.id.0);
+                manager.node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
+            }
+            self.follower.begin(&manager.node).map_err(Stop::Differs)?;
+        }
+        self.locals = self.parties.iter().map(|party| party.start().0).collect();
+        self.halted = vec![false; self.parties.len()];
+        (0..self.parties.len()).for_each(|node| self.joined(node));
+        Ok(())
+    }
+
+    pub fn managers(&self) -> usize {
+        self.model.group().replicas.into()
+    }
+
+    pub fn add_client(
+        &mut self,
+        name: &str,
+        home: Option<u16>,
+        copies: u16,
+        claims: Option<Timestamp>,
+    ) -> Result<(), Stop> {
+        self.begin()?;
+        if self.clients.len() >= CLIENTS_MAX {
+            return Err(Stop::Unusable(format!("a scenario has up to {CLIENTS_MAX} clients")));
+        }
+        if self.node(name).is_ok() {
+            return Err(Stop::Unusable(format!("there is a {name:?} already")));
+        }
+        let group = self.model.group();
+        let id = FrontEndId(self.clients.len() as u64);
+        let routing = home.map_or(Routing::Any, |home| Routing::Home(ReplicaId(home)));
+        let mut node = FrontEnd::new(id, 0, group, routing);
+        node.copies = copies;
+        self.model.liar |= claims.is_some();
+        let seen = claims.unwrap_or(group.zero());
+        let is_there = home.is_none_or(|home| home < group.replicas);
+        if seen.len() != usize::from(group.writable) || !is_there {
+            return Err(Stop::Unusable("the cluster has another number of replicas".into()));
+        }
+        let fills = self.fragments && self.follower.has_datagrams();
+        let op = if fills { Operations::Of(filling) } else { operation(self.model.serves) };
+        let (script, route) = (Vec::new(), None);
+        let (retries, restarts, keeps_history, gives_up) = (0, 0, true, self.model.replaces);
+        let (driver, duties) = (self.by.disk, self.model.duties);
+        let client = Client {
+            node,
+            script,
+            route,
+            retries,
+            restarts,
+            seen,
+            op,
+            keeps_history,
+            gives_up,
+            driver,
+            duties,
+        };
+        let party = Party::Client(client).with_rules(self.by.rules);
+        self.locals.push(party.start().0);
+        self.parties.push(party);
+        self.clients.push(name.into());
+        self.joined(self.parties.len() - 1);
+        Ok(())
+    }
+
+    /// The node of this name: a client's, or a replica's number.
+    pub fn node(&self, name: &str) -> Result<usize, Stop> {
+        let client = self.clients.iter().position(|client| client == name);
+        let manager = name.trim_start_matches("rm").parse().ok();
+        let manager = manager.filter(|index| *index < self.managers());
+        let found = client.map(|index| self.managers() + index).or(manager);
+        found.ok_or_else(|| Stop::Unusable(format!("there is no {name:?}")))
+    }
+
+    pub fn manager(&self, node: usize) -> Option<&ManagerLocal> {
+        match self.locals.get(node) {
+            Some(Local::Manager(manager)) => Some(manager),
+            _ => None,
+        }
+    }
+
+    pub fn sender(&self, node: usize) -> Sender {
+        match node.checked_sub(self.managers()) {
+            None => Sender::Replica(ReplicaId(node as u16)),
+            Some(client) => Sender::FrontEnd(FrontEndId(client as u64)),
+        }
+    }
+
+    // ---- what happens ----
+
+    /// Takes one atomic step of a node. Returns its messages, which are now in flight.
+    pub fn step(&mut self, node: usize, input: Input<Application>) -> Result<Vec<Packet>, Stop> {
+        self.step_with(node, input, None)
+    }
+
+    pub fn step_with(
+        &mut self,
+        node: usize,
+        input: Input<Application>,
+        received: Option<MessageRef>,
+    ) -> Result<Vec<Packet>, Stop> {
+        let action = match &input {
+            Input::Message(Sender::Replica(id), message) => {
+                story::takes(message, &format!("{id:?}"))
+            }
+            Input::Message(Sender::FrontEnd(id), message) => {
+                story::takes(message, &format!("{id:?}"))
+            }
+            Input::Timer(timer) => story::does(&Happens::Timer(*timer)),
+            Input::Request(_) => "asks".to_owned(),
+        };
+        let (local, sends) = self.parties[node].step(&self.locals[node], input.clone());
+        if let (Local::Manager(manager), Sender::Replica(id)) = (&local, self.sender(node)) {
+            let same = match manager.life {
+                Life::Lost => self.follower.lost(id, &input),
+                _ => self.follower.step(id, &input, &sends, &manager.state),
+            };
+            same.map_err(Stop::Differs)?;
+            self.halted[node] |= manager.life == Life::Lost;
+        }
+        self.settled(RunStep { lane: node, action, received, ..RunStep::default() }, local, sends)
+    }
+
+    /// Lets a client act.
+    pub fn act(
+        &mut self,
+        node: usize,
+        action: &str,
+        act: impl FnOnce(&mut Client, &Local) -> (Local, Vec<Sent>),
+    ) -> Result<Vec<Packet>, Stop> {
+        let Party::Client(client) = &mut self.parties[node] else {
+            return Err(Stop::Unusable("that is not a client".into()));
+        };
+        let (local, sends) = act(client, &self.locals[node]);
+        self.settled(
+            RunStep { lane: node, action: action.into(), ..RunStep::default() },
+            local,
+            sends,
+        )
+    }
+
+    pub(super) fn settled(
+        &mut self,
+        told: RunStep,
+        local: Local,
+        sends: Vec<Sent>,
+    ) -> Result<Vec<Packet>, Stop> {
+        let node = told.lane;
+        let before = std::mem::replace(&mut self.locals[node], local);
+        let packets: Vec<_> = sends.into_iter().map(|sent| self.packet(node, sent)).collect();
+        self.flight.extend(packets.iter().cloned());
+        self.happened(told, &before, &packets);
+        self.previous = Some((node, before));
+        if self.flight.len() > FLIGHT_MAX {
+            return Err(Stop::Unusable(format!("more than {FLIGHT_MAX} messages are in flight")));
+        }
+        self.judge(&[Scope::Node, Scope::Pair])?;
+        Ok(packets)
+    }
+
+    /// The timer for gossip fires.
+    pub fn gossip(&mut self, from: usize, to: usize) -> Result<Vec<Packet>, Stop> {
+        self.step(from, Input::Timer(Timer::Gossip { to: ReplicaId(to as u16) }))
+    }
+
+    // ---- the judge ----
+
+    /// Judges all properties of these scopes.
+    pub fn judge(&self, scopes: &[Scope]) -> Result<(), Stop> {
+        let setting = self.setting();
+        let whole = |scope| setting.whole || !matches!(scope, Scope::Idle | Scope::End);
+        let view = View::of(&setting, self.locals.iter().enumerate());
+        let claimed = |sentence| self.claim.is_none_or(|claim| claim == sentence);
+        let judged = PROPERTIES.iter().filter(|p| p.kind == Meant::Always && claimed(p.sentence));
+        let fails =
+            judged.filter(|p| whole(p.scope) && scopes.contains(&p.scope) && !(p.holds)(&view));
+        let sentences: Vec<_> = fails.map(|property| property.sentence).collect();
+        if sentences.is_empty() { Ok(()) } else { Err(Stop::Violated(sentences)) }
+    }
+
+    pub(super) fn setting(&self) -> Setting {
+        // Convergence is not required during a partition.
+        let whole = self.links.is_none();
+        Setting { asked: self.asked, whole, ..self.model.setting() }
+    }
+
+    // ---- names ----
+
+    pub fn node_name(&self, node: usize) -> String {
+        match node.checked_sub(self.managers()) {
+            None => format!("rm{node}"),
+            Some(client) => self.clients[client].clone(),
+        }
+    }
+
+    /// `c1#0`.
+    pub fn request_name(&self, id: chinwag::RequestId) -> String {
+        // No client has sent the empty updates of a leader.
+        let client = self.clients.get(id.front_end.0 as usize).map_or("leader", String::as_str);
+        format!("{client}{:?}", id.serial)
+    }
+
+    /// Changes a setting. This is possible only before any party has started.
+    pub fn set_up(&mut self, set: impl FnOnce(&mut Self)) -> Result<(), Stop> {
+        if !self.parties.is_empty() {
+            return Err(Stop::Unusable("this command must come before the first client".into()));
+        }
+        set(self);
+        Ok(())
+    }
+
+    pub fn set_ring(&mut self) {
+        self.model.links = Links::Ring;
+    }
+
+    /// Enables the seeded bug with this name.
+    pub fn break_by(&mut self, name: &str) -> Result<(), Stop> {
+        let known = MUTANTS.iter().find(|mutant| mutant.name == name);
+        let mutant = known.ok_or_else(|| {
+            Stop::Unusable("there is no such seeded bug; `check --list` shows them".into())
+        })?;
+        self.set_up(|s| (s.by, s.bug) = (By::from(mutant), Some(mutant)))
+    }
+
+    /// Judges only this property, and always that gossip terminates. Single steps are judged only for a
+    /// property about them, because a seeded bug violates such a property before its consequences show.
+    pub fn claim(&mut self, sentence: &str) -> Result<(), Stop> {
+        let promised = PROPERTIES.iter().filter(|p| p.kind == Meant::Always).map(|p| p.sentence);
+        let known = promised.chain([SILENCE]).find(|known| *known == sentence);
+        let known = known.ok_or_else(|| {
+            Stop::Unusable("there is no such property; `check --list` shows them".into())
+        })?;
+        self.set_up(|s| {
+            s.claim = Some(known);
+            s.model.duties = is_of_a_step(known);
+        })
+    }
+
+    pub fn serve(&mut self, serves: Serves) {
+        self.model.serves = serves;
+    }
+}
+
+/// An update whose log record fills a datagram.
+fn filling(tag: Tag) -> Op {
+    let (key, value) = ("-".repeat(FILLING), name(tag));
+    Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
+}

@@ -1,0 +1,106 @@
+//! Which messages can change nothing any more. The search drops them, which keeps the number of states small.
+
+use crate::{
+    application::Application,
+    party::{ClientLocal, Life, Manager, ManagerLocal},
+};
+use chinwag::{
+    RequestId, Timestamp,
+    protocol::{Message, Phase, Sequencing},
+};
+
+pub(crate) fn hears(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool {
+    node.rules().accepts_epoch(said, node.group.epoch)
+}
+
+/// Returns whether the message can never affect this replica again.
+pub(crate) fn is_spent(
+    party: &Manager,
+    local: &ManagerLocal,
+    src: usize,
+    message: &Message<Application>,
+) -> bool {
+    let replica = &local.state.replica;
+    match (local.life, message) {
+        (Life::Lost, _) | (Life::Restored, Message::Update(_)) => return true,
+        (Life::Waits { .. }, _) | (_, Message::Tell { .. }) => return false,
+        // The replica ignores gossip of an earlier or a later epoch.
+        (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
+            return gossip.epoch < party.node_of(local).group.epoch;
+        }
+        _ => {}
+    }
+    match message {
+        Message::Update(update) => is_finished(party, local, update.id),
+        Message::Gossip(gossip) => {
+            // After a crash, the table contains only discarded records.
+            let floor = |row: usize| match local.crashes {
+                0 => &local.state.known_by_peer[row],
+                _ => replica.discarded(),
+            };
+            let beyond = |known: &Timestamp| known.covers(&gossip.ts) && *known != gossip.ts;
+            let rows = gossip.table.iter().enumerate();
+            gossip.log.iter().all(|r| r.key().seq <= replica.replica_ts().get(r.origin))
+                && (!gossip.complete || floor(src).covers(&gossip.ts))
+                && rows.into_iter().all(|(row, ts)| floor(row).covers(ts))
+                && (!gossip.asks || beyond(floor(src)))
+        }
+        Message::Pull { .. } | Message::Query { .. } => false,
+        Message::Sequencing(vote) => is_old(local, vote),
+        _ => true,
+    }
+}
+
+/// Returns whether the replica ignores this step of the vote forever.
+fn is_old(local: &ManagerLocal, vote: &Sequencing<Application>) -> bool {
+    let (votes, phase) = (local.state.replica.votes(), &local.state.sequencer.phase);
+    match vote {
+        Sequencing::Forward(update) => local.state.replica.known(update.id).finished,
+        Sequencing::NewView { .. } => false,
+        Sequencing::Joined { view, .. } => {
+            *view < votes.view || *view == votes.view && !matches!(phase, Phase::Candidate { .. })
+        }
+        Sequencing::Propose(_) => false,
+        Sequencing::Accepted { ballot } => match phase {
+            Phase::Leader { proposal: Some(open), .. } => open.ballot != *ballot,
+            _ => true,
+        },
+        Sequencing::Chosen { ballot } => {
+            let accepted = votes.accepted.as_ref();
+            let is_held = |last: u64| last <= local.state.replica.replica_ts().ordered();
+            accepted.is_some_and(|accepted| {
+                accepted.ballot > *ballot || accepted.ballot == *ballot && is_held(accepted.last())
+            })
+        }
+        Sequencing::RaiseBarrier { .. } => false,
+        Sequencing::BarrierRaised { position, .. } => match phase {
+            Phase::Leader { barrier: Some(barrier), .. } => barrier.position != *position,
+            _ => true,
+        },
+    }
+}
+
+/// Returns whether the replica ignores the request forever.
+fn is_finished(party: &Manager, local: &ManagerLocal, id: RequestId) -> bool {
+    local.state.replica.known(id).finished && (local.late || !party.watches_late)
+}
+
+/// Has the request been answered?
+pub(crate) fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
+    let (state, number) = (&client.state, id.serial.number);
+    id.serial.incarnation < client.restarts.into()
+        || number < state.next && !state.in_flight.contains_key(&number)
+}
+
+/// Returns whether the message can never affect this client again. `from` is the sender of a message between
+/// clients.
+pub(crate) fn is_stale(client: &ClientLocal, from: usize, message: &Message<Application>) -> bool {
+    let state = &client.state;
+    let settled = |id| is_settled(client, id);
+    match message {
+        Message::UpdateReply { id, ts, .. } => settled(id) && state.ts.covers(ts),
+        Message::QueryReply { id, .. } | Message::Refused { id, .. } => settled(id),
+        Message::Tell { ts, .. } => state.ts.covers(ts) && client.heard >> from & 1 == 1,
+        _ => true,
+    }
+}

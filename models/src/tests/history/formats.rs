@@ -1,0 +1,342 @@
+//! Files of histories: all formats give the same verdict, and an invalid line is reported with its number.
+
+use chinwag_history::{
+    Access, HistoryTester, Mistake, Outcome, Question, Recorder, Store, Verdict,
+    formats::{self, Format},
+    judge,
+};
+use proptest::prelude::*;
+use stateright::semantics::ConsistencyTester;
+use std::{fs, path::Path};
+
+fn file(name: &str) -> String {
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/history/tests/histories").join(name);
+    fs::read_to_string(path).expect("the examples are there")
+}
+
+/// The violated pattern for each question, or `-` if it holds. The format is detected from the text.
+fn verdicts(text: &str) -> Vec<String> {
+    let format = Format::guess(text).expect("its format is plain");
+    let history = formats::read(text, format, None).expect("it can be read");
+    let told =
+        judge(&history, &Question::ALL).answers.into_iter().map(|(_, verdict)| match verdict {
+            Verdict::Holds => "-".to_owned(),
+            Verdict::Violated(violation) => format!("{:?}", violation.pattern),
+            Verdict::Undecided(why) => why,
+        });
+    told.collect()
+}
+
+fn refused(text: &str, format: Format) -> (usize, String) {
+    let Mistake { line, what } = formats::read(text, format, None).expect_err("it cannot be read");
+    (line, what)
+}
+
+#[test]
+fn stale_initial_read_is_detected_in_every_format() {
+    for (name, format) in [
+        ("stale-initial.jsonl", Format::Lines),
+        ("stale-initial.itf.json", Format::Itf),
+        ("stale-initial.edn", Format::Elle),
+        ("stale-initial.elle.jsonl", Format::Elle),
+        ("stale-initial.dbcop.json", Format::Dbcop),
+        ("stale-initial.plume.txt", Format::Plume),
+    ] {
+        let text = file(name);
+        assert_eq!(Format::guess(&text), Some(format), "{name}");
+        let stale = "WriteCOInitRead";
+        assert_eq!(verdicts(&text), [stale, stale, stale, "-", "-", "-", stale], "{name}");
+    }
+}
+
+#[test]
+fn example_files_have_their_documented_verdicts() {
+    assert_eq!(verdicts(&file("fine.jsonl")), ["-"; 7]);
+    assert_eq!(verdicts(&file("wavering.jsonl"))[..3], ["-", "CyclicHB", "CyclicCF"]);
+    assert_eq!(verdicts(&file("diverged.jsonl"))[..3], ["-", "-", "CyclicCF"]);
+    assert_eq!(verdicts(&file("fractured.jsonl"))[..3], ["FracturedRead"; 3]);
+}
+
+#[test]
+fn session_guarantees_are_distinguished() {
+    let plume = |text: &str| verdicts(&text.replace(' ', "\n"))[3..].join(" ");
+
+    assert_eq!(plume("w(x,1,a,1) r(x,0,a,2)"), "WriteCOInitRead - - -");
+    assert_eq!(plume("w(x,1,a,1) w(x,2,a,2) r(x,1,a,3)"), "WriteCORead - - -");
+    assert_eq!(plume("w(x,1,a,1) r(x,1,b,1) r(x,0,b,2)"), "- WriteCOInitRead - -");
+    assert_eq!(plume("w(x,1,a,1) w(y,1,a,2) r(y,1,b,1) r(x,0,b,2)"), "- - WriteCOInitRead -");
+    let reply = "w(x,1,a,1) r(x,1,b,1) w(y,1,b,2) r(y,1,c,1) r(x,0,c,2)";
+    assert_eq!(plume(reply), "- - - WriteCOInitRead");
+    // Over three sessions it is causality alone that is broken.
+    let chain = "w(x,1,a,1) r(x,1,b,1) w(y,1,b,2) r(y,1,c,1) w(z,1,c,2) r(z,1,d,1) r(x,0,d,2)";
+    assert_eq!(plume(chain), "- - - -");
+    assert_eq!(verdicts(&chain.replace(' ', "\n"))[0], "WriteCOInitRead");
+}
+
+#[test]
+fn reads_that_nothing_explains_are_named() {
+    let lines = |text: &str| verdicts(&text.replace(" | ", "\n"))[0].clone();
+    let write = r#"{"session":"a","op":"write","key":"x","value":1"#;
+    let read = r#"{"session":"b","op":"read","key":"x","value":1}"#;
+
+    assert_eq!(lines(read), "ThinAirRead");
+    assert_eq!(lines(&format!("{write},\"outcome\":\"failed\"}} | {read}")), "AbortedRead");
+    assert_eq!(lines(&format!("{write},\"outcome\":\"unknown\"}} | {read}")), "-");
+    let both = |txn: &str| format!(r#"{{"session":"a","txn":[{txn}]}}"#);
+    let (one, two) =
+        (r#"{"op":"write","key":"x","value":1}"#, r#"{"op":"write","key":"x","value":2}"#);
+    let own = r#"{"op":"read","key":"x","value":1}"#;
+    assert_eq!(lines(&both(&format!("{own},{one}"))), "FutureRead");
+    assert_eq!(lines(&both(&format!("{one},{own},{two}"))), "-");
+    assert_eq!(lines(&both(&format!("{one},{two},{own}"))), "InternalRead");
+    assert_eq!(lines(&format!("{} | {read}", both(&format!("{one},{two}")))), "IntermediateRead");
+}
+
+#[test]
+fn retried_writes_and_written_zeros_are_valid() {
+    let retried =
+        "{:type :fail, :process 0, :value [[:w 0 1]]}\n{:type :ok, :process 1, :value [[:w 0 1]]}";
+    assert_eq!(
+        verdicts(&format!("{retried}\n{{:type :ok, :process 2, :value [[:r 0 1]]}}")),
+        ["-"; 7]
+    );
+
+    assert_eq!(verdicts("w(x,0,a,1)\nr(x,0,a,2)"), ["-"; 7]);
+    assert_eq!(verdicts("w(x,1,a,1)\nw(x,0,a,2)\nr(x,1,b,1)\nr(x,0,b,2)"), ["-"; 7]);
+}
+
+#[test]
+fn an_invocation_without_completion_may_have_taken_place() {
+    let invoked = "{:type :invoke, :process 0, :value [[:w :x 1] [:r :y nil]]}";
+    let seen =
+        "{:type :ok, :process 1, :value [[:r :x 1]]}\n{:type :ok, :process 1, :value [[:w :y 1]]}";
+    assert_eq!(verdicts(&format!("{invoked}\n{seen}")), ["-"; 7]);
+    assert_eq!(verdicts("{:type :ok, :process 1, :value [[:r :x 1]]}")[0], "ThinAirRead");
+}
+
+#[test]
+fn invalid_input_is_rejected_with_its_line() {
+    let good = "{\"session\":1,\"op\":\"write\",\"key\":\"x\",\"value\":1}\n\n";
+    for (bad, why) in [
+        ("nonsense", "expected ident"),
+        (r#"{"session":1,"op":"write","key":"x"}"#, "a write needs a `value`"),
+        (r#"{"session":1,"op":"cas","key":"x","value":2}"#, "unknown variant `cas`"),
+        (r#"{"session":1,"op":"read","kay":"x"}"#, "unknown field `kay`"),
+        (r#"{"session":1,"op":"read"}"#, "either `op` and `key`, or `txn`"),
+        (r#"{"session":1,"session":2,"op":"read","key":"x"}"#, "duplicate field `session`"),
+        (
+            r#"{"session":1,"op":"read","key":123456789012345678901234567890}"#,
+            "a string or an integer",
+        ),
+        (r#"{"session":1,"op":"read","key":1.5}"#, "a string or an integer"),
+        (r#"{"session":2,"op":"write","key":"x","value":1}"#, "x=1 is written twice"),
+    ] {
+        let (line, what) = refused(&format!("{good}{bad}"), Format::Lines);
+        assert_eq!(line, 3, "{bad}: {what}");
+        assert!(what.contains(why), "{bad}: {what}");
+    }
+    let (line, what) = refused("w(x,1,a,1)\nr(x,1,a)", Format::Plume);
+    assert_eq!(
+        (line, what.as_str()),
+        (2, "a line must be r(KEY,VALUE,SESSION,TRANSACTION) or w(..), not `r(x,1,a)`")
+    );
+    let (line, what) = refused("w(x,1,a,1)\nw(x,2,a,2)\nw(x,3,a,1)", Format::Plume);
+    assert_eq!((line, what.as_str()), (3, "transaction 1 of session a had ended before"));
+    let (line, what) = refused("{:type :ok, :process 0, :value [[:append 0 1]]}", Format::Elle);
+    assert!(line == 1 && what.contains("an operation on a list: only registers"), "{what}");
+    let (line, _) =
+        refused("{\n\"data\": [[\n{\"events\": [7], \"committed\": true}]]}", Format::Dbcop);
+    assert_eq!(line, 3);
+    assert!(refused("{\"states\": []}", Format::Itf).1.contains("a list `states`"));
+    for (_, format) in Format::ALL {
+        let (_, what) = refused("", format);
+        assert!(!what.is_empty());
+    }
+}
+
+/// Whether a history holds, in the order of the questions: `+`, `-`, or `?` if it is not decided.
+fn signs(text: &str) -> String {
+    let sign = |verdict: &String| match verdict.as_str() {
+        "-" => '+',
+        pattern if pattern.contains(' ') => '?',
+        _ => '-',
+    };
+    verdicts(text).iter().map(sign).collect()
+}
+
+#[test]
+fn every_container_of_a_tool_is_read() {
+    let write = r#"{"type":"ok","process":0,"value":[["w","x",1]]}"#;
+    let read = r#"{"type":"ok","process":"1","f":"txn","value":[["r","x",1]]}"#;
+    let edn =
+        "{:type :ok, :process 0, :value [[:w x 1]]}\n{:type :ok :process 1\n :value [[:r x 1]]}";
+    let [sent, got] = [
+        r#"{"events":[{"Write":{"variable":0,"version":1}}],"committed":true}"#,
+        r#"{"events":[["r",0,1]],"committed":true}"#,
+    ];
+    let old =
+        r#"{"events":[{"write":false,"variable":0,"value":1,"success":true}],"success":true}"#;
+    let entry = |op: &str, n: u8| {
+        format!(
+            r##"{{"session":{n},"op":{op},"key":"x","value":{{"tag":"Some","value":{{"#bigint":"1"}}}}}}"##
+        )
+    };
+    let variant = |name: &str| format!(r##"{{"tag":"{name}","value":{{"#tup":[]}}}}"##);
+    let history = [entry(&variant("Write"), 1), entry(r#""read""#, 2)].join(",");
+    for text in [
+        format!("{write}\r\n{read}"),
+        format!("[{write},\n{read}]\n"),
+        format!("; a comment\n\n{edn}"),
+        format!("[{edn}] ; done"),
+        format!("({edn} #_{{:type :what}})"),
+        format!("#jepsen.history.Op{edn}"),
+        format!("[[{sent}],[{got}]]"),
+        format!("{{\"data\":[[{sent}],[{old}]]}}"),
+        "// one\n[x:=1] [y==?]\n---\n[x==1 x==1] [x:=7]!\n".to_owned(),
+        format!(r##"{{"vars":["a::history"],"states":[{{"a::history":[{history}]}}]}}"##),
+        format!("[{}]", fine_lines().trim_end().replace('\n', ",")),
+    ] {
+        assert_eq!(signs(&text), "+++++++", "{text}");
+    }
+}
+
+fn fine_lines() -> String {
+    "{\"session\":1,\"op\":\"write\",\"key\":\"x\",\"value\":1}\n\
+     {\"session\":2,\"op\":\"read\",\"key\":\"x\",\"value\":\"1\"}\n"
+        .to_owned()
+}
+
+#[test]
+fn incomplete_or_unsupported_histories_are_refused() {
+    let event =
+        |f: &str, value: &str| format!("{{:type :ok, :process 0, :f :{f}, :value {value}}}");
+    for (text, format, why) in [
+        (format!("[{}", event("txn", "[[:w x 1]]")), Format::Elle, "the file ends before the `]`"),
+        (format!("[{}] 1", event("txn", "[[:w x 1]]")), Format::Elle, "more text after the end"),
+        (event("add", "1"), Format::Elle, "a set or a counter"),
+        (event("acquire", "nil"), Format::Elle, "a lock"),
+        (event("txn", "[[:r x #{1 2}]]"), Format::Elle, "only registers can be judged"),
+        (event("write", "1") + &event("read", "[1 2]"), Format::Elle, "some operations name a key"),
+        ("{:type :ok, :type :fail}".to_owned(), Format::Elle, "duplicate field `type`"),
+        ("{:type :ok, :value [[:w x 1]]}".to_owned(), Format::Elle, "no `process`"),
+        ("{\"states\":[{\"a::seen\":[]}]}".to_owned(), Format::Itf, "its variables are a::seen"),
+        ("[x:=1 y]".to_owned(), Format::Dbcop, "transactions such as"),
+    ] {
+        let (_, what) = refused(&text, format);
+        assert!(what.contains(why), "{text}: {what}");
+    }
+}
+
+#[test]
+fn aborted_transactions_of_plume_did_not_take_place() {
+    assert_eq!(verdicts("w(x,7,a,-1)\nw(y,1,a,0)\nr(x,7,b,1)")[0], "AbortedRead");
+    assert_eq!(signs("w(x,7,a,-1)\nr(x,0,a,1)\nw(x,8,a,-1)\nr(x,0,a,1)"), "+++++++");
+    assert_eq!(signs("w(x,0,-1,-1)\nr(x,0,a,1)"), "+++++++");
+}
+
+#[test]
+fn an_operation_without_an_answer_may_take_effect_late() {
+    let event = |kind: &str, process: u8, value: &str| {
+        format!("{{:type :{kind}, :process {process}, :f :txn, :value [{value}]}}\n")
+    };
+    let [second, newer, older] =
+        [event("ok", 0, "[:w x 2]"), event("ok", 1, "[:r x 2]"), event("ok", 1, "[:r x 1]")];
+    for first in [event("info", 0, "[:w x 1]"), event("invoke", 0, "[:w x 1]")] {
+        let second = event("invoke", 0, "[:w x 2]") + &second;
+        assert_eq!(signs(&[first, second, newer.clone(), older.clone()].concat()), "+++++++");
+    }
+    assert_eq!(signs(&[event("ok", 0, "[:w x 1]"), second, newer, older].concat())[..1], *"-");
+
+    // The transaction still comes after the earlier operations of its session.
+    let late = |read: &str| {
+        let before = event("ok", 0, "[:w y 1]") + &event("info", 0, "[:w x 1]");
+        before + &event("ok", 0, "[:w z 1]") + &event("ok", 1, "[:r x 1]") + &event("ok", 1, read)
+    };
+    assert_eq!(verdicts(&late("[:r y nil]"))[5], "WriteCOInitRead", "monotonic writes");
+    assert_eq!(signs(&late("[:r y nil]")), "---++-+");
+    assert_eq!(signs(&late("[:r z nil]")), "+++++++");
+}
+
+#[test]
+fn guarantees_do_not_hold_by_leaving_out_impossible_reads() {
+    let line =
+        |session: &str, txn: &str| format!("{{\"session\":\"{session}\",\"txn\":[{txn}]}}\n");
+    let op = |op: &str, value: &str| format!("{{\"op\":\"{op}\",\"key\":\"x\",\"value\":{value}}}");
+    let [one, two] = [op("write", "1"), op("write", "2")];
+    let read = |value: &str| op("read", value);
+
+    let own = |value: &str| signs(&line("a", &format!("{one},{two},{}", read(value))));
+    assert_eq!(own("null"), "---".to_owned() + "-+++");
+    assert_eq!(&own("1")[3..4], "-");
+    assert_eq!(&own("9")[3..], "????");
+    let replaced = line("a", &one) + &line("a", &read("9"));
+    assert_eq!(&signs(&replaced)[3..], "????");
+    let swapped =
+        line("a", &one) + &line("a", &two) + &line("b", &format!("{},{}", read("2"), read("1")));
+    assert_eq!(&signs(&swapped)[4..5], "-", "monotonic reads in one transaction");
+}
+
+#[test]
+fn a_value_can_stand_for_the_initial_one() {
+    let set_up = "w(x,0,s,1)\nw(y,0,s,1)\nw(x,1,a,2)\nr(x,0,a,3)";
+    let judged = |text: &str| {
+        let history = formats::read(text, Format::Plume, Some("0"))?;
+        Ok::<_, Mistake>(judge(&history, &Question::ALL).is_violated())
+    };
+    assert_eq!(verdicts(set_up)[3], "-", "the order of the two writes of x is unknown");
+    assert_eq!(judged(set_up), Ok(true));
+    let why = judged("w(x,1,a,1)\nw(x,0,a,2)").expect_err("0 is written later").what;
+    assert!(why.contains("x=0 is written here"), "{why}");
+}
+
+#[test]
+fn deep_nesting_is_refused_without_stack_overflow() {
+    let deep = "[".repeat(1_000_000);
+    for (text, format) in [
+        (format!("{{:value {deep}"), Format::Elle),
+        (format!("{{\"data\":{deep}"), Format::Dbcop),
+        (format!("{{\"states\":{deep}"), Format::Itf),
+        (format!("{{\"txn\":{deep}"), Format::Lines),
+        ("#_".repeat(1_000_000), Format::Elle),
+        ("#a ".repeat(1_000_000), Format::Elle),
+    ] {
+        refused(&text, format);
+    }
+}
+
+#[test]
+fn the_tester_judges_transactions_for_stateright() -> Result<(), String> {
+    type Tester = HistoryTester<u8, char, u8>;
+    fn holds(tester: &Tester) -> bool {
+        ConsistencyTester::<u8, Store<char, u8>>::is_consistent(tester)
+    }
+    let mut tester = Tester::new(Question::Causal, None);
+    tester.on_invoke(0, vec![Access::Write('x', 1), Access::Write('y', 1)])?;
+    // The write has not returned, but a read has seen it.
+    tester.on_invret(1, vec![Access::Read('x')], vec![Some(1)])?;
+    assert!(holds(&tester));
+    tester.on_invret(1, vec![Access::Read('y')], vec![None])?;
+    assert!(!holds(&tester));
+    Ok(())
+}
+
+#[test]
+#[should_panic(expected = "x=1 is written twice")]
+fn tester_does_not_guess_between_equal_values() {
+    let mut recorder = Recorder::new();
+    recorder.begin("a", Outcome::Committed, 0).write("x", "1");
+    recorder.begin("b", Outcome::Committed, 0).write("x", "1");
+    recorder.finish().unwrap_or_else(|mistake| panic!("{mistake}"));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn no_text_makes_a_reader_panic(text in "[\\[\\]{}()\"#:\\\\;,rw01x _\nékniltypeoksvauproc]{0,60}") {
+        for (_, format) in Format::ALL {
+            let _ = formats::read(&text, format, None); // Only a panic fails the test.
+        }
+    }
+}

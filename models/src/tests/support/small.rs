@@ -1,0 +1,150 @@
+//! Small models of every kind that the catalogue has, and verdicts that can be compared.
+
+use chinwag::protocol::{Rules, rules::STANDARD};
+use chinwag_models::{
+    catalogue,
+    engine::{self, Options, Report, Tables, search},
+    model::{Asks, Links, Model, Net, PLAIN, Serves},
+    mutants::{self, Fate, MUTANTS, Mutant},
+    party::Disk,
+    system::System,
+};
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::Hash,
+    sync::Arc,
+};
+
+/// The models.
+#[rustfmt::skip]
+pub const SMALL: &[Model] = &[
+    Model { name: "pair", scripts: &["uq", "uq"], ..PLAIN },
+    Model { name: "retry", scripts: &["uq"], retries: 1, ..PLAIN },
+    Model { name: "copies", scripts: &["uq"], copies: 2, asks: Asks::Home(&[0]), ..PLAIN },
+    Model { name: "independent", scripts: &["iuq"], ..PLAIN },
+    Model { name: "hearsay", scripts: &["ut1", "wq"], ..PLAIN },
+    Model { name: "told twice", scripts: &["ut1t1", "wqu"], ..PLAIN },
+    Model { name: "lossy", scripts: &["uq"], net: Net::Lossy, ..PLAIN },
+    Model { name: "lossy retry", scripts: &["u"], retries: 1, net: Net::Lossy, ..PLAIN },
+    Model { name: "crash", scripts: &["uq"], crashes: &[1, 1], ..PLAIN },
+    Model { name: "crash retry", scripts: &["u"], crashes: &[1], retries: 1, ..PLAIN },
+    Model { name: "late", scripts: &["uu"], late: true, retries: 1, asks: Asks::Home(&[0]), ..PLAIN },
+    Model { name: "repeats", scripts: &["uq"], net: Net::Repeats, ..PLAIN },
+    Model { name: "requests", scripts: &["uq"], net: Net::RepeatsRequests, ..PLAIN },
+    Model { name: "requests late", scripts: &["uu"], net: Net::RepeatsRequests, late: true, asks: Asks::Home(&[0]), ..PLAIN },
+    Model { name: "two copies", scripts: &["uq"], net: Net::Copies, copies: 2, ..PLAIN },
+    Model { name: "two copies crash", scripts: &["u"], net: Net::Copies, copies: 2, crashes: &[1], ..PLAIN },
+    Model { name: "echoes", scripts: &["uq", "q"], net: Net::Echoes, ..PLAIN },
+    Model { name: "echoes late", scripts: &["uu"], net: Net::Echoes, crashes: &[1], late: true, ..PLAIN },
+    Model { name: "pulls", scripts: &["uu"], pulls: true, ..PLAIN },
+    Model { name: "batch", scripts: &["uu"], batch: 1, records_per_gossip_max: 1, ..PLAIN },
+    Model { name: "ring", writable: 3, links: Links::Ring, scripts: &["u"], ..PLAIN },
+    Model { name: "three", writable: 3, scripts: &["u"], ..PLAIN },
+    Model { name: "read-only", read_only: 1, scripts: &["uq"], ..PLAIN },
+    Model { name: "liar", scripts: &["u", "uq"], liar: true, ..PLAIN },
+    Model { name: "set", scripts: &["u", "uq"], serves: Serves::Set, ..PLAIN },
+    Model { name: "bank-naive", scripts: &["u", "uq"], serves: Serves::NaiveBank, ..PLAIN },
+];
+
+/// A seeded bug.
+pub type Bug = (&'static str, &'static Rules, Disk);
+
+/// No bug, and all seeded bugs.
+pub fn bugs() -> Vec<Bug> {
+    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.rules, mutant.disk));
+    [("no bug", &STANDARD, Disk::Honest)].into_iter().chain(mutants).collect()
+}
+
+/// The bugs that can show in the small models, which have no ordered updates.
+pub fn some_bugs() -> impl Iterator<Item = Bug> {
+    let has_order = |name| catalogue::find(name).is_some_and(|model| model.serves.has_order());
+    let is_of_vote =
+        move |mutant: &Mutant| matches!(mutant.fate, Fate::Dies { model, .. } if has_order(model));
+    bugs().into_iter().filter(move |bug| !mutants::find(bug.0).is_some_and(is_of_vote))
+}
+
+/// The bug of this name.
+pub fn bug(name: &str) -> Bug {
+    bugs().into_iter().find(|bug| bug.0 == name).expect("a bug of the list")
+}
+
+/// The tables of a model with a bug, with all that the model reduces, or nothing.
+pub fn tables(model: &Model, (_, rules, disk): Bug, reduce: bool) -> Arc<Tables<System>> {
+    let system = Arc::new(System::new(model, rules, disk));
+    let mut network = system.rules();
+    if !reduce {
+        network = engine::ModelOptions {
+            lossy: network.lossy,
+            ..engine::ModelOptions::plain(network.network)
+        };
+    }
+    Arc::new(Tables::new(system, network))
+}
+
+/// The packed search, to the end.
+pub fn complete(tables: &Tables<System>, liveness: bool, states_max: Option<u64>) -> Report {
+    let options =
+        Options { threads: 1, keep_going: true, liveness, states_max, ..Options::default() };
+    search(tables, &options, &mut |_| {})
+}
+
+/// The violated properties and the reached witnesses, with their depths.
+pub type Verdicts = BTreeMap<&'static str, usize>;
+
+/// The result of a packed search.
+pub fn verdicts(report: &Report) -> Verdicts {
+    let found = report.findings.iter().filter_map(|f| Some((f.property.name, f.depth?)));
+    found.collect()
+}
+
+/// The result of an engine: unique states, generated states, depth, and verdicts.
+#[derive(Debug, PartialEq)]
+pub struct Opinion {
+    pub unique: u64,
+    pub generated: u64,
+    pub depth: usize,
+    pub verdicts: Verdicts,
+}
+
+/// A breadth-first search as it is in the textbook: level by level, states compared by value and kept in
+/// `seen`.
+///
+/// Stateright's search is unsuitable, because it reports the last violating state instead of the first (see
+/// its `checker/bfs.rs`). So its paths are not the shortest, even with one thread.
+pub fn explore<M: stateright::Model>(model: &M, mut look: impl FnMut(&M::State)) -> Opinion
+where
+    M::State: Eq + Hash + Clone,
+{
+    let mut level = model.init_states();
+    let mut undecided = model.properties();
+    let mut seen: HashSet<M::State, ahash::RandomState> = level.iter().cloned().collect();
+    let mut opinion = Opinion { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
+    for depth in 0.. {
+        opinion.unique += level.len() as u64;
+        opinion.depth = depth;
+        let mut next = Vec::new();
+        for state in level {
+            look(&state);
+            let is_decided = |property: &mut stateright::Property<M>| {
+                (property.condition)(model, &state)
+                    == (property.expectation == stateright::Expectation::Sometimes)
+            };
+            opinion
+                .verdicts
+                .extend(undecided.extract_if(.., is_decided).map(|found| (found.name, depth)));
+            let mut actions = Vec::new();
+            model.actions(&state, &mut actions);
+            for after in actions.into_iter().filter_map(|a| model.next_state(&state, a)) {
+                opinion.generated += 1;
+                if seen.insert(after.clone()) {
+                    next.push(after);
+                }
+            }
+        }
+        if next.is_empty() {
+            break;
+        }
+        level = next;
+    }
+    opinion
+}

@@ -1,0 +1,202 @@
+//! Judges a run with any number of updates after each step.
+//!
+//! The order of application comes from the service itself ([`Witnessed`]), not from the protocol's own
+//! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
+//! on the length of the run.
+
+use super::{play::Player, witnessed::Witnessed};
+use chinwag::{
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{Change, Group, LogRecord, RecordKey},
+};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+type Record<S> = Arc<LogRecord<Witnessed<S>>>;
+
+/// The knowledge about the run so far.
+pub struct Judge<S: Service> {
+    group: Group,
+    /// Every record that was ever made.
+    records: BTreeMap<RecordKey, Record<S>>,
+    /// The records of each update.
+    keys: HashMap<RequestId, Vec<RecordKey>>,
+    seats: Vec<Seat>,
+    /// Compares two values. For the application of the models, the order of application does not matter.
+    alike: fn(&S, &S) -> bool,
+}
+
+/// The knowledge about one replica.
+#[derive(Clone, Default)]
+struct Seat {
+    /// Records that were journalled here.
+    received: HashSet<RecordKey>,
+    ran: HashSet<RequestId>,
+    /// How much of the order of execution was judged.
+    judged: usize,
+    /// Records of updates that exist and have not run here.
+    lacks: HashSet<RecordKey>,
+}
+
+#[cfg(test)]
+mod tests;
+
+type Judged = Result<(), String>;
+
+fn promise(holds: bool, broken: impl FnOnce() -> String) -> Judged {
+    if holds { Ok(()) } else { Err(broken()) }
+}
+
+impl<S: Service> Judge<S> {
+    /// Creates the judge of a new cluster.
+    pub fn new(group: Group) -> Self {
+        let seats = vec![Seat::default(); usize::from(group.replicas)];
+        Self { group, records: BTreeMap::new(), keys: HashMap::new(), seats, alike: S::eq }
+    }
+
+    /// Sets the function that compares values for equality.
+    pub fn with_alike(self, alike: fn(&S, &S) -> bool) -> Self {
+        Self { alike, ..self }
+    }
+
+    /// Judges a step of one replica and its changes to the journal.
+    pub fn step(
+        &mut self,
+        players: &[Player<S>],
+        node: usize,
+        journal: &[Change<Witnessed<S>>],
+    ) -> Judged {
+        let me = ReplicaId(node as u16);
+        for change in journal {
+            match change {
+                Change::Log { records, .. } => {
+                    records.iter().try_for_each(|record| self.logged(me, record))?;
+                }
+                Change::Discard { upto } => self.discarded(players, me, upto)?,
+                Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
+            }
+        }
+        self.ran(&players[node], me)?;
+        self.table_is_true(players, me)
+    }
+
+    /// A record came into a log.
+    fn logged(&mut self, me: ReplicaId, record: &Record<S>) -> Judged {
+        let (key, id) = (record.key(), record.update.id);
+        let past_plus_one = record.update.prev.get(key.origin) < key.seq && record.is_stamped();
+        promise(past_plus_one, || format!("{key:?} must cover only its dependencies and itself"))?;
+        let seat = &mut self.seats[me.index()];
+        promise(seat.received.insert(key), || format!("{key:?} must be journalled only once"))?;
+        if let Some(known) = self.records.get(&key) {
+            return promise(known == record, || format!("{key:?} must identify only one record"));
+        }
+        let is_ordered = key.origin == ReplicaId::SEQUENCER;
+        promise(key.origin == me || is_ordered, || {
+            format!("{key:?} must come from its own replica")
+        })?;
+        let keys = self.keys.entry(id).or_default();
+        let is_first = keys.iter().all(|other| other.origin != key.origin);
+        promise(is_first, || format!("{me:?} must create only one record of {id:?}"))?;
+        keys.push(key);
+        self.records.insert(key, Arc::clone(record));
+        for seat in self.seats.iter_mut().filter(|seat| !seat.ran.contains(&id)) {
+            seat.lacks.insert(key);
+        }
+        Ok(())
+    }
+
+    /// A record is discarded only after every replica that needs it has it.
+    fn discarded(&self, players: &[Player<S>], me: ReplicaId, upto: &Timestamp) -> Judged {
+        let needs = |peer: ReplicaId| {
+            peer != me && (self.group.is_writable(me) || self.group.is_writable(peer))
+        };
+        for peer in self.group.members().filter(|peer| needs(*peer)) {
+            let held = replica_ts(&players[peer.index()]);
+            promise(held.is_some_and(|ts| ts.covers(upto)), || {
+                let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
+                format!("{me:?} discards records up to {upto:?}, but {peer:?} holds {held}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that each newly applied update ran once and after its dependencies, and that the value
+    /// timestamp covers it.
+    fn ran(&mut self, player: &Player<S>, me: ReplicaId) -> Judged {
+        let Some(state) = &player.state else { return Ok(()) };
+        let order = &state.replica.value().order;
+        let value_ts = state.replica.value_ts();
+        let Self { records, keys, seats, .. } = self;
+        let seat = &mut seats[me.index()];
+        for id in &order[seat.judged.min(order.len())..] {
+            let own: &[_] = keys.get(id).map_or(&[], Vec::as_slice);
+            promise(!own.is_empty(), || format!("{id:?} is applied without a record"))?;
+            promise(seat.ran.insert(*id), || format!("{me:?} applies {id:?} twice"))?;
+            for key in own {
+                seat.lacks.remove(key);
+            }
+            let prev = &records[&own[0]].update.prev;
+            if let Some(key) = seat.lacks.iter().find(|key| prev.covers(&records[key].ts)) {
+                return Err(format!("{me:?} applies {id:?} before its dependency {key:?}"));
+            }
+            let here = own.iter().filter(|key| seat.received.contains(key));
+            let reflected = here.into_iter().any(|key| value_ts.covers(&records[key].ts));
+            promise(reflected, || {
+                format!("{me:?} applied {id:?}, but its value timestamp omits it")
+            })?;
+        }
+        seat.judged = order.len();
+        let unreflected = seat.lacks.iter().find(|key| value_ts.covers(&records[key].ts));
+        promise(unreflected.is_none(), || {
+            format!("the value timestamp of {me:?} covers {unreflected:?}, which is not applied")
+        })
+    }
+
+    /// A peer has all updates that the timestamp table lists for it.
+    fn table_is_true(&self, players: &[Player<S>], me: ReplicaId) -> Judged {
+        let Some(state) = &players[me.index()].state else { return Ok(()) };
+        for (peer, row) in self.group.members().zip(&state.known_by_peer) {
+            let held = replica_ts(&players[peer.index()]);
+            let nothing = self.group.zero();
+            let is_true = held.unwrap_or(&nothing).covers(row);
+            promise(is_true, || {
+                let held = held.unwrap_or(&nothing);
+                format!("{me:?} assumes that {peer:?} holds {row:?}, but it holds {held:?}")
+            })?;
+        }
+        promise(state.replica.replica_ts().covers(state.replica.value_ts()), || {
+            format!("the value of {me:?} is ahead of its log")
+        })
+    }
+
+    /// Checks the final state: if all replicas have the same records, they must have applied them and be
+    /// equal. Returns whether they have the same records.
+    pub fn end(&self, players: &[Player<S>]) -> Result<bool, String> {
+        let states: Option<Vec<_>> = players.iter().map(|p| p.state.as_ref()).collect();
+        let Some(states) = states else { return Ok(false) };
+        let Some((first, others)) = states.split_first() else { return Ok(false) };
+        if others.iter().any(|state| state.replica.replica_ts() != first.replica.replica_ts()) {
+            return Ok(false);
+        }
+        for (me, state) in self.group.members().zip(&states) {
+            let none = state.replica.pending_count() == 0;
+            promise(none, || format!("{me:?} has all records, but still blocks an update"))?;
+            let seat = &self.seats[me.index()];
+            promise(seat.lacks.is_empty(), || {
+                format!("{me:?} has all records, but has not applied {:?}", seat.lacks)
+            })?;
+            let same = state.replica.value_ts() == first.replica.value_ts()
+                && (self.alike)(&state.replica.value().value, &first.replica.value().value);
+            promise(same, || {
+                format!("rm0 and {me:?} have the same records, but different values")
+            })?;
+        }
+        Ok(true)
+    }
+}
+
+fn replica_ts<S: Service>(player: &Player<S>) -> Option<&Timestamp> {
+    player.state.as_ref().map(|state| state.replica.replica_ts())
+}

@@ -1,0 +1,100 @@
+//! The messages that replicas sent, to check received messages.
+//!
+//! After a step, the driver removes records from gossip that are already in flight, and splits it into
+//! datagrams (`src/host/pacing.rs`). So a received message contains some of the records. The
+//! driver also requests missing updates when it notices a gap, which is not a step.
+
+use super::Witnessed;
+use chinwag::{
+    ReplicaId, Service, Timestamp,
+    protocol::{Gossip, Message, Sequencing},
+};
+use std::collections::{HashMap, HashSet};
+
+type Messages<S> = Vec<Gossip<Witnessed<S>>>;
+
+/// All that was sent so far between replicas.
+pub struct Sent<S: Service> {
+    /// Complete messages, by sender, receiver and timestamp.
+    gossip: HashMap<(ReplicaId, ReplicaId), HashMap<Timestamp, Messages<S>>>,
+    /// Steps of the vote on ordered updates, by sender and receiver.
+    votes: HashMap<(ReplicaId, ReplicaId), Vec<Sequencing<Witnessed<S>>>>,
+    /// The timestamps of each replica after its steps. Requests for missing updates contain one of them.
+    held: HashSet<(ReplicaId, Timestamp)>,
+}
+
+impl<S: Service> Default for Sent<S> {
+    fn default() -> Self {
+        Self { gossip: HashMap::new(), votes: HashMap::new(), held: HashSet::new() }
+    }
+}
+
+impl<S: Service> Sent<S> {
+    /// A step sends a message.
+    pub fn add(&mut self, from: ReplicaId, to: ReplicaId, message: &Message<Witnessed<S>>) {
+        match message {
+            Message::Gossip(gossip) => {
+                let claims = self.gossip.entry((from, to)).or_default();
+                claims.entry(gossip.ts.clone()).or_default().push(gossip.clone());
+            }
+            Message::Sequencing(vote) => {
+                self.votes.entry((from, to)).or_default().push(vote.clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the replica timestamp after a step.
+    pub fn holds(&mut self, from: ReplicaId, replica_ts: &Timestamp) {
+        self.held.insert((from, replica_ts.clone()));
+    }
+
+    /// Returns whether this message can come from the sent ones.
+    pub fn explains(
+        &self,
+        from: ReplicaId,
+        to: ReplicaId,
+        message: &Message<Witnessed<S>>,
+    ) -> bool {
+        match message {
+            Message::Gossip(part) => {
+                let Some(claims) = self.gossip.get(&(from, to)) else { return false };
+                let mut from_any = |all: &Messages<S>| all.iter().any(|g| is_part_of(part, g));
+                match part.complete {
+                    true => claims.get(&part.ts).is_some_and(from_any),
+                    false => claims.values().any(&mut from_any),
+                }
+            }
+            Message::Sequencing(vote) => {
+                self.votes.get(&(from, to)).is_some_and(|sent| sent.contains(vote))
+            }
+            Message::Pull { replica_ts } => self.held.contains(&(from, replica_ts.clone())),
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether this message is the other one or a part of it.
+pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
+    match (part, whole) {
+        (Message::Gossip(part), Message::Gossip(whole)) => is_part_of(part, whole),
+        _ => part == whole,
+    }
+}
+
+/// The last fragment has the timestamp of the complete message. Every other one has the timestamps of its
+/// records.
+fn is_part_of<S: Service>(part: &Gossip<S>, whole: &Gossip<S>) -> bool {
+    let mut rest = whole.log.iter();
+    let claims = match part.complete {
+        true => whole.complete && part.ts == whole.ts && part.table == whole.table,
+        false => {
+            let mut reached = Timestamp::zero(whole.ts.len());
+            part.log.iter().for_each(|r| reached.set(r.origin, r.key().seq));
+            part.ts == reached && part.table.is_empty() && !part.log.is_empty()
+        }
+    };
+    claims
+        && part.asks == whole.asks
+        && part.log.iter().all(|record| rest.any(|other| other == record))
+}

@@ -1,0 +1,239 @@
+//! Repeats a run with the models' application in the service's place, so that every property can be checked.
+//!
+//! The protocol never reads an operation, so it takes the same steps with other operations. Here, each
+//! update is a tag, and the number of tags is limited.
+
+use super::{Trace, witnessed::Witnessed};
+use crate::{
+    application::{Act, Application, Op, TAGS_MAX, Tag, Tags, name},
+    party::{Disk, FOREVER, Local, Manager, ManagerLocal, Part},
+    properties::{Kind, PROPERTIES, Scope},
+    story,
+    view::{Setting, View},
+};
+use chinwag::{
+    Order, ReplicaId, RequestId, Service,
+    protocol::{
+        Destination, Gossip, Group, Input, LogRecord, Message, ReplicaManager, Sequencing, Update,
+    },
+    telemetry::TraceInput,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The shadows of all replicas.
+pub struct Shadow {
+    setting: Setting,
+    tags: BTreeMap<RequestId, Tag>,
+    /// The order that each client asked for. A decided operation can have another one.
+    orders: BTreeMap<RequestId, Order>,
+    managers: Vec<Manager>,
+    locals: Vec<Local>,
+    /// The party of the last step, and its previous state.
+    previous: Option<(usize, Local)>,
+}
+
+/// The property that is broken, and why, a sentence each.
+type Broken = (String, Vec<String>);
+
+impl Shadow {
+    /// Creates the shadow of a trace with few enough updates.
+    pub fn new<S: Service>(
+        trace: &Trace<Witnessed<S>>,
+        nodes: impl Iterator<Item = ReplicaManager>,
+    ) -> Option<Self> {
+        let mut tags = BTreeMap::new();
+        for step in trace.boots.iter().flat_map(|boot| &boot.steps) {
+            for id in updates_of(&step.input) {
+                let next = tags.len();
+                tags.entry(id).or_insert(next as Tag);
+                if tags.len() > TAGS_MAX {
+                    return None;
+                }
+            }
+        }
+        Some(Self::of(trace.group(), tags, nodes))
+    }
+
+    /// Creates the shadow of a run that has only these updates.
+    pub(super) fn of(
+        group: Group,
+        tags: BTreeMap<RequestId, Tag>,
+        nodes: impl Iterator<Item = ReplicaManager>,
+    ) -> Self {
+        let asked: Tags = tags.values().copied().collect();
+        let (honest, whole, lawful, replaced) = (true, true, true, None);
+        let setting = Setting { group, honest, whole, lawful, asked, replaced };
+        let manager = |node| Manager {
+            node,
+            crashes: FOREVER,
+            records_per_gossip_max: usize::MAX,
+            watches_late: false,
+            disk: Disk::Honest,
+            part: Part::None,
+            duties: false,
+        };
+        let managers: Vec<_> = nodes.map(manager).collect();
+        let locals = managers.iter().map(|manager| Local::Manager(manager.start())).collect();
+        Self { setting, tags, orders: BTreeMap::new(), managers, locals, previous: None }
+    }
+
+    /// A client is malicious. Properties for honest clients are no longer judged.
+    pub fn distrust(&mut self) {
+        self.setting.honest = false;
+    }
+
+    /// Limits the next proposal to the length of the recorded one, because the real operations have other
+    /// sizes.
+    pub fn follow_proposal<S: Service>(
+        &mut self,
+        node: usize,
+        sends: &[(Destination, Message<S>)],
+    ) {
+        let limits = &mut self.managers[node].node.limits;
+        for (_, message) in sends {
+            if let Message::Sequencing(Sequencing::Propose(proposal)) = message {
+                (limits.ordered_batch, limits.ordered_batch_bytes) =
+                    (proposal.records.len(), usize::MAX);
+            }
+        }
+    }
+
+    /// Takes a recorded step.
+    pub fn step<S: Service>(&mut self, node: usize, input: &TraceInput<Witnessed<S>>) {
+        if let TraceInput::Message { message: Message::Update(update), .. } = input {
+            self.orders.insert(update.id, S::order(&update.op));
+        }
+        let manager = &self.managers[node];
+        let local = local(&self.locals[node]);
+        let next = match input {
+            TraceInput::Start { .. } => manager.crash(local),
+            TraceInput::Timer(timer) => manager.step(local, Input::Timer(*timer)).0,
+            TraceInput::Message { from, message } => {
+                let message = self.translate(message);
+                manager.step(local, Input::Message(*from, message)).0
+            }
+            TraceInput::TurnedAway { .. } => return,
+            TraceInput::GiveUp { queries } => {
+                let mut next = local.clone();
+                for id in queries {
+                    next.state.give_up(*id);
+                }
+                next
+            }
+        };
+        let before = std::mem::replace(&mut self.locals[node], Local::Manager(next));
+        self.previous = Some((node, before));
+    }
+
+    /// Every property of nodes and pairs.
+    pub fn judge(&self) -> Result<(), Broken> {
+        let view = View::of(&self.setting, self.locals.iter().enumerate());
+        let mut asked = PROPERTIES
+            .iter()
+            .filter(|p| p.kind == Kind::Always && matches!(p.scope, Scope::Node | Scope::Pair));
+        match asked.find(|property| !(property.holds)(&view)) {
+            Some(broken) => {
+                let promise = broken.sentence.to_owned();
+                Err((promise, self.why(broken.sentence, &view)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Explains why the last step violates a property. Updates are named by their tags.
+    fn why(&self, sentence: &str, view: &View<'_>) -> Vec<String> {
+        let mut before = self.locals.clone();
+        if let Some((node, local)) = &self.previous {
+            before[*node] = local.clone();
+        }
+        let was = View::of(&self.setting, before.iter().enumerate());
+        let mut why = story::culprits(sentence, &was, view, Vec::new);
+        let mut names: Vec<_> = self.tags.iter().map(|(id, tag)| (tag, id)).collect();
+        names.sort();
+        let names: Vec<_> =
+            names.into_iter().map(|(tag, id)| format!("{} is {id:?}", name(*tag))).collect();
+        why.push(format!("Names of the updates: {}.", names.join(", ")));
+        why
+    }
+
+    fn translate<S: Service>(&self, message: &Message<Witnessed<S>>) -> Message<Application> {
+        match message {
+            Message::Update(update) => Message::Update(self.update(update)),
+            Message::Query { id, prev, .. } => {
+                Message::Query { id: *id, prev: prev.clone(), query: () }
+            }
+            Message::Gossip(Gossip { log, ts, complete, asks, table, .. }) => {
+                let record = |r: &Arc<LogRecord<_>>| {
+                    let update = self.update(&r.update);
+                    Arc::new(LogRecord {
+                        origin: r.origin,
+                        ts: r.ts.clone(),
+                        update,
+                        is_void: r.is_void,
+                    })
+                };
+                let log = log.iter().map(record).collect();
+                let (ts, table) = (ts.clone(), table.clone());
+                Message::Gossip(Gossip {
+                    log,
+                    ts,
+                    complete: *complete,
+                    asks: *asks,
+                    table,
+                    epoch: 0,
+                })
+            }
+            Message::Pull { replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },
+            Message::Tell { ts, body } => Message::Tell { ts: ts.clone(), body: body.clone() },
+            Message::UpdateReply { id, ts, decided } => {
+                let decided = decided.as_ref().map(|op| self.op::<S>(*id, op));
+                Message::UpdateReply { id: *id, ts: ts.clone(), decided }
+            }
+            Message::Sequencing(vote) => {
+                Message::Sequencing(vote.map(|update| self.op::<S>(update.id, &update.op)))
+            }
+            Message::Refused { id, reason } => Message::Refused { id: *id, reason: *reason },
+            // A replica ignores this message, independent of its content.
+            Message::QueryReply { id, .. } => {
+                let reason = chinwag::protocol::Refusal::Overloaded;
+                Message::Refused { id: *id, reason }
+            }
+        }
+    }
+
+    fn update<S: Service>(&self, update: &Update<Witnessed<S>>) -> Update<Application> {
+        update.with_op(self.op::<S>(update.id, &update.op))
+    }
+
+    /// The operation of this crate's application for one of the recorded service.
+    fn op<S: Service>(&self, id: RequestId, op: &<Witnessed<S> as Service>::Op) -> Op {
+        let Some(&tag) = self.tags.get(&id) else {
+            return Application::fence().expect("the application has a fence");
+        };
+        let act = match self.orders.get(&id).copied().unwrap_or_default() {
+            Order::Causal => Act::Note,
+            Order::Immediate if S::declined(op).as_ref() != Some(op) => Act::Immediate,
+            Order::Immediate | Order::Forced => Act::Ordered,
+        };
+        Op { tag, act }
+    }
+}
+
+fn local(local: &Local) -> &ManagerLocal {
+    match local {
+        Local::Manager(manager) => manager,
+        Local::Client(_) => unreachable!("a trace is of replicas"),
+    }
+}
+
+/// The updates that a step brings.
+fn updates_of<S: Service>(input: &TraceInput<S>) -> Vec<RequestId> {
+    match input {
+        TraceInput::Message { message: Message::Update(update), .. } => vec![update.id],
+        TraceInput::Message { message: Message::Gossip(gossip), .. } => {
+            let causal = gossip.log.iter().filter(|record| record.origin != ReplicaId::SEQUENCER);
+            causal.map(|record| record.update.id).collect()
+        }
+        _ => Vec::new(),
+    }
+}

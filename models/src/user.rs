@@ -1,0 +1,226 @@
+//! Services that users write, for the models of this crate.
+//!
+//! The models work with one application type. A value of a user's service is in it as bytes, in the encoding
+//! that replicas store and send. So two values are equal exactly if their encodings are, and the checker can
+//! pack them like all other parts of a state.
+
+pub use crate::user_service::{UserOp, UserValue};
+use crate::{
+    application::TAGS_MAX,
+    model::{Model, Net, PLAIN, Serves},
+    party::FOREVER,
+    user_service::{SUBJECTS, Subject},
+};
+use chinwag::{AppliedUpdate, Datum, Order, Service, Timestamp, encoding, protocol::Request};
+use std::sync::{PoisonError, RwLock};
+
+/// Maximum number of replicas in a user's model.
+pub const REPLICAS_MAX: u16 = 5;
+
+/// Maximum number of clients in a user's model.
+pub const CLIENTS_MAX: usize = 8;
+
+struct Described<S: Service> {
+    /// The operations of the clients, and then those that the service has decided.
+    operations: RwLock<Vec<S::Op>>,
+    places: &'static [UserOp],
+    queries: Vec<S::Query>,
+    model: chinwag::Model<S>,
+}
+
+impl<S: Service> Described<S> {
+    fn changed(&self, value: &[u8], change: impl FnOnce(&mut S)) -> Vec<u8> {
+        let mut value = self.read(value);
+        change(&mut value);
+        encode(&value)
+    }
+
+    fn operation(&self, place: u16) -> S::Op {
+        let all = self.operations.read().unwrap_or_else(PoisonError::into_inner);
+        all[usize::from(place)].clone()
+    }
+
+    fn read(&self, value: &[u8]) -> S {
+        encoding::decode::<S, S>(value).expect("a stored value can be read back")
+    }
+}
+
+fn encode<S: Service>(value: &S) -> Vec<u8> {
+    let mut bytes = encoding::encode::<S, S>(value).expect("a value can be stored");
+    bytes.shrink_to_fit();
+    bytes
+}
+
+fn with<'a, Op>(op: &'a Op, update: AppliedUpdate<'a, ()>) -> AppliedUpdate<'a, Op> {
+    AppliedUpdate { op, id: update.id, prev: update.prev, ts: update.ts }
+}
+
+impl<S: Service> Subject for Described<S> {
+    fn name(&self) -> &str {
+        &self.model.name
+    }
+
+    fn places(&self) -> &'static [UserOp] {
+        self.places
+    }
+
+    fn start(&self) -> Vec<u8> {
+        encode(&S::default())
+    }
+
+    fn apply(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8> {
+        let op = self.operation(place);
+        self.changed(value, |value| value.apply(with(&op, update)))
+    }
+
+    fn merge_duplicate(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8> {
+        let op = self.operation(place);
+        self.changed(value, |value| value.merge_duplicate(with(&op, update)))
+    }
+
+    fn resize_timestamps(&self, value: &[u8], entries: usize) -> Vec<u8> {
+        self.changed(value, |value| value.resize_timestamps(entries))
+    }
+
+    fn settled(&self, value: &[u8], everywhere: &Timestamp) -> Vec<u8> {
+        self.changed(value, |value| value.settled(everywhere))
+    }
+
+    fn show(&self, value: &[u8]) -> String {
+        let value = self.read(value);
+        let answers = self.queries.iter().map(|query| format!("{:?}", value.answer(query)));
+        answers.collect::<Vec<_>>().join("; ")
+    }
+
+    fn violated(&self, value: &[u8]) -> Option<&str> {
+        let value = self.read(value);
+        let violated = self.model.properties.iter().find(|(_, holds)| !holds(&value));
+        violated.map(|(name, _)| name.as_str())
+    }
+
+    fn order(&self, place: u16) -> Order {
+        S::order(&self.operation(place))
+    }
+
+    fn decide(&self, value: &[u8], so_far: &[u16], place: u16) -> u16 {
+        let so_far: Vec<_> = so_far.iter().map(|place| self.operation(*place)).collect();
+        let decided = self.read(value).decide(&so_far, &self.operation(place));
+        let mut all = self.operations.write().unwrap_or_else(PoisonError::into_inner);
+        let known = all.iter().position(|op| *op == decided);
+        let place = known.unwrap_or(all.len());
+        if known.is_none() {
+            all.push(decided);
+        }
+        place.try_into().expect("a model has few operations, and few values to decide them by")
+    }
+
+    fn op(&self, place: u16) -> String {
+        format!("{:?}", self.operation(place))
+    }
+}
+
+/// Makes the operations of a model known. Returns them in the order of the clients and their requests.
+///
+/// # Errors
+///
+/// A message for the author of the service: there are too many updates, or a type cannot be stored.
+pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static [UserOp], String> {
+    let name = model.name.clone();
+    let requests = || model.clients.iter().flatten();
+    let operations = requests().filter_map(|request| match request {
+        Request::Update(op) | Request::Independent(op) => Some(op.clone()),
+        _ => None,
+    });
+    let operations: Vec<_> = operations.collect();
+    if operations.len() > TAGS_MAX {
+        return Err(format!(
+            "model {name:?} has {} updates; use at most {TAGS_MAX}, because each one multiplies the states",
+            operations.len()
+        ));
+    }
+    if S::fence().is_none()
+        && let Some(op) = operations.iter().find(|op| S::order(op) == Order::Immediate)
+    {
+        return Err(format!(
+            "{op:?} is immediate, so the service must implement `Service::fence`. Without it, one \
+             unreachable replica would block all updates"
+        ));
+    }
+    let mut queries = Vec::new();
+    for request in requests() {
+        if let Request::Query(query) = request
+            && !queries.contains(query)
+        {
+            queries.push(query.clone());
+        }
+    }
+    operations.iter().try_for_each(|op| comes_back::<S>("operation", op))?;
+    for op in &operations {
+        S::validate(op).map_err(|why| format!("`validate` refuses the operation {op:?}: {why}"))?;
+    }
+    queries.iter().try_for_each(|query| comes_back::<S>("query", query))?;
+    comes_back::<S>("value", &S::default())?;
+    let mut all = SUBJECTS.write().unwrap_or_else(PoisonError::into_inner);
+    let number = u16::try_from(all.len()).map_err(|_| "there are too many models".to_owned())?;
+    let places = (0..operations.len() as u16).map(|place| UserOp { model: number, place });
+    let operations = RwLock::new(operations);
+    let places: &[UserOp] = places.collect::<Vec<_>>().leak();
+    all.push(Box::leak(Box::new(Described { operations, places, queries, model })));
+    Ok(places)
+}
+
+/// Fails if a value changes when it is stored and read again.
+fn comes_back<S: Service>(what: &str, value: &impl Datum) -> Result<(), String> {
+    let stored = encoding::encode_checked::<S, _>(value).map(drop);
+    stored.map_err(|why| format!("the {what} {value:?} cannot be stored and read again: {why}"))
+}
+
+/// Returns a user's model as one of this crate.
+///
+/// # Errors
+///
+/// A message for the author of the service.
+pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> {
+    let chinwag::Model { name, replicas, crashes, losses, .. } = &described;
+    let (replicas, crashes, losses) = (*replicas, *crashes, *losses);
+    let name: &'static str = name.clone().leak();
+    let wrong = |what: &str| Err(format!("model {name:?}: {what}"));
+    if !(1..=REPLICAS_MAX).contains(&replicas) {
+        return wrong(&format!("use 1 to {REPLICAS_MAX} replicas"));
+    }
+    if !(1..=CLIENTS_MAX).contains(&described.clients.len()) {
+        return wrong(&format!("use 1 to {CLIENTS_MAX} clients"));
+    }
+    let letter = |request: &Request<S>| match request {
+        Request::Update(_) => Some('u'),
+        Request::Independent(_) => Some('i'),
+        Request::Query(_) => Some('q'),
+        Request::Tell { .. } => None,
+    };
+    let script =
+        |requests: &Vec<Request<S>>| requests.iter().map(letter).collect::<Option<String>>();
+    let Some(scripts) = described.clients.iter().map(script).collect::<Option<Vec<_>>>() else {
+        return wrong("clients can send updates and queries, and no messages to each other");
+    };
+    if !scripts.iter().any(|script| script.contains(['u', 'i'])) {
+        return wrong("at least one client must send an update");
+    }
+    let scripts: Vec<&'static str> = scripts.into_iter().map(|script| &*script.leak()).collect();
+    let serves = Serves::User(register(described)?);
+    // Each crash of a leader starts a new view, so the search ends only if crashes are limited.
+    let (each, views) = if serves.has_order() && crashes { (1, 2) } else { (FOREVER, 1) };
+    let model = Model {
+        name,
+        purpose: "a model of this service",
+        writable: replicas,
+        scripts: scripts.leak(),
+        crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
+        net: if losses { Net::Lossy } else { Net::Once },
+        serves,
+        views,
+        // The steps of the protocol are judged by the models of this crate.
+        duties: false,
+        ..PLAIN
+    };
+    Ok(Model { eager: model.may_be_eager(), ..model })
+}

@@ -1,0 +1,135 @@
+//! The part of a system that a property can read: replicas and clients, from a checker, a simulator or a
+//! trace.
+
+use crate::{
+    application::{Tag, Tags},
+    party::{ClientLocal, Life, Local, ManagerLocal},
+};
+use chinwag::{
+    ReplicaId, Timestamp,
+    protocol::{Group, LogRecord},
+};
+
+/// The constants of the system.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// The members of the cluster.
+    pub group: Group,
+    /// Whether all clients state their dependencies correctly.
+    pub honest: bool,
+    /// Whether gossip eventually connects all replicas.
+    pub whole: bool,
+    /// Whether the service obeys its law. Otherwise only answers are compared, to show that they differ.
+    pub lawful: bool,
+    /// The updates that the clients ask for in all.
+    pub asked: Tags,
+    /// Which replica may be replaced.
+    pub replaced: Option<ReplicaId>,
+}
+
+/// Some or all nodes at one moment. A property over nodes or pairs holds of a view if it holds of each node
+/// or pair in it, so that the checker may judge small views and remember the verdicts.
+#[derive(Clone, Debug)]
+pub struct View<'a> {
+    /// The constants.
+    pub setting: &'a Setting,
+    /// The serving replicas, each with its number.
+    pub managers: Vec<(ReplicaId, &'a ManagerLocal)>,
+    /// Replicas that have lost their state. Only the updates that they had received are relevant.
+    pub lost: Vec<(ReplicaId, &'a ManagerLocal)>,
+    /// Clients.
+    pub clients: Vec<&'a ClientLocal>,
+}
+
+/// A log record of a model.
+pub type Record = LogRecord<crate::application::Application>;
+
+impl<'a> View<'a> {
+    /// The view of these nodes; replicas come first in the numbering of nodes.
+    pub fn of(setting: &'a Setting, nodes: impl IntoIterator<Item = (usize, &'a Local)>) -> Self {
+        let (managers, lost, clients) = (Vec::new(), Vec::new(), Vec::new());
+        let mut view = Self { setting, managers, lost, clients };
+        for (node, local) in nodes {
+            match local {
+                Local::Manager(manager) if manager.is_lost() => {
+                    view.lost.push((ReplicaId(node as u16), manager));
+                }
+                Local::Manager(manager) if manager.waits_for_copy() => {}
+                Local::Manager(manager) => view.managers.push((ReplicaId(node as u16), manager)),
+                Local::Client(client) => view.clients.push(client),
+            }
+        }
+        view
+    }
+
+    /// Every ordered pair of different replicas, without those that are parted.
+    pub fn manager_pairs(
+        &self,
+    ) -> impl Iterator<Item = ((ReplicaId, &'a ManagerLocal), (ReplicaId, &'a ManagerLocal))> + '_
+    {
+        let all = || self.managers.iter().copied();
+        all().flat_map(move |a| {
+            all().filter(move |b| a.0 != b.0 && !self.are_parted(a, *b)).map(move |b| (a, b))
+        })
+    }
+
+    /// Returns whether one replica is replaced and the other has recorded this, so that they ignore each
+    /// other.
+    fn are_parted(&self, a: (ReplicaId, &ManagerLocal), b: (ReplicaId, &ManagerLocal)) -> bool {
+        let between = |old: ReplicaId, other: &ManagerLocal| {
+            self.setting.replaced == Some(old) && other.life == Life::Recorded
+        };
+        between(a.0, b.1) || between(b.0, a.1)
+    }
+
+    /// Returns all ordered pairs of different replicas, including lost ones.
+    pub fn all_pairs(&self) -> impl Iterator<Item = (&'a ManagerLocal, &'a ManagerLocal)> + '_ {
+        let all = || self.managers.iter().chain(&self.lost).copied();
+        all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a.1, b.1)))
+    }
+
+    /// Returns the lost replica, and the last of its updates that another replica has, if it recorded more.
+    pub fn lost_beyond(&self) -> Option<(ReplicaId, u64)> {
+        self.lost.iter().find_map(|(lost, ghost)| {
+            let made = ghost.records().filter(|r| r.origin == *lost).count() as u64;
+            let held = self.managers.iter().map(|(_, m)| m.state.replica.replica_ts().get(*lost));
+            let held = held.max().unwrap_or(0);
+            (made > held).then_some((*lost, held))
+        })
+    }
+
+    /// Returns whether this timestamp contains a permanently lost update, or one that a client has invented.
+    pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
+        let is_unmade =
+            |(id, m): &(ReplicaId, &ManagerLocal)| ts.get(*id) > m.state.replica.count_of(*id);
+        let mut origins =
+            self.managers.iter().filter(|(id, _)| self.setting.group.is_writable(*id));
+        let is_invented = !self.setting.honest && origins.any(is_unmade);
+        is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
+    }
+
+    /// Every client with every replica.
+    pub fn meetings(
+        &self,
+    ) -> impl Iterator<Item = (&'a ClientLocal, ReplicaId, &'a ManagerLocal)> + '_ {
+        let clients = self.clients.iter().copied();
+        clients.flat_map(|c| self.managers.iter().map(move |(i, m)| (c, *i, *m)))
+    }
+}
+
+impl ManagerLocal {
+    /// The operations that ran here, in order.
+    pub fn order(&self) -> &[Tag] {
+        &self.state.replica.value().order
+    }
+
+    /// The operations that ran here.
+    pub fn ran(&self) -> Tags {
+        self.order().iter().copied().collect()
+    }
+
+    /// Every record that ever came here.
+    pub fn records(&self) -> impl Iterator<Item = &Record> {
+        self.received.values().map(|r| &**r)
+    }
+}

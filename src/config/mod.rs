@@ -1,0 +1,400 @@
+//! The configuration file for replicas and clients. `docs/configuration.md` describes every key.
+//!
+//! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
+//! only that address's kind. Of a name with several addresses, the first is used.
+
+mod channel;
+mod client;
+pub(crate) mod interval;
+mod replaced;
+
+pub(crate) use channel::sealed_with;
+pub use channel::{key_file, sealed};
+pub use client::ClientConfig;
+pub use interval::INTERVAL_MS_MAX;
+
+use crate::{
+    config::interval::interval_problem,
+    protocol::{Group, REPLACEABLE_MAX, ReplicaId, Service},
+    storage::{DurabilityConfig, Identity},
+    wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    fmt, fs,
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+// Every replica that accepts updates can be replaced.
+const _: () = assert!(WRITABLE_MAX <= REPLACEABLE_MAX as usize);
+
+/// Maximum number of replicas in a cluster.
+pub const REPLICAS_MAX: usize = 256;
+
+/// Maximum number of characters in the name of a cluster.
+pub const NAME_MAX: usize = 64;
+
+/// A configuration file, read and checked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The addresses of all replicas, in the order of their numbers: `host:port`.
+    pub replicas: Vec<String>,
+    /// How many replicas accept updates: the first ones. The default is all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writable_replicas: Option<u16>,
+    /// The numbers of replaced replicas, in the order of their replacement. Their successors are the last
+    /// ones in `replicas`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<u16>,
+    /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
+    /// and only loopback addresses are allowed.
+    #[serde(alias = "keys", skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
+    /// The size of the largest value, in bytes: in [`VALUE_BYTES_RANGE`]. The default is 1 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_bytes_max: Option<usize>,
+    /// The section `[replica]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaConfig>,
+    /// The section `[client]`.
+    #[serde(default)]
+    pub client: ClientConfig,
+}
+
+/// The section `[replica]` of a configuration file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaConfig {
+    /// The index of this replica in `replicas`.
+    pub id: u16,
+    /// The data directory, relative to the file.
+    pub data_dir: PathBuf,
+    /// The UDP address to listen on, if it differs from the address in `replicas`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<String>,
+    /// The gossip interval for each peer: milliseconds, 1 to [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    #[serde(default = "gossip_interval_ms")]
+    pub gossip_interval_ms: u64,
+    /// Also send gossip after this number of updates. 0 turns this off.
+    #[serde(default)]
+    pub gossip_batch: u32,
+    /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
+    /// default.
+    #[serde(alias = "http", skip_serializing_if = "Option::is_none")]
+    pub http_listen: Option<String>,
+    /// The address for the HTTP API: a loopback port, or a literal address with a port. Off by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
+    /// The file with the tokens of clients of the HTTP API, relative to the file. Without it, the API is for
+    /// this machine only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_tokens: Option<PathBuf>,
+    /// The certificate of the HTTP API for TLS, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_certificate: Option<PathBuf>,
+    /// The private key of this certificate, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_private_key: Option<PathBuf>,
+    /// The directory to record every step to, relative to the file. Nothing is recorded without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record: Option<PathBuf>,
+    /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
+    /// number. The default depends on the available memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_records_max: Option<NonZeroU64>,
+    /// How to handle updates with missing dependencies.
+    #[serde(default)]
+    pub missing_dependencies: MissingDependencies,
+    /// The meaning of an acknowledgement.
+    #[serde(default)]
+    pub durability: DurabilityConfig,
+}
+
+/// How to handle an update whose dependencies have not arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MissingDependencies {
+    /// Accept it, and apply it when the dependencies arrive. A client that claims false dependencies can
+    /// block it forever, so [`WAITING_UPDATES_MAX`](crate::host::WAITING_UPDATES_MAX) limits such updates.
+    #[default]
+    Wait,
+    /// Refuse it until the dependencies have arrived. A client can then change to another replica only
+    /// after its own updates have arrived there.
+    Reject,
+}
+
+fn gossip_interval_ms() -> u64 {
+    100
+}
+
+/// An error in a configuration, with its remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigError {
+    /// The file.
+    pub path: PathBuf,
+    /// The key with the error, or another description of its position in the file.
+    pub key: String,
+    /// The error and its remedy.
+    pub problem: String,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, key, problem } = self;
+        match key.as_str() {
+            "" => write!(f, "{}: {problem}", path.display()),
+            key => write!(f, "{}: {key}: {problem}", path.display()),
+        }
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+impl Config {
+    /// Reads and checks a file.
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
+        let text = fs::read_to_string(path)
+            .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
+        let mut config = Self::parse(path, &text)?;
+        let base = path.parent().unwrap_or(Path::new("."));
+        if let Some(replica) = &mut config.replica {
+            replica.data_dir = base.join(&replica.data_dir);
+            let tls = [&mut replica.api_certificate, &mut replica.api_private_key];
+            for path in tls.into_iter().chain([&mut replica.api_tokens, &mut replica.record]) {
+                *path = path.take().map(|path| base.join(path));
+            }
+        }
+        config.key_file = config.key_file.map(|keys| base.join(keys));
+        Ok(config)
+    }
+
+    /// Checks the text of a file; the path is for errors.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let error =
+            |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
+        let config: Self =
+            crate::encoding::toml_reader::from_toml(text).map_err(|why| error("", why))?;
+        config.check(path)?;
+        Ok(config)
+    }
+
+    /// Checks the values, for example after a change; the path is for errors.
+    pub fn check(&self, path: &Path) -> Result<(), ConfigError> {
+        let error = |(key, problem)| ConfigError { path: path.into(), key, problem };
+        self.problem().map_or(Ok(()), |found| Err(error(found)))
+    }
+
+    fn problem(&self) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((key.to_string(), problem));
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let (name, count) = (&self.cluster, self.replicas.len());
+        if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
+            let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
+            return found("cluster", format!("{what}, not {name:?}"));
+        }
+        if count == 0 || count > REPLICAS_MAX {
+            return found("replicas", format!("name 1 to {REPLICAS_MAX} addresses, not {count}"));
+        }
+        let mut seen = BTreeSet::new();
+        for (i, address) in self.replicas.iter().enumerate() {
+            let key = format!("replicas[{i}]");
+            if let Some(problem) = address_problem(address) {
+                return found(&key, problem);
+            }
+            // A new replica may have the address of the one that it replaces.
+            let serves = u16::try_from(i).is_ok_and(|i| !self.replaced.contains(&i));
+            if serves && !seen.insert(address) {
+                return found(
+                    &key,
+                    format!("{address} is listed twice; give each replica its own address"),
+                );
+            }
+        }
+        let most = count.min(WRITABLE_MAX);
+        let writable = self.group().writable;
+        if writable == 0 || usize::from(writable) > most {
+            return found("writable_replicas", format!("use 1 to {most}, not {writable}"));
+        }
+        if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
+            let (least, most) = VALUE_BYTES_RANGE.into_inner();
+            return found("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
+        }
+        if let Some(problem) = self.replacement_problem().or_else(|| self.client.problem()) {
+            return Some(problem);
+        }
+        self.replica.as_ref().and_then(|replica| replica.problem(count))
+    }
+
+    /// Returns the members of the cluster.
+    pub fn group(&self) -> Group {
+        let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
+        let writable = self.writable_replicas.unwrap_or(replicas);
+        Group { writable, replicas, ..Group::replaced(&self.replaced) }
+    }
+
+    /// Returns the encoding of the cluster's datagrams.
+    pub fn codec(&self) -> Codec {
+        let group = self.group();
+        Codec::new(ClusterId::of(&self.cluster, &self.service, group), group)
+            .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
+    }
+
+    /// Returns the identity of a replica's data directory, with the types of this service.
+    pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
+        let (cluster, service) = (self.cluster.clone(), self.service.clone());
+        Identity {
+            cluster,
+            service,
+            cluster_id: self.codec().cluster,
+            group: self.group(),
+            replica,
+            types: Schema::of::<S>(),
+        }
+    }
+
+    /// How long a client waits for a reply before it asks another replica.
+    pub fn retry_after(&self) -> Duration {
+        Duration::from_millis(self.client.retry_after_ms)
+    }
+}
+
+impl ReplicaConfig {
+    /// Creates the default settings for the replica with this number and data directory.
+    pub fn new(id: u16, data_dir: PathBuf) -> Self {
+        Self {
+            id,
+            data_dir,
+            listen: None,
+            gossip_interval_ms: gossip_interval_ms(),
+            gossip_batch: 0,
+            http_listen: None,
+            api: None,
+            api_tokens: None,
+            api_certificate: None,
+            api_private_key: None,
+            record: None,
+            log_records_max: None,
+            missing_dependencies: MissingDependencies::default(),
+            durability: DurabilityConfig::default(),
+        }
+    }
+
+    /// Returns the address for metrics and health pages, if there is one.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        page_address(self.http_listen.as_deref()?)
+    }
+
+    /// Returns the address of the HTTP API, if there is one.
+    pub fn api_address(&self) -> Option<SocketAddr> {
+        page_address(self.api.as_deref()?)
+    }
+
+    fn problem(&self, replicas: usize) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
+        if usize::from(self.id) >= replicas {
+            let most = replicas - 1;
+            return found("id", format!("use 0 to {most}, its place in `replicas`"));
+        }
+        if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
+            return found("listen", problem);
+        }
+        for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
+            if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
+                let why = "use a port, or a literal `address:port`; not port 0";
+                return found(key, why.into());
+            }
+        }
+        if let Some(problem) = interval_problem(self.gossip_interval_ms) {
+            return found("gossip_interval_ms", problem);
+        }
+        let DurabilityConfig { interval_ms, ack_replicas, .. } = self.durability;
+        if let Some(problem) = interval_problem(interval_ms) {
+            return found("durability.interval_ms", problem);
+        }
+        let problem = || format!("use 1 to {replicas}, not {ack_replicas}");
+        let sound = (1..=replicas).contains(&ack_replicas.into());
+        (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
+    }
+}
+
+/// Parses the address of an HTTP server. A port alone means loopback.
+fn page_address(text: &str) -> Option<SocketAddr> {
+    let port = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
+    port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)
+}
+
+fn address_problem(address: &str) -> Option<String> {
+    let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
+    match port {
+        Some((host, Ok(1..))) if !host.is_empty() => None,
+        Some((_, Ok(0))) => Some(format!("port 0 of {address:?} means any; choose one")),
+        _ => Some(format!("{address:?} is not `host:port`, with the host of IPv6 in `[]`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: &str = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2']\n\
+                        [replica]\nid = 1\ndata_dir = 'd'\n";
+
+    fn problem(from: &str, to: &str) -> String {
+        let text = GOOD.replace(from, to);
+        assert_ne!(text, GOOD);
+        Config::parse(Path::new("f.toml"), &text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn errors_name_the_file_and_the_key() {
+        let cases = [
+            ("'c'", "''", "f.toml: cluster: use 1 to 64"),
+            ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
+            ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
+            ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
+            (
+                "[replica]",
+                "writable_replicas = 3\n[replica]",
+                "f.toml: writable_replicas: use 1 to 2, not 3",
+            ),
+            (
+                "[replica]",
+                "writable_replicas = 0\n[replica]",
+                "f.toml: writable_replicas: use 1 to 2, not 0",
+            ),
+            ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
+            ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
+            ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
+            ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
+            ("id = 1", "id = 1\ndurability.ack_replicas = 3", "ack_replicas: use 1 to 2"),
+            ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
+            ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
+            ("id = 1", "id = 1\nhttp_listen = 'x'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\nhttp_listen = '0'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\napi = 'x'", "f.toml: replica.api: use a port"),
+            ("id = 1", "id = 1\nunknown = 1", "unknown"),
+            ("id = 1", "id = ", "f.toml"),
+        ];
+        for (from, to, expected) in cases {
+            let found = problem(from, to);
+            assert!(found.contains(expected), "{to}: {found}");
+        }
+    }
+
+    #[test]
+    fn omitted_settings_have_defaults() {
+        let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
+        assert_eq!(config.group(), Group::of(2));
+        assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);
+    }
+}

@@ -1,0 +1,166 @@
+//! Turns the values, operations, queries and answers of a service into bytes, and back.
+//!
+//! All functions use the [`Service::ENCODING`] of their parameter `S`. The runtime puts the bytes into
+//! datagrams and files.
+
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+pub(crate) mod toml_reader;
+pub(crate) mod toml_writer;
+
+pub use toml_reader::{from_secret_toml, secret_file_name};
+
+mod cbor_reader;
+mod cbor_writer;
+mod compact;
+mod difference;
+mod error;
+mod sequence_order;
+mod value_digest;
+
+pub(crate) use compact::Append;
+pub use error::DataError;
+pub use value_digest::{Likeness, ValueDigest};
+
+use crate::protocol::{Datum, Encoding, Service};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Maximum nesting of an operation or a query in the self-describing encoding. Each struct, collection, tuple
+/// and `Some` is one level, and so is each variant with content.
+pub const REQUEST_DEPTH_MAX: usize = 128;
+
+/// Maximum nesting of a checkpoint or an answer in the self-describing encoding.
+pub const DEPTH_MAX: usize = 512;
+
+/// The initial capacity for encoded data. Most operations are shorter.
+const BUFFER_BYTES: usize = 256;
+
+/// Where bytes come from. Requests have the lower limits, because an operation that one replica has accepted
+/// must be readable everywhere, also inside a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Client,
+    Replica,
+}
+
+impl Origin {
+    fn depth_max(self) -> usize {
+        match self {
+            Self::Client => REQUEST_DEPTH_MAX,
+            Self::Replica => DEPTH_MAX,
+        }
+    }
+}
+
+/// Encodes data of a service. Fails if their `Serialize` fails, or if they exceed [`DEPTH_MAX`].
+pub fn encode<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
+    let mut bytes = Vec::with_capacity(BUFFER_BYTES);
+    append::<S, T>(value, &mut bytes).map(|()| bytes)
+}
+
+/// Decodes data of a service. The self-describing encoding also fails if the type would drop, add or convert
+/// any part of the data.
+pub fn decode<S: Service, T: Datum>(bytes: &[u8]) -> Result<T, DataError> {
+    whole(take::<S, T>(bytes, Origin::Replica)?)
+}
+
+/// Encodes data of a service, and checks that the bytes decode to an equal value.
+pub fn encode_checked<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
+    let bytes = encode::<S, T>(value)?;
+    check_equal(value, &decode::<S, T>(&bytes)?).map(|()| bytes)
+}
+
+/// Checks that replicas can read an operation or a query, and that it arrives unchanged.
+pub(crate) fn check_request<S: Service, T: Datum>(request: &T) -> Result<(), DataError> {
+    let bytes = encode::<S, T>(request)?;
+    check_equal(request, &whole(take::<S, T>(&bytes, Origin::Client)?)?)
+}
+
+/// Compares a value with its decoded copy. A value with a NaN equals nothing, so only its bytes count.
+#[expect(clippy::eq_op, reason = "this finds a NaN")]
+pub(crate) fn check_equal<T: PartialEq>(value: &T, decoded: &T) -> Result<(), DataError> {
+    if value == decoded || decoded != decoded {
+        return Ok(());
+    }
+    Err(DataError::new(format_args!(
+        "`{}` differs after decoding. Look for `serde(skip)` and ambiguous untagged variants",
+        std::any::type_name::<T>()
+    )))
+}
+
+/// Encodes data at the end of a buffer.
+pub(crate) fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Result<(), DataError> {
+    guard(|| {
+        if const { is_compact::<S>() } {
+            compact::append(value, out)
+        } else {
+            cbor_writer::append(value, out)
+        }
+    })
+}
+
+/// Returns the size of the encoded data, in bytes.
+pub(crate) fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
+    if const { is_compact::<S>() } {
+        postcard::experimental::serialized_size(value).map_err(DataError::new)
+    } else {
+        encode::<S, T>(value).map(|bytes| bytes.len())
+    }
+}
+
+/// Decodes the data at the beginning of `bytes`, and returns them with the remaining bytes.
+///
+/// The result is encoded again and compared with the input, because serde ignores unknown fields and fills in
+/// missing ones. The comparison also shows that an operation stays the same in the journal and in gossip.
+pub(crate) fn take<S: Service, T: Datum>(
+    bytes: &[u8],
+    origin: Origin,
+) -> Result<(T, &[u8]), DataError> {
+    let (value, rest) = guard(|| {
+        if const { is_compact::<S>() } {
+            compact::take::<T>(bytes, origin)
+        } else {
+            cbor_reader::take::<T>(bytes, origin.depth_max())
+        }
+    })?;
+    // The schema of a compact service is complete, so the other replica has exactly the same types.
+    if is_compact::<S>() && origin == Origin::Replica {
+        return Ok((value, rest));
+    }
+    let read = &bytes[..bytes.len() - rest.len()];
+    let mut again = Vec::with_capacity(read.len());
+    append::<S, T>(&value, &mut again)?;
+    if again != read {
+        if !is_compact::<S>() {
+            difference::check(read, &again)?;
+        }
+        if origin == Origin::Client {
+            check_equal(&value, &decode::<S, T>(&again)?)?;
+        }
+    }
+    Ok((value, rest))
+}
+
+/// Tells for each integer in a value, in their written order, whether serde asks for an integer when it
+/// reads this place. It does not in a `serde_json::Value`, a tagged or untagged enum, or a flattened field.
+#[doc(hidden)]
+pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
+    let mut bytes = Vec::new();
+    cbor_writer::append(value, &mut bytes)?;
+    cbor_reader::typed_integers::<T>(&bytes)
+}
+
+/// In a `const` block, this keeps the compiler from generating code for the unused encoding.
+const fn is_compact<S: Service>() -> bool {
+    matches!(S::ENCODING, Encoding::Compact)
+}
+
+fn whole<T>((value, rest): (T, &[u8])) -> Result<T, DataError> {
+    if rest.is_empty() { Ok(value) } else { Err(DataError::new("extra bytes follow the data")) }
+}
+
+/// Runs serde code of the service, which any client can give unexpected input.
+fn guard<T>(run: impl FnOnce() -> Result<T, DataError>) -> Result<T, DataError> {
+    catch_unwind(AssertUnwindSafe(run))
+        .unwrap_or_else(|_| Err(DataError::new("`Serialize` or `Deserialize` panicked")))
+}

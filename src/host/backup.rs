@@ -1,0 +1,53 @@
+//! Sends a backup to one client at a time, in the same way as a copy to a replacement replica.
+
+use super::Host;
+use crate::{
+    host::{DropReason, HostError, Observer},
+    protocol::{FrontEndId, Service},
+    storage::Storage,
+    wire::{Packet, Wanted, payload},
+};
+use std::{net::SocketAddr, time::Duration};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Answers a client with pieces. The image is made at its first request, so it has all that the client
+    /// saw before.
+    ///
+    /// The replica keeps only one image. Another client waits until this one has all pieces, or is silent for
+    /// [`COPY_KEEP`](crate::wire::COPY_KEEP).
+    pub(super) fn on_backup_request(
+        &mut self,
+        now: Duration,
+        (client, from): (FrontEndId, SocketAddr),
+        wanted: Wanted,
+    ) -> Result<(), HostError> {
+        if !self.may_take_updates(now) {
+            // The data may be old or incomplete.
+            return self.drop(DropReason::Starting);
+        }
+        self.forget_images(now);
+        if self.backup.is_none() {
+            self.backup = self.image_to_send(now).map(|given| (client, given));
+        }
+        let Some((_, given)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
+            return self.drop(DropReason::Busy);
+        };
+        let parts = given.answer(now, wanted);
+        if parts.is_empty() {
+            self.backup = None;
+        }
+        for part in parts {
+            let packet = Packet::<S>::BackupPart(part);
+            let Ok(bytes) = self.config.codec.encode(self.me(), &packet) else { continue };
+            self.observer.left(payload::name(&packet), bytes.len());
+            self.notices.push((from, bytes));
+        }
+        Ok(())
+    }
+
+    /// Frees images that nobody asks for.
+    pub(super) fn forget_images(&mut self, now: Duration) {
+        self.given.take_if(|given| !given.is_kept(now));
+        self.backup.take_if(|(_, given)| !given.is_kept(now));
+    }
+}

@@ -1,0 +1,174 @@
+//! How a replacement replica gets a copy of another replica. `pieces.rs` transfers the image.
+
+use crate::{
+    host::HostError,
+    protocol::{Replica, ReplicaId, Service, Votes},
+    storage::{migration::recover_image, snapshot as image},
+    wire::{COPY_ASK_EVERY, CopyPart, Packet, Pieces},
+};
+use std::{collections::BTreeMap, time::Duration};
+
+/// The state of the transfer.
+#[derive(Debug)]
+pub(crate) struct Copying<S: Service> {
+    /// The promises of each member in the vote on ordered updates.
+    pub votes: BTreeMap<ReplicaId, Votes<S>>,
+    /// Selects the member to ask.
+    turn: usize,
+    /// The earliest time to ask the next member after an invalid image.
+    from: Duration,
+    pieces: Pieces,
+}
+
+impl<S: Service> Copying<S> {
+    pub fn new(now: Duration) -> Self {
+        Self { votes: BTreeMap::new(), turn: 0, from: now, pieces: Pieces::default() }
+    }
+
+    pub fn ask_at(&self) -> Duration {
+        self.pieces.ask_at().max(self.from)
+    }
+
+    /// Returns the next request, until none is due.
+    pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<(ReplicaId, Packet<S>)> {
+        if now < self.from || members.is_empty() {
+            return None;
+        }
+        if self.pieces.is_hopeless() {
+            (self.turn, self.pieces) = (self.turn + 1, Pieces::default());
+        }
+        let wanted = self.pieces.ask(now)?;
+        Some((members[self.turn % members.len()], Packet::CopyRequest(wanted)))
+    }
+
+    /// Handles a piece. Decodes the image when it is complete and its digest is correct.
+    pub fn take(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        members: &[ReplicaId],
+        part: &CopyPart,
+        entries: u16,
+    ) -> Option<Result<Replica<S>, HostError>> {
+        if members.is_empty() || from != members[self.turn % members.len()] {
+            return None;
+        }
+        let mut image = self.pieces.take(now, part)?;
+        self.from = now + COPY_ASK_EVERY;
+        let copy = image::pop_types(&mut image)
+            .and_then(|types| recover_image(&types.into(), &image, entries));
+        // Another member may have a version that this program can read.
+        self.turn += usize::from(copy.is_err());
+        Some(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        protocol::{
+            FrontEndId, Group, Input, Message, ReplicaManager, RequestId, Sender, Serial, Update,
+        },
+        services::Counter,
+        wire::{COPY_PART_BYTES, Given, Wanted},
+    };
+
+    const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
+    const GROUP: Group = Group::of(3);
+
+    /// A replica with this number of updates, whose log needs many pieces.
+    fn replica(updates: u64) -> Replica<Counter> {
+        let node = ReplicaManager::new(MEMBERS[0], GROUP);
+        let mut state = node.start(Replica::empty(GROUP.writable.into()), &mut Default::default());
+        for number in 1..=updates {
+            let front_end = FrontEndId(number);
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { front_end, serial };
+            let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op: 1 };
+            let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
+            node.handle(&mut state, input, &mut Default::default());
+        }
+        state.replica
+    }
+
+    #[test]
+    fn only_the_requested_member_may_send_the_copy() {
+        let whole = replica(100);
+        let mut given = Given::new(image::encode_with_types(&whole).unwrap(), Duration::ZERO);
+        let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
+        let copy = loop {
+            now += COPY_ASK_EVERY;
+            let asked = copying.ask(now, &MEMBERS);
+            let Some((to, Packet::CopyRequest(wanted))) = asked else { continue };
+            assert_eq!(to, MEMBERS[0], "it has answered");
+            let mut parts = given.answer(now, wanted).into_iter();
+            let done = parts.find_map(|part| {
+                assert!(copying.take(now, MEMBERS[1], &MEMBERS, &part, 3).is_none());
+                copying.take(now, to, &MEMBERS, &part, 3)
+            });
+            if let Some(done) = done {
+                break done.unwrap();
+            }
+        };
+        assert!(copy == whole);
+    }
+
+    #[test]
+    fn copy_with_other_types_is_refused() {
+        let now = Duration::ZERO;
+        let mut bytes = image::encode_with_types(&replica(1)).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        let mut copying = Copying::<Counter>::new(now);
+        let parts = Given::new(bytes, now).answer(now, copying.pieces.ask(now).unwrap());
+
+        let copy = copying.take(now, MEMBERS[0], &MEMBERS, &parts[0], 3);
+
+        assert!(matches!(copy, Some(Err(HostError::ChangedTypes { .. }))));
+    }
+
+    /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
+    /// panic.
+    #[test]
+    fn altered_image_is_rejected_or_well_formed() {
+        let image = image::encode(&replica(3)).unwrap();
+        let (mut read, mut sound, mut strangers) = (0, 0, 0);
+        for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut altered = image.clone();
+            altered[place] = byte;
+            let Ok(replica) = image::decode::<Counter>(&altered) else { continue };
+            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
+            assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
+            (read, sound) = (read + 1, sound + usize::from(replica.is_sound(3)));
+            strangers += usize::from(foreign);
+        }
+        assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");
+    }
+
+    #[test]
+    fn mixed_or_altered_images_are_rejected() {
+        let now = Duration::ZERO;
+        let pieces = |updates| {
+            let mut given = Given::new(image::encode_with_types(&replica(updates)).unwrap(), now);
+            given.answer(now, Wanted { digest: given.name(), first: 0, mask: u64::MAX })
+        };
+        let (old, new) = (pieces(300), pieces(301));
+        assert!(old.len() > 3 && old[0].bytes.len() == COPY_PART_BYTES);
+        let mut copying = Copying::<Counter>::new(now);
+        let take = |copying: &mut Copying<Counter>, part: &CopyPart| {
+            copying.pieces.ask(now);
+            copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
+        };
+        assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
+        // The second piece of the new image is ignored. Its first piece restarts the transfer.
+        assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
+        let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
+        assert_eq!(done, 1, "the new image, whole");
+
+        let mut altered = new;
+        // The value comes first, so this is a valid replica with another value. Only the digest shows the
+        // change.
+        altered[0].bytes[0] ^= 2;
+        assert_eq!(altered.iter().filter_map(|part| take(&mut copying, part)).count(), 0);
+    }
+}

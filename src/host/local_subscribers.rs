@@ -1,0 +1,374 @@
+//! Subscribers inside the process of a replica, such as the connections of an HTTP API.
+
+use crate::{
+    encoding::{DataError, encode_checked},
+    host::Issuer,
+    net::SocketWaker,
+    protocol::{Replica, Service},
+    wire::{Codec, From, Notification, POLL_QUERY_BYTES_MAX, SessionError, Since},
+};
+use std::{
+    collections::VecDeque,
+    fmt,
+    future::poll_fn,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
+    time::{Duration, Instant},
+};
+
+/// Maximum number of subscribers in the process of a replica.
+pub const SUBSCRIBERS_MAX: usize = 20_000;
+
+/// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
+/// again.
+pub const MAILBOX_MAX: usize = 8;
+
+/// The size of all notifications that wait for subscribers, in encoded bytes. Beyond it, the oldest are
+/// dropped, and their subscribers get the updates from the feed when they continue.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
+
+/// The number of departed subscribers that may always remain before a clean-up.
+const LEFT_MAX: usize = 256;
+
+/// Accepts subscribers inside the process of a replica.
+/// [`Server::subscriptions`](crate::server::Server::subscriptions) returns it.
+///
+/// ```no_run
+/// use chinwag::{runtime::{Server, Since}, services::Counter};
+/// use std::time::Duration;
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let server = Server::<Counter>::open("rm0.toml")?;
+///     let subscriptions = server.subscriptions();
+///     std::thread::spawn(|| server.run());
+///
+///     let mut totals = subscriptions.subscribe((), Since::Now)?;
+///     while let Some(notification) = totals.wait(Duration::MAX) {
+///         println!("{:?} at {}", notification.answer, notification.position);
+///     }
+///     Ok(())
+/// }
+/// ```
+pub struct Subscriptions<S: Service>(pub(crate) Arc<Desk<S>>);
+
+impl<S: Service> Clone for Subscriptions<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+/// A subscriber's end of a subscription. Dropping it ends the subscription.
+pub struct Subscription<S: Service> {
+    query: S::Query,
+    mailbox: Arc<Mailbox<S>>,
+    desk: Arc<Desk<S>>,
+}
+
+/// The reason why a subscription did not begin.
+#[derive(Debug)]
+pub enum SubscribeError {
+    /// The token or position cannot be used in this cluster.
+    Token(SessionError),
+    /// There are [`SUBSCRIBERS_MAX`] subscribers already.
+    TooMany,
+    /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
+    QueryTooLarge,
+    /// The query cannot be encoded and decoded again.
+    Encoding(DataError),
+}
+
+impl fmt::Display for SubscribeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Token(error) => error.fmt(f),
+            Self::Encoding(error) => write!(f, "the query cannot be encoded: {error}"),
+            Self::QueryTooLarge => write!(
+                f,
+                "the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes"
+            ),
+            Self::TooMany => write!(
+                f,
+                "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for SubscribeError {}
+
+/// The place where new subscribers wait for the thread of the replica.
+pub(crate) struct Desk<S: Service> {
+    codec: Codec,
+    earlier: Vec<Codec>,
+    issuer: Mutex<Issuer>,
+    waker: SocketWaker,
+    /// `None` after the replica has stopped.
+    arrived: Mutex<Option<Vec<Newcomer<S>>>>,
+    unread: Mutex<Unread<S>>,
+    count: AtomicUsize,
+    /// The number of departed subscribers that the replica has not removed yet.
+    left: AtomicUsize,
+}
+
+/// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
+struct Unread<S: Service> {
+    /// The notifications with their sizes, oldest first.
+    queue: VecDeque<(Arc<Notification<S>>, usize)>,
+    bytes: usize,
+}
+
+/// A subscriber that is new, or that continues after it fell behind.
+pub(crate) struct Newcomer<S: Service> {
+    pub query: S::Query,
+    pub from: From,
+    pub mailbox: Arc<Mailbox<S>>,
+}
+
+impl<S: Service> Desk<S> {
+    pub fn new(codec: Codec, earlier: Vec<Codec>, waker: SocketWaker) -> Self {
+        let arrived = Mutex::new(Some(Vec::new()));
+        Self {
+            codec,
+            earlier,
+            issuer: Mutex::default(),
+            waker,
+            arrived,
+            unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
+            count: AtomicUsize::new(0),
+            left: AtomicUsize::new(0),
+        }
+    }
+
+    /// Checks further tokens and positions against the secret and the restores of this replica.
+    pub fn set_issuer(&self, replica: &Replica<S>) {
+        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
+    }
+
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<Newcomer<S>>>> {
+        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the subscribers that have arrived since the last call.
+    pub fn take(&self) -> Vec<Newcomer<S>> {
+        self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Returns whether any subscription exists, including those that have just arrived.
+    pub fn has_subscribers(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    /// Accepts no further subscribers, and returns those that have arrived since the last call.
+    pub fn close(&self) -> Vec<Newcomer<S>> {
+        self.arrived().take().unwrap_or_default()
+    }
+
+    /// Returns whether it is worth while to look for subscribers that have left. Then the next call
+    /// returns false.
+    pub fn must_sweep(&self) -> bool {
+        let many = LEFT_MAX.max(self.count.load(Ordering::Relaxed) / 4);
+        let is_due = self.left.load(Ordering::Relaxed) > many;
+        if is_due {
+            self.left.store(0, Ordering::Relaxed);
+        }
+        is_due
+    }
+
+    /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
+    pub fn keep(&self, notification: Arc<Notification<S>>, bytes: usize) {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        unread.queue.push_back((notification, bytes));
+        unread.bytes += bytes;
+        // The oldest one does not count, so that a notification of any size can be delivered.
+        while let Some(&(ref oldest, bytes)) = unread.queue.front()
+            && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
+        {
+            unread.queue.pop_front();
+            unread.bytes -= bytes;
+        }
+    }
+
+    /// Asks the replica for the notifications after `from`, and returns their mailbox.
+    fn register(&self, query: S::Query, from: From) -> Arc<Mailbox<S>> {
+        let mailbox = Arc::new(Mailbox::default());
+        let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
+        match self.arrived().as_mut() {
+            Some(arrived) => arrived.push(newcomer),
+            None => mailbox.close(),
+        }
+        self.waker.wake();
+        mailbox
+    }
+
+    fn deregister(&self, mailbox: &Mailbox<S>) {
+        let mut inner = mailbox.lock();
+        inner.is_closed = true;
+        inner.entries.clear();
+        inner.waker = None;
+        self.left.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl<S: Service> Subscriptions<S> {
+    /// Subscribes to the answer of a query.
+    ///
+    /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    pub fn subscribe(
+        &self,
+        query: S::Query,
+        since: Since,
+    ) -> Result<Subscription<S>, SubscribeError> {
+        // The replica groups its subscribers by their encoded queries.
+        encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
+        let Desk { codec, earlier, issuer, .. } = &*self.0;
+        let from =
+            issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec, earlier);
+        let from = from.map_err(SubscribeError::Token)?;
+        if self.0.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.0.count.fetch_sub(1, Ordering::Relaxed);
+            return Err(SubscribeError::TooMany);
+        }
+        let mailbox = self.0.register(query.clone(), from);
+        Ok(Subscription { query, mailbox, desk: Arc::clone(&self.0) })
+    }
+}
+
+impl<S: Service> Subscription<S> {
+    /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
+    /// [has failed](Subscription::has_failed). Works with every asynchronous runtime.
+    pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns whether the subscription has ended because the service panicked on its query.
+    pub fn has_failed(&self) -> bool {
+        self.mailbox.lock().has_failed
+    }
+
+    /// Returns the next notification, or arranges that the task is woken when there is one.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
+        loop {
+            let mut inner = self.mailbox.lock();
+            let Some(Entry { notification, from }) = inner.entries.pop_front() else {
+                if inner.is_closed {
+                    return Poll::Ready(None);
+                }
+                inner.waker = Some(context.waker().clone());
+                return Poll::Pending;
+            };
+            drop(inner);
+            if let Some(notification) = notification.upgrade() {
+                return Poll::Ready(Some(notification));
+            }
+            // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
+            self.desk.deregister(&self.mailbox);
+            self.mailbox = self.desk.register(self.query.clone(), Arc::unwrap_or_clone(from));
+        }
+    }
+
+    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
+    pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
+        let end = Instant::now().checked_add(at_most);
+        let waker = Waker::from(Arc::new(Parked(thread::current())));
+        loop {
+            if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
+                return next;
+            }
+            match end.map(|end| end.saturating_duration_since(Instant::now())) {
+                Some(Duration::ZERO) => return None,
+                Some(left) => thread::park_timeout(left),
+                None => thread::park(),
+            }
+        }
+    }
+}
+
+/// A thread that waits for a notification.
+struct Parked(Thread);
+
+impl Wake for Parked {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl<S: Service> Drop for Subscription<S> {
+    fn drop(&mut self) {
+        self.desk.deregister(&self.mailbox);
+        self.desk.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The notifications that a subscriber has not taken yet.
+pub(crate) struct Mailbox<S: Service>(Mutex<Inner<S>>);
+
+struct Entry<S: Service> {
+    /// Gone if the mailbox was full, or if [`Desk::keep`] needed the memory.
+    notification: Weak<Notification<S>>,
+    /// The place of the subscriber before this notification.
+    from: Arc<From>,
+}
+
+struct Inner<S: Service> {
+    entries: VecDeque<Entry<S>>,
+    waker: Option<Waker>,
+    /// The subscriber or the replica is gone.
+    is_closed: bool,
+    has_failed: bool,
+}
+
+impl<S: Service> Default for Mailbox<S> {
+    fn default() -> Self {
+        Self(Mutex::new(Inner {
+            entries: VecDeque::new(),
+            waker: None,
+            is_closed: false,
+            has_failed: false,
+        }))
+    }
+}
+
+impl<S: Service> Mailbox<S> {
+    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the subscription has ended.
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
+    /// its subscriber has left, or is too slow and registers again when it has read the rest.
+    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<From>) -> bool {
+        let mut inner = self.lock();
+        if inner.is_closed {
+            return false;
+        }
+        let has_room = inner.entries.len() < MAILBOX_MAX;
+        let notification = if has_room { Arc::downgrade(notification) } else { Weak::new() };
+        inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
+        let waker = inner.waker.take();
+        // Outside the lock, because the woken thread needs it at once.
+        drop(inner);
+        waker.into_iter().for_each(Waker::wake);
+        has_room
+    }
+
+    /// Tells the subscriber that the service has panicked on its query.
+    pub fn fail(&self) {
+        self.lock().has_failed = true;
+        self.close();
+    }
+
+    /// Tells the subscriber that the replica has stopped.
+    pub fn close(&self) {
+        let mut inner = self.lock();
+        inner.is_closed = true;
+        inner.waker.take().into_iter().for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,332 @@
+//! The interface for logs and metrics. [`Watch`](crate::telemetry::Watch) implements it.
+
+use crate::{
+    protocol::{
+        Change, Destination, Event, Group, Input, ManagerState, Message, ReplicaId, RequestId,
+        Sender, Service, Timer,
+    },
+    storage::Saved,
+    wire::{Condition, Conflict, DecodeError, LostPeer},
+};
+use std::{collections::BTreeMap, net::SocketAddr};
+
+/// Observes a host. All methods do nothing by default, and none can change the host.
+pub trait Observer<S: Service> {
+    /// The replica was recovered from this data.
+    fn recovered(&mut self, saved: &Saved) {
+        let _ = saved;
+    }
+
+    /// A valid datagram of this kind and size, in bytes, arrived.
+    fn arrived(&mut self, kind: &'static str, bytes: usize) {
+        let _ = (kind, bytes);
+    }
+
+    /// A message arrived and is about to be handled.
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        let _ = (from, message);
+    }
+
+    /// A datagram was dropped.
+    fn dropped(&mut self, why: DropReason) {
+        let _ = why;
+    }
+
+    /// Changes became durable in one batch of this size, in bytes.
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        let _ = (changes, bytes);
+    }
+
+    /// A checkpoint of this size, in bytes, was written.
+    fn checkpointed(&mut self, bytes: usize) {
+        let _ = bytes;
+    }
+
+    /// A message was released as this number of datagrams.
+    fn sent(&mut self, to: Destination, message: &Message<S>, datagrams: usize) {
+        let _ = (to, message, datagrams);
+    }
+
+    /// A datagram of this kind and size, in bytes, was released.
+    fn left(&mut self, kind: &'static str, bytes: usize) {
+        let _ = (kind, bytes);
+    }
+
+    /// The host starts as a member of this group.
+    fn started(&mut self, group: Group) {
+        let _ = group;
+    }
+
+    /// These are all peers without contact. Called when that changes, and every second while there are any.
+    fn lost(&mut self, peers: &[LostPeer]) {
+        let _ = peers;
+    }
+
+    /// A peer is not accepted as the replica that it claims to be, or does not accept this one. `at` is the
+    /// address of the process that is refused or refuses.
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        let _ = (peer, at, conflict);
+    }
+
+    /// A query is blocked on missing dependencies.
+    fn held_back(&mut self, id: RequestId) {
+        let _ = id;
+    }
+
+    /// All inputs are committed. These are the new state and condition.
+    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+        let _ = (state, condition);
+    }
+
+    /// Returns whether the host must call [`Observer::stepped`], for which it has to keep each input.
+    fn wants_steps(&self) -> bool {
+        false
+    }
+
+    /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent.
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        let _ = step;
+    }
+
+    /// The host is about to journal the steps since the last commit, and then to send their messages.
+    fn about_to_commit(&mut self) {}
+
+    /// Reports an event that concerns the operator.
+    fn event(&mut self, event: &Event<S>) {
+        let _ = event;
+    }
+}
+
+/// One atomic step of a host, with its results.
+#[derive(Clone, Copy, Debug)]
+pub struct Step<'a, S: Service> {
+    /// The cause of the step.
+    pub input: StepInput<'a, S>,
+    /// Changes of the durable replica.
+    pub journal: &'a [Change<S>],
+    /// The messages to send.
+    pub sends: &'a [(Destination, Message<S>)],
+    /// Timers that the step starts.
+    pub start_timers: &'a [Timer],
+    /// Timers that the step stops.
+    pub cancel_timers: &'a [Timer],
+    /// The state after the step.
+    pub state: &'a ManagerState<S>,
+}
+
+/// An input that changed the state or sent a message.
+#[derive(Clone, Copy, Debug)]
+pub enum StepInput<'a, S: Service> {
+    /// The start, with the recovered data.
+    Started,
+    /// A handler of the protocol ran.
+    Handled(&'a Input<S>),
+    /// The disk had no room for an update, which was refused.
+    TurnedAway(Sender, &'a Message<S>),
+    /// Queries and ordered updates that were blocked for too long were dropped.
+    GaveUp(&'a [RequestId]),
+}
+
+/// A pair of observers passes every event to both.
+impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
+    fn recovered(&mut self, saved: &Saved) {
+        self.0.recovered(saved);
+        self.1.recovered(saved);
+    }
+
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        self.0.received(from, message);
+        self.1.received(from, message);
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        self.0.dropped(why);
+        self.1.dropped(why);
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        self.0.journalled(changes, bytes);
+        self.1.journalled(changes, bytes);
+    }
+
+    fn checkpointed(&mut self, bytes: usize) {
+        self.0.checkpointed(bytes);
+        self.1.checkpointed(bytes);
+    }
+
+    fn sent(&mut self, to: Destination, message: &Message<S>, datagrams: usize) {
+        self.0.sent(to, message, datagrams);
+        self.1.sent(to, message, datagrams);
+    }
+
+    fn arrived(&mut self, kind: &'static str, bytes: usize) {
+        self.0.arrived(kind, bytes);
+        self.1.arrived(kind, bytes);
+    }
+
+    fn left(&mut self, kind: &'static str, bytes: usize) {
+        self.0.left(kind, bytes);
+        self.1.left(kind, bytes);
+    }
+
+    fn started(&mut self, group: Group) {
+        self.0.started(group);
+        self.1.started(group);
+    }
+
+    fn lost(&mut self, peers: &[LostPeer]) {
+        self.0.lost(peers);
+        self.1.lost(peers);
+    }
+
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        self.0.conflict(peer, at, conflict);
+        self.1.conflict(peer, at, conflict);
+    }
+
+    fn held_back(&mut self, id: RequestId) {
+        self.0.held_back(id);
+        self.1.held_back(id);
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+        self.0.committed(state, condition);
+        self.1.committed(state, condition);
+    }
+
+    fn wants_steps(&self) -> bool {
+        self.0.wants_steps() || self.1.wants_steps()
+    }
+
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        self.0.stepped(step);
+        self.1.stepped(step);
+    }
+
+    fn about_to_commit(&mut self) {
+        self.0.about_to_commit();
+        self.1.about_to_commit();
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        self.0.event(event);
+        self.1.event(event);
+    }
+}
+
+/// The observer that ignores all events.
+impl<S: Service> Observer<S> for () {}
+
+/// Why an incoming or outgoing datagram was dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DropReason {
+    /// The datagram could not be decoded.
+    Undecodable(DecodeError),
+    /// The datagram names this replica as its sender.
+    Mine,
+    /// The datagram contains a message that replicas do not handle.
+    Useless,
+    /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
+    /// recently.
+    NoAddress,
+    /// The message cannot be encoded.
+    Unencodable,
+    /// An update arrived before the peers had time to report that this replica lost data.
+    Starting,
+    /// A client asked for a backup while the backup of another client is in progress.
+    Busy,
+    /// A peer claims that this replica has made more updates than it has.
+    Impossible,
+    /// Dependencies of an update are missing, and such updates are refused or have reached their limit.
+    MissingDependency,
+    /// An update or gossip came that would have to be journalled, and the disk is full.
+    DiskFull,
+    /// An update came, and the log is full of records that an absent peer lacks.
+    LogFull,
+    /// A client offered a request that is larger than `value_bytes_max` allows.
+    TooLarge,
+    /// A long message was dropped, because too many others are in transfer or wait.
+    TransfersFull,
+    /// The system did not take a datagram that was to be sent: no route, no buffer, a filter.
+    NotSent,
+    /// The system reported an error when the replica tried to receive a datagram.
+    NotReceived,
+    /// Two processes claim to be the same replica, and it is not known yet whether the first has ended.
+    Unconfirmed,
+    /// The sender is not the replica that it claims to be, or takes us for another one.
+    Conflict(Conflict),
+}
+
+impl DropReason {
+    /// Returns a short label for counters.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Impossible => "implausible timestamp",
+            Self::Busy => "backup in progress",
+            Self::MissingDependency => "missing dependencies",
+            Self::Undecodable(error) => error.reason(),
+            Self::Mine => "from itself",
+            Self::Useless => "unexpected message",
+            Self::NoAddress => "unknown address",
+            Self::Unencodable => "cannot be encoded",
+            Self::Starting => "recovering",
+            Self::DiskFull => "disk full",
+            Self::LogFull => "log full",
+            Self::TooLarge => "request_too_large",
+            Self::TransfersFull => "transfers_full",
+            Self::NotSent => "send failed",
+            Self::NotReceived => "receive failed",
+            Self::Unconfirmed => "unconfirmed_peer",
+            Self::Conflict(conflict) => conflict.reason(),
+        }
+    }
+}
+
+/// An observer that only counts events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Bytes of a torn last batch that recovery dropped.
+    pub torn_bytes: u64,
+    /// Datagrams dropped, by reason.
+    pub dropped: BTreeMap<DropReason, u64>,
+    /// Messages received, by kind.
+    pub received: BTreeMap<&'static str, u64>,
+    /// Datagrams sent, by kind of the message.
+    pub sent: BTreeMap<&'static str, u64>,
+    /// Batches made durable.
+    pub batches: u64,
+    /// Changes in these batches.
+    pub changes: u64,
+    /// The total size of these batches, in bytes.
+    pub journal_bytes: u64,
+    /// Checkpoints taken.
+    pub checkpoints: u64,
+}
+
+impl<S: Service> Observer<S> for Counters {
+    fn recovered(&mut self, saved: &Saved) {
+        self.torn_bytes += saved.torn_bytes;
+    }
+
+    fn received(&mut self, _from: Sender, message: &Message<S>) {
+        *self.received.entry(message.kind()).or_default() += 1;
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        *self.dropped.entry(why).or_default() += 1;
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        self.batches += 1;
+        self.changes += changes.len() as u64;
+        self.journal_bytes += bytes as u64;
+    }
+
+    fn checkpointed(&mut self, _bytes: usize) {
+        self.checkpoints += 1;
+    }
+
+    fn sent(&mut self, _to: Destination, message: &Message<S>, datagrams: usize) {
+        *self.sent.entry(message.kind()).or_default() += datagrams as u64;
+    }
+}

@@ -1,0 +1,177 @@
+//! The replacement of a replica: members send a copy, the new replica receives it, and the replaced one is
+//! informed.
+
+use super::{Host, digests::Digests};
+use crate::{
+    host::{DropReason, HostError, Observer},
+    protocol::{Effects, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Votes},
+    storage::{Storage, StorageError},
+    wire::{Codec, CopyPart, Packet, Wanted},
+};
+use std::{net::SocketAddr, time::Duration};
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Sets the encodings before each replacement, so that replaced replicas can be informed. Call
+    /// [`Host::identify`] first.
+    pub fn set_earlier(&mut self, earlier: Vec<Codec>) {
+        let mark = self.config.codec.mark;
+        self.earlier = earlier.into_iter().map(|codec| Codec { mark, ..codec }).collect();
+    }
+
+    /// Returns whether the replica cannot take part yet. A new replica without its copy holds nothing that
+    /// anyone may build on, and a restored replica does not know yet from which number on updates are
+    /// counted.
+    pub fn has_no_copy(&self) -> bool {
+        self.copying.is_some() || self.restoring.is_some()
+    }
+
+    /// Returns whether this is the first start of a replacement replica. If it is not, peers report its
+    /// lost data.
+    pub(super) fn copies(&self) -> bool {
+        let node = &self.config.node;
+        let nothing = self.state.replica.replica_ts().entries().all(|(_, count)| count == 0);
+        node.group.is_newcomer(node.id) && nothing && !self.config.grace.is_zero()
+    }
+
+    pub(super) fn members(&self) -> Vec<ReplicaId> {
+        let node = &self.config.node;
+        node.group.members().filter(|peer| *peer != node.id).collect()
+    }
+
+    /// Tells a replacement replica which promises this replica has made in the vote on ordered updates.
+    /// A replica that holds updates has its copy already, and the promises can contain a long proposal.
+    pub(super) fn tell_votes(&mut self, peer: ReplicaId, held: &Timestamp) {
+        if self.config.node.group.is_newcomer(peer) && held.entries().all(|(_, count)| count == 0) {
+            let Votes { view, accepted, barrier } = self.state.replica.votes().clone();
+            let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
+            self.packets.push((peer, Packet::Message(joined)));
+        }
+    }
+
+    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
+    /// has confirmed that this replica has forgotten no earlier vote.
+    ///
+    /// A replacement replica can take over a vote that is newer than its copy. It waits for gossip then,
+    /// because recording this proposal would leave a gap in its log.
+    pub(super) fn may_vote(&self, sender: Sender) -> bool {
+        if matches!(sender, Sender::Replica(peer) if !self.joining.has_answered(peer)) {
+            return false;
+        }
+        let (replica, rules) = (&self.state.replica, self.config.node.rules());
+        let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
+        first.is_none_or(|record| rules.may_vote(&record.update.prev, replica.replica_ts()))
+    }
+
+    /// Handles a message that comes before this replica may take updates. Only a replacement replica uses one
+    /// of them: the promises of a member.
+    pub(super) fn before_start(
+        &mut self,
+        sender: Sender,
+        message: Message<S>,
+    ) -> Result<(), HostError> {
+        match (&mut self.copying, sender, message) {
+            (
+                Some(copying),
+                Sender::Replica(member),
+                Message::Sequencing(Sequencing::Joined { view, accepted, barrier }),
+            ) => {
+                copying.votes.insert(member, Votes { view, accepted, barrier });
+                Ok(())
+            }
+            _ => self.drop(DropReason::Starting),
+        }
+    }
+
+    /// Asks for a copy once all members have recorded the replacement. An answer in this epoch proves that a
+    /// member has.
+    pub(super) fn ask_for_copy(&mut self, now: Duration) {
+        let (may, members) = (self.may_copy(), self.members());
+        let Some(copying) = self.copying.as_mut().filter(|_| may) else { return };
+        while let Some(asked) = copying.ask(now, &members) {
+            self.packets.push(asked);
+        }
+    }
+
+    fn may_copy(&self) -> bool {
+        let others = self.members().len();
+        self.config.node.rules().may_copy(others - self.joining.silent(), others)
+    }
+
+    /// Returns when to request more pieces of the copy.
+    pub(super) fn copy_at(&self) -> Option<Duration> {
+        let copying = self.copying.as_ref()?;
+        self.may_copy().then(|| copying.ask_at())
+    }
+
+    pub(super) fn on_copy_request(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        wanted: Wanted,
+    ) -> Result<(), HostError> {
+        let group = self.config.node.group;
+        if !group.is_newcomer(from) || self.has_no_copy() {
+            return self.drop(DropReason::Useless);
+        }
+        if !self.given.as_ref().is_some_and(|given| given.is_kept(now)) {
+            self.given = self.image_to_send(now);
+        }
+        let Some(given) = &mut self.given else { return self.drop(DropReason::Unencodable) };
+        let parts = given.answer(now, wanted);
+        self.packets.extend(parts.into_iter().map(|part| (from, Packet::CopyPart(part))));
+        Ok(())
+    }
+
+    pub(super) fn on_copy_part(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        part: &CopyPart,
+    ) -> Result<(), HostError> {
+        let (members, entries) = (self.members(), self.config.node.group.writable);
+        let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
+        let mut replica = match copying.take(now, from, &members, part, entries) {
+            None => return Ok(()),
+            Some(Ok(replica)) => replica,
+            Some(Err(why)) => {
+                self.data_problems.on_unreadable(now, from, &why);
+                return Ok(());
+            }
+        };
+        replica.add_votes(copying.votes.values().chain([self.state.replica.votes()]));
+        replica.lineage.secret = self.config.codec.secret;
+        let mut fx = Effects::default();
+        let blank = std::mem::replace(&mut self.state, self.config.node.start(replica, &mut fx));
+        // The copy must be durable before the replica sends any further message.
+        match self.checkpoint() {
+            Err(HostError::Storage(StorageError::NoSpace { .. })) => {
+                self.state = blank;
+                self.room.for_updates.is_full = true;
+                return Ok(());
+            }
+            done => done?,
+        }
+        (self.copying, self.room.for_updates.is_full) = (None, false);
+        let (rules, replica) = (self.config.node.rules(), &self.state.replica);
+        self.subscribers.restart(rules, replica.value_ts());
+        self.subscribers.set_issuer(replica);
+        self.digests = Digests::of(replica);
+        self.timers = fx.start_timers.into_iter().map(|timer| (timer, now)).collect();
+        Ok(())
+    }
+
+    /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
+    /// cluster, notifies the sender of the replacement.
+    pub(super) fn tell_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
+        let (me, group) = (self.config.node.id, self.config.node.group);
+        let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {
+            Ok((Sender::Replica(old), _)) if !group.is_member(old) => {
+                // Only a replica of that earlier group is a valid sender in its encoding.
+                let known = me.0 < codec.group.replicas;
+                known.then(|| codec.encode::<S>(self.me(), &Packet::Replaced).ok()).flatten()
+            }
+            _ => None,
+        });
+        self.notices.extend(told.map(|bytes| (from, bytes)));
+    }
+}

@@ -1,0 +1,101 @@
+//! Identifies the client of each request, and leases the memory for its body and its response. `routes.rs`
+//! handles the request.
+
+use crate::http::{
+    access::Rights,
+    budget::{Budget, Client},
+    connections::Connection,
+    credentials::Credentials,
+    problem::Problem,
+    sessions::ANSWER_WITHIN,
+};
+use axum::{
+    Router,
+    body::{Body, HttpBody, to_bytes},
+    http::{Request, StatusCode},
+    response::{IntoResponse, Response},
+};
+use hyper::{body::Incoming, service::Service};
+use hyper_util::service::TowerToHyperService;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+/// A body or an event up to this size needs no lease, in bytes. So short requests work while long ones wait.
+pub const BODY_BYTES_FREE: usize = 4 << 10;
+
+/// The memory for each byte in the body of a request: the body, the operation, and its encoding.
+const BODY_COPIES: usize = 3;
+
+/// The way of all requests to the routes.
+pub struct Admission {
+    routes: TowerToHyperService<Router>,
+    credentials: Arc<Credentials>,
+    memory: Arc<Budget>,
+    body_bytes_max: usize,
+}
+
+impl Admission {
+    pub fn new(
+        routes: Router,
+        credentials: Arc<Credentials>,
+        memory: Arc<Budget>,
+        body_bytes_max: usize,
+    ) -> Self {
+        Self { routes: TowerToHyperService::new(routes), credentials, memory, body_bytes_max }
+    }
+
+    /// Handles a request. The route refuses a client without rights, because some pages need none.
+    pub async fn respond(
+        &self,
+        connection: &Connection,
+        mut request: Request<Incoming>,
+    ) -> Response {
+        let rights = Rights::of(
+            request.headers(),
+            self.credentials.tokens().as_deref(),
+            connection.client().1,
+        );
+        let client = rights.as_ref().ok().map(|rights| rights.client().clone());
+        request.extensions_mut().insert(rights);
+        let Some(client) = client else { return self.route(request).await };
+        connection.assign(&client);
+        let declared = request.body().size_hint().upper().and_then(|bytes| bytes.try_into().ok());
+        let bytes = declared.unwrap_or(usize::MAX).min(self.body_bytes_max);
+        let mut lease = None;
+        if bytes > BODY_BYTES_FREE {
+            lease =
+                timeout(ANSWER_WITHIN, self.memory.take(&client, BODY_COPIES * bytes)).await.ok();
+            if lease.is_none() {
+                return no_memory();
+            }
+        }
+        let response = self.route(request).await;
+        drop(lease);
+        self.leased(&client, response).await
+    }
+
+    async fn route(&self, request: Request<Incoming>) -> Response {
+        let Ok(response) = self.routes.call(request).await;
+        response
+    }
+
+    /// Refuses a long response without room, because it would hold its memory while it waits. The response to
+    /// an update that may take effect is always short. A watch leases each of its events.
+    async fn leased(&self, client: &Client, response: Response) -> Response {
+        if response.body().size_hint().lower() <= BODY_BYTES_FREE as u64 {
+            return response;
+        }
+        let (head, body) = response.into_parts();
+        let bytes = to_bytes(body, usize::MAX).await.expect("a body of known size is in memory");
+        match self.memory.try_take(client, bytes.len()) {
+            Some(lease) => Response::from_parts(head, Body::from(lease.attach(bytes))),
+            None => no_memory(),
+        }
+    }
+}
+
+fn no_memory() -> Response {
+    let why = "this client has used up its share of the server's memory. Read the open responses, or send \
+               fewer large requests at a time";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why).into_response()
+}

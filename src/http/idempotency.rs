@@ -1,0 +1,114 @@
+//! Updates that are safe to repeat, at any replica.
+
+use crate::{
+    http::{json, problem::Problem},
+    protocol::RequestId,
+    session::IdempotencyKey,
+    wire::SessionToken,
+};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
+use serde::Serialize;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// The header that identifies an update, so that its repetition has no effect.
+pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// Maximum number of characters in an idempotency key.
+pub const KEY_LENGTH_MAX: usize = 255;
+
+/// Returns the key of an update, if the request has one. `source` is the JSON from which `op` was read.
+pub fn key(
+    headers: &HeaderMap,
+    owner: &str,
+    op: &impl Serialize,
+    source: Option<&[u8]>,
+) -> Result<Option<IdempotencyKey>, Problem> {
+    let Some(value) = headers.get(KEY) else { return Ok(None) };
+    let refused = |why| Err(Problem::invalid(format!("Idempotency-Key: {why}")));
+    let text = value.to_str().unwrap_or_default();
+    if text.is_empty() || text.len() > KEY_LENGTH_MAX {
+        return refused(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
+    }
+    let (client, number) = match text.rsplit_once(";n=") {
+        None => (text, 0),
+        Some((client, number)) => match number.parse() {
+            Ok(number) if number <= RequestId::KEY_NUMBER_MAX => (client, number),
+            _ => return refused(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
+        },
+    };
+    // A header has no line breaks, so no key can stand for the key of another owner.
+    let name = format!("{owner}\n{client}");
+    match digest(op, source) {
+        Ok(operation) => Ok(Some(IdempotencyKey { name, number, operation })),
+        Err(error) => refused(format!("the operation cannot be written as JSON: {error}")),
+    }
+}
+
+/// Returns the error for a key without a session token.
+///
+/// The token fixes the dependencies of the update. If each server chose them, a repetition would be another
+/// update.
+pub fn session_required(token: &SessionToken) -> Problem {
+    let why = format!(
+        "a request with `Idempotency-Key` needs a session token. Send it again with the header \
+         `Chinwag-Session: {token}`, and keep this header for every repetition"
+    );
+    Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", why)
+}
+
+/// Returns a digest that is equal for repetitions, and different for different operations.
+///
+/// The source alone is not enough, because a field can have a random default. The operation alone is not
+/// enough, because a `HashSet` is written in random order, and the order of a `Vec` counts.
+fn digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
+    let written = json::write(op)?;
+    let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();
+    let unordered = unordered_digest(&serde_json::from_slice(&written)?);
+    Ok(Sha256::new().chain_update(unordered).chain_update(source).finalize().into())
+}
+
+/// Returns a digest that ignores the order of all fields and elements.
+fn unordered_digest(value: &Value) -> [u8; 32] {
+    let field = |(name, value): (&String, &Value)| {
+        Sha256::new().chain_update(unordered_digest(value)).chain_update(name).finalize().into()
+    };
+    let (kind, mut parts): (_, Vec<[u8; 32]>) = match value {
+        Value::Array(items) => ("[", items.iter().map(unordered_digest).collect()),
+        Value::Object(fields) => ("{", fields.iter().map(field).collect()),
+        plain => return Sha256::digest(plain.to_string()).into(),
+    };
+    parts.sort_unstable();
+    Sha256::new().chain_update(kind).chain_update(parts.as_flattened()).finalize().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn key_has_an_owner_and_a_number() {
+        let of = |text: &str| {
+            let headers = HeaderMap::from_iter([(KEY, text.parse().unwrap())]);
+            key(&headers, "ann", &1, None).ok().flatten().map(|key| (key.name, key.number))
+        };
+        assert_eq!(of("a"), Some(("ann\na".into(), 0)));
+        assert_eq!(of("a;n=2"), Some(("ann\na".into(), 2)));
+        assert_eq!([of("a;n=x"), of("")], [None, None]);
+    }
+
+    #[test]
+    fn digest_ignores_only_layout_and_hash_order() {
+        let of = |op: Value, source: &str| digest(&op, Some(source.as_bytes())).unwrap();
+        let first = of(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
+
+        assert_eq!(of(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");
+        assert_ne!(of(json!({ "a": [2, 1], "id": 7 }), r#"{"a":[2,1]}"#), first, "a list");
+        assert_ne!(
+            of(json!({ "a": [1, 2], "id": 8 }), r#"{"a":[1,2]}"#),
+            first,
+            "a random default"
+        );
+    }
+}

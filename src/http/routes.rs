@@ -1,0 +1,302 @@
+//! The requests of the API. `openapi.json` describes them.
+
+use crate::{
+    command::Syntax,
+    host::Subscriptions,
+    http::{
+        access::Rights,
+        idempotency, json, page,
+        problem::{Problem, no_store},
+        seen::{self, Seen},
+        sessions::{Api, Session, Sessions},
+        strict,
+        watch::{Local, watch},
+    },
+    protocol::{Order, RequestId},
+    services::{Page, StoreOp, StoreQuery},
+    session::ClientError,
+    wire::Status,
+};
+use axum::{
+    Extension, Router,
+    body::{Body, HttpBody},
+    extract::{FromRequestParts, Path, Query, Request, State},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
+    middleware::{from_fn, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// How long a client can take to send the body of a request.
+pub const BODY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long the server waits for the status of the replicas.
+pub const STATUS_WITHIN: Duration = Duration::from_millis(500);
+
+/// The header of queries that reflect every ordered update that was acknowledged before.
+const FRESH: &str = "Chinwag-Fresh";
+
+type Result<T = Response> = std::result::Result<T, Problem>;
+
+/// Returns the router with all paths of the API.
+pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscriptions<S>>) -> Router {
+    let unknown = |_: Rights| async {
+        Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
+    };
+    let method = |_: Rights| async {
+        let why = "this path has no such method: see /v1/openapi.json";
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
+    };
+    let cluster = Arc::<str>::from(sessions.cluster());
+    Router::new()
+        .route("/v1/update", post(update::<S>))
+        .route("/v1/query", post(query::<S>))
+        .route("/v1/kv", get(entries::<S>))
+        .route("/v1/kv/{*key}", get(read::<S>).put(write::<S>).delete(delete::<S>))
+        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
+        .route("/v1/replicas", get(replicas::<S>))
+        .route(
+            "/v1/openapi.json",
+            get(|_: Rights| async { document("application/json", strict::DESCRIPTION) }),
+        )
+        .fallback(unknown)
+        .method_not_allowed_fallback(method)
+        .with_state(Arc::new(sessions))
+        .merge(page::files())
+        .route_layer(from_fn(strict::refuse_unknown_input))
+        .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
+}
+
+fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
+    ([(CONTENT_TYPE, kind)], text)
+}
+
+async fn update<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+    let (head, body) = request.into_parts();
+    let text = content(body, api.body_bytes_max()).await?;
+    let op = json::parse(&text).map_err(Problem::invalid)?;
+    change(&api, &rights, &head.headers, op, Some(&text)).await
+}
+
+async fn query<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+    let (head, body) = request.into_parts();
+    let query =
+        json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
+    let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
+    Ok(seen
+        .respond([b"{\"answer\":", &written(json::write_data::<S>(&answer))?[..], b"}"].concat()))
+}
+
+/// The response to an update.
+#[derive(Serialize)]
+struct Recorded {
+    id: RequestId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
+}
+
+/// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
+async fn change<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    op: S::Op,
+    source: Option<&[u8]>,
+) -> Result {
+    // This comes first, because the other methods of the service may panic on an invalid operation.
+    crate::protocol::validate::<S>(&op).map_err(ClientError::Invalid)?;
+    rights.check_update::<S>(&op)?;
+    let key = idempotency::key(headers, rights.owner(), &op, source)?;
+    let is_ordered = S::order(&op) != Order::Causal;
+    let (mut session, seen) = begin(api, rights, headers, is_ordered).await?;
+    if seen.is_nothing() {
+        api.catch_up(&mut session, Some(S::order(&op))).await?;
+    }
+    if key.is_some() && !seen.is_in_header() {
+        let problem = idempotency::session_required(&session.token());
+        return Ok(seen.after(&session).mark(problem.into_response()));
+    }
+    let (session, result) = session.send_update(rights.client().clone(), key, op).await?;
+    let done = match result {
+        // The decision tells the client about the data, as an answer does.
+        Err(error @ ClientError::Declined(_)) => {
+            return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+        }
+        result => result?,
+    };
+    api.note_served(&session);
+    let position = is_ordered.then(|| done.ts.ordered().to_string());
+    Ok(seen.after(&session).respond(written(json::write(&Recorded { id: done.id, position }))?))
+}
+
+/// Sends a query to the cluster.
+async fn ask<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    query: S::Query,
+) -> Result<(S::Answer, Seen)> {
+    rights.check_read(S::prefix_of_query(&query))?;
+    let is_fresh =
+        headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
+    let (mut session, seen) = begin(api, rights, headers, is_fresh).await?;
+    if is_fresh {
+        session.synchronize().await?;
+    } else if seen.is_nothing() {
+        // Otherwise, a query directly after an update could miss it.
+        api.catch_up(&mut session, None).await?;
+    }
+    let answer = session.query(query).await?;
+    api.note_served(&session);
+    Ok((answer, seen.after(&session)))
+}
+
+/// Borrows a session that has seen the same updates as the client.
+async fn begin<S: Syntax>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    needs_majority: bool,
+) -> Result<(Session<S>, Seen)> {
+    if !needs_majority {
+        let mut session = api.begin(rights).await?;
+        let seen = Seen::of(headers, &mut session, api.cluster())?;
+        if api.has_served(&session) {
+            return Ok((session, seen));
+        }
+    }
+    let mut session = api.begin_slow(rights).await?;
+    let seen = Seen::of(headers, &mut session, api.cluster())?;
+    Ok((session, seen))
+}
+
+/// The key in a path. Unlike [`Path`], it reports errors as JSON.
+struct Key(String);
+
+impl<T: Send + Sync> FromRequestParts<T> for Key {
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, state: &T) -> Result<Self> {
+        let path = Path::from_request_parts(head, state).await;
+        path.map(|Path(key)| Self(key)).map_err(|error| Problem::invalid(error.body_text()))
+    }
+}
+
+async fn write<S: Syntax>(
+    State(api): Api<S>,
+    rights: Rights,
+    Key(key): Key,
+    request: Request,
+) -> Result {
+    let (head, body) = request.into_parts();
+    let value = String::from_utf8(content(body, api.body_bytes_max()).await?)
+        .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
+    let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
+    change(&api, &rights, &head.headers, op, None).await
+}
+
+async fn delete<S: Syntax>(
+    State(api): Api<S>,
+    rights: Rights,
+    Key(key): Key,
+    headers: HeaderMap,
+) -> Result {
+    let op = S::store_update(StoreOp::Delete(key)).ok_or_else(no_store::<S>)?;
+    change(&api, &rights, &headers, op, None).await
+}
+
+async fn read<S: Syntax>(
+    State(api): Api<S>,
+    rights: Rights,
+    Key(key): Key,
+    headers: HeaderMap,
+) -> Result {
+    let why = format!("key {key:?} has no value");
+    let query = S::store_query(StoreQuery::Get(key)).ok_or_else(no_store::<S>)?;
+    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    match S::is_nothing(&answer) {
+        true => Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response())),
+        false => Ok(seen.respond(written(json::write_data::<S>(&answer))?)),
+    }
+}
+
+/// Selects a page of entries.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    #[serde(default)]
+    prefix: String,
+    after: Option<String>,
+    limit: Option<u32>,
+}
+
+async fn entries<S: Syntax>(
+    State(api): Api<S>,
+    rights: Rights,
+    selection: std::result::Result<Query<Selection>, axum::extract::rejection::QueryRejection>,
+    headers: HeaderMap,
+) -> Result {
+    let selection = selection.map_err(|error| Problem::invalid(error.body_text()))?;
+    let Query(Selection { prefix, after, limit }) = selection;
+    let query = StoreQuery::Entries(Page { prefix, after, limit });
+    let query = S::store_query(query).ok_or_else(no_store::<S>)?;
+    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    Ok(seen.respond(written(json::write_data::<S>(&answer))?))
+}
+
+/// Tells which replicas have applied everything that the session has seen.
+async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+    let mut session = api.begin(&rights).await?;
+    let seen = Seen::of(&headers, &mut session, api.cluster())?;
+    let statuses = session.statuses(STATUS_WITHIN).await;
+    if let Err(error @ crate::wire::SessionError::NotIssued) = session.check_tokens() {
+        return Err(error.into());
+    }
+    let state = |(replica, status): (usize, &Option<Status>)| match status {
+        None => json!({ "replica": replica, "answers": false, "has_session": false }),
+        Some(status) => {
+            let has_session = status.value_ts.covers(session.seen());
+            json!({ "replica": replica, "answers": true, "has_session": has_session })
+        }
+    };
+    let all: Vec<_> = statuses.iter().enumerate().map(state).collect();
+    Ok(seen.respond(json!({ "replicas": all }).to_string()))
+}
+
+fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
+    json.map_err(|error| {
+        let why = format!("the value cannot be written as JSON: {error}");
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
+    })
+}
+
+async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+    match timeout(BODY_WITHIN, collect(body, bytes_max)).await {
+        Ok(Some(bytes)) => Ok(bytes),
+        Ok(None) => {
+            let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
+            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
+        }
+        Err(_) => {
+            let why = format!("the body did not arrive within {BODY_WITHIN:?}");
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
+        }
+    }
+}
+
+/// Copies each part of a body at once, because a part of one byte can keep a whole buffer in memory.
+async fn collect(body: Body, bytes_max: usize) -> Option<Vec<u8>> {
+    let declared = usize::try_from(body.size_hint().lower()).ok()?;
+    let mut bytes = Vec::with_capacity(declared.min(bytes_max));
+    let mut parts = body.into_data_stream();
+    while let Some(part) = parts.next().await {
+        let part = part.ok().filter(|part| bytes.len() + part.len() <= bytes_max)?;
+        bytes.extend_from_slice(&part);
+    }
+    Some(bytes)
+}

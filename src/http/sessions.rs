@@ -1,0 +1,308 @@
+//! A pool of sessions with the cluster, from which each HTTP request borrows one.
+//!
+//! An HTTP request names the updates that its client has seen, in tokens. So any session can serve it, after
+//! [`AsyncClient::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
+
+use crate::{
+    client::{self, Acknowledged, AsyncClient, Latest},
+    config::Config,
+    host::Penalties,
+    http::{
+        access::Rights,
+        budget::{Budget, Client, Lease},
+        credentials::Credentials,
+        problem::Problem,
+    },
+    protocol::{Order, Refusal, ReplicaId, Service, Timestamp},
+    session::{ClientError, IdempotencyKey},
+    wire::VALUE_BYTES_DEFAULT,
+};
+use axum::{extract::State, http::StatusCode};
+use std::{
+    future::poll_fn,
+    ops::{Deref, DerefMut},
+    panic::resume_unwind,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+
+pub type Api<S> = State<Arc<Sessions<S>>>;
+
+/// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
+pub const SESSIONS_MAX: usize = 512;
+
+/// The memory for long heads, bodies, responses and events, as a multiple of the largest value.
+const MEMORY_VALUES: usize = 128;
+
+/// How long a request waits for the cluster, and before that for its turn.
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// After an update has made the service panic, its client waits for this multiple of the request's duration.
+const PENALTY_FACTOR: u32 = 10;
+
+/// The sessions of one server.
+pub struct Sessions<S: Service> {
+    config: Config,
+    credentials: Arc<Credentials>,
+    memory: Arc<Budget>,
+    idle: Mutex<Vec<Own<S>>>,
+    turns: Arc<Budget>,
+    slow_turns: Arc<Budget>,
+    /// The merged timestamps of all successful requests.
+    served: Mutex<Timestamp>,
+    /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
+    rounds: [tokio::sync::Mutex<Option<Round>>; 4],
+    /// The times count from `started`.
+    penalties: Mutex<Penalties<Client>>,
+    started: Instant,
+}
+
+/// A request to all replicas for their timestamps.
+struct Round {
+    begun: Instant,
+    result: Result<Latest, ClientError>,
+}
+
+/// Boxed, because a client has several kilobytes and moves with every request.
+type Own<S> = Box<AsyncClient<S>>;
+
+/// A session in use, which has seen nothing at first.
+pub struct Session<S: Service> {
+    own: Option<Own<S>>,
+    home: Arc<Sessions<S>>,
+    /// Whether a replica may refuse the updates from this socket, so that no other client must get it.
+    is_penalised: bool,
+    _turn: Lease,
+    _slow_turn: Option<Lease>,
+}
+
+impl<S: Service> Sessions<S> {
+    pub fn new(config: Config, credentials: Arc<Credentials>) -> Self {
+        let turns = Budget::new(SESSIONS_MAX);
+        let memory = Budget::new(
+            MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
+        );
+        Self {
+            served: Mutex::new(config.group().zero()),
+            slow_turns: Budget::new(SESSIONS_MAX / 2),
+            config,
+            credentials,
+            memory,
+            idle: Mutex::default(),
+            turns,
+            rounds: Default::default(),
+            penalties: Mutex::default(),
+            started: Instant::now(),
+        }
+    }
+
+    /// The current tokens and keys.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The budget for the buffers of all connections, in bytes.
+    pub fn memory(&self) -> &Arc<Budget> {
+        &self.memory
+    }
+
+    /// The configuration of the cluster.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The name of the cluster.
+    pub fn cluster(&self) -> &str {
+        &self.config.cluster
+    }
+
+    /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.
+    pub fn body_bytes_max(&self) -> usize {
+        2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
+    }
+
+    /// Notes that the cluster has answered a request of this session.
+    pub fn note_served(&self, session: &Session<S>) {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(session.seen());
+    }
+
+    /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
+    /// the service panic is not repeated at the other replicas.
+    ///
+    /// Errors: the penalty lasts longer than a request may.
+    async fn between_penalties<T>(
+        &self,
+        client: &Client,
+        update: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        let end = Instant::now() + ANSWER_WITHIN;
+        let mut update = pin!(update);
+        let mut has_begun = false;
+        loop {
+            let polled = poll_fn(|context| {
+                let wait = self.penalties().wait(self.started.elapsed(), client);
+                if !wait.is_zero() {
+                    return Poll::Ready(Err(wait));
+                }
+                has_begun = true;
+                update.as_mut().poll(context).map(Ok)
+            });
+            match polled.await {
+                Ok(result) => return Ok(result),
+                Err(wait) if Instant::now() + wait > end => {
+                    return Err(Problem::penalty(wait, has_begun));
+                }
+                Err(wait) => sleep(wait).await,
+            }
+        }
+    }
+
+    fn penalties(&self) -> MutexGuard<'_, Penalties<Client>> {
+        self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
+    pub fn has_served(&self, session: &Session<S>) -> bool {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).covers(session.seen())
+    }
+
+    /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
+    /// sessions, so that the same client's other requests continue during a partition.
+    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let slow_turn = take_turn(&self.slow_turns, rights).await?;
+        let mut session = self.begin(rights).await?;
+        session._slow_turn = Some(slow_turn);
+        Ok(session)
+    }
+
+    /// Borrows a session.
+    pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let turn = take_turn(&self.turns, rights).await?;
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let mut own = match idle {
+            Some(own) => own,
+            None => Box::pin(self.connect()).await.map_err(|error| {
+                let why = format!("the server has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?,
+        };
+        own.restart();
+        Ok(Session {
+            own: Some(own),
+            home: Arc::clone(self),
+            is_penalised: false,
+            _turn: turn,
+            _slow_turn: None,
+        })
+    }
+
+    /// Makes a new session depend on the updates that the reachable replicas hold now.
+    ///
+    /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
+    pub async fn catch_up(
+        &self,
+        session: &mut Session<S>,
+        order: Option<Order>,
+    ) -> Result<(), ClientError> {
+        let arrived = Instant::now();
+        let mut last = self.rounds[order.map_or(0, |order| 1 + order as usize)].lock().await;
+        let round = match &mut *last {
+            Some(round) if round.begun > arrived => round,
+            old => {
+                let begun = Instant::now();
+                old.insert(Round { begun, result: session.find_latest(order).await })
+            }
+        };
+        session.adopt(round.result.as_ref().map_err(ClientError::clone)?);
+        Ok(())
+    }
+
+    async fn connect(&self) -> std::io::Result<Own<S>> {
+        let front_end = client::random_front_end()?;
+        let (zero, config) = (self.config.group().zero(), &self.config);
+        let mut client = AsyncClient::connect_with_keys(
+            config,
+            self.credentials.keys(),
+            (front_end, 0),
+            zero,
+            ANSWER_WITHIN,
+        )
+        .await?;
+        if let Some(replica) = &config.replica {
+            // Otherwise, the subscribers here and the client's next request would wait for gossip.
+            client.prefer(ReplicaId(replica.id));
+        }
+        Ok(Box::new(client))
+    }
+}
+
+async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
+    timeout(ANSWER_WITHIN, turns.take(rights.client(), 1)).await.map_err(|_| {
+        let why = "this client has too many requests in progress here. Try again later";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+    })
+}
+
+impl<S: Service> Session<S> {
+    /// Sends an update, and returns the session with the result. If the update makes the service panic, a
+    /// replica has to reload its value, and the client gets a penalty.
+    ///
+    /// The update runs in its own task, so that closing the connection avoids no penalty.
+    pub async fn send_update(
+        mut self,
+        client: Client,
+        key: Option<IdempotencyKey>,
+        op: S::Op,
+    ) -> Result<(Self, Result<Acknowledged, ClientError>), Problem> {
+        let task = tokio::spawn(async move {
+            let home = Arc::clone(&self.home);
+            let mut sent = Instant::now();
+            let update = async {
+                sent = Instant::now();
+                match &key {
+                    None => self.update(op).await,
+                    Some(key) => self.update_with_key(key, op).await,
+                }
+            };
+            let result = home.between_penalties(&client, update).await?;
+            if let Err(
+                ClientError::Refused(Refusal::ServiceFailed)
+                | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
+            ) = result
+            {
+                home.penalties().add(
+                    home.started.elapsed(),
+                    client,
+                    sent.elapsed() * PENALTY_FACTOR,
+                );
+                self.is_penalised = true;
+            }
+            Ok((self, result))
+        });
+        task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    }
+}
+
+impl<S: Service> Deref for Session<S> {
+    type Target = AsyncClient<S>;
+
+    fn deref(&self) -> &Self::Target {
+        self.own.as_ref().expect("it is there until the session is dropped")
+    }
+}
+
+impl<S: Service> DerefMut for Session<S> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.own.as_mut().expect("it is there until the session is dropped")
+    }
+}
+
+impl<S: Service> Drop for Session<S> {
+    fn drop(&mut self) {
+        let mut idle = self.home.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.extend(self.own.take().filter(|_| !self.is_penalised));
+    }
+}

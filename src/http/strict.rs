@@ -1,0 +1,183 @@
+//! Refuses the parameters, headers and bodies that a route would ignore. `json.rs` checks JSON fields.
+//!
+//! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
+//! none. So a new route is strict without code of its own.
+
+use crate::http::{problem::Problem, routes::BODY_WITHIN, seen::SESSION};
+use axum::{
+    body::{HttpBody, to_bytes},
+    extract::Request,
+    http::{
+        HeaderMap, Method, StatusCode,
+        header::{CONTENT_ENCODING, CONTENT_TYPE},
+    },
+    middleware::Next,
+    response::Response,
+};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use std::{collections::BTreeMap, mem, sync::LazyLock};
+use tokio::time::timeout;
+
+/// The description of the API, which a test compares with the paths and methods.
+pub const DESCRIPTION: &str = include_str!("openapi.json");
+
+/// The beginnings of the headers that change the meaning of a request. Other unknown headers must pass,
+/// because browsers and proxies add their own.
+const MEANINGFUL_HEADERS: [&str; 14] = [
+    "chinwag",
+    "content-digest",
+    "content-md5",
+    "content-range",
+    "digest",
+    "idempoten",
+    "if",
+    "last-event-id",
+    "range",
+    "repr-digest",
+    "x-chinwag",
+    "x-http-method",
+    "x-idempoten",
+    "x-method-override",
+];
+
+/// The input of each route, by path and method.
+static ROUTES: LazyLock<BTreeMap<String, BTreeMap<String, Accepted>>> = LazyLock::new(|| {
+    let api: Value = serde_json::from_str(DESCRIPTION).expect("the description is JSON");
+    let of_path = |path| {
+        fields(path)
+            .map(|(method, route)| (method.to_uppercase(), Accepted::of(&api, route)))
+            .collect()
+    };
+    fields(&api["paths"]).map(|(name, path)| (name.clone(), of_path(path))).collect()
+});
+
+/// Passes a request to its route only if the route obeys all of its input.
+pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Response, Problem> {
+    let path = request.uri().path();
+    let described = ROUTES.iter().find(|(template, _)| match template.split_once('{') {
+        Some((prefix, _)) => path.starts_with(prefix),
+        None => path == *template,
+    });
+    let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
+    let accepted = match described.map(|(_, methods)| methods.get(method)) {
+        None => &Accepted::default(),
+        Some(Some(accepted)) => accepted,
+        // The router answers with status 405.
+        Some(None) => return Ok(next.run(request).await),
+    };
+    accepted
+        .check_parameters(request.uri().query().unwrap_or_default())
+        .map_err(Problem::invalid)?;
+    accepted.check_headers(request.headers()).map_err(Problem::invalid)?;
+    if accepted.has_body {
+        check_encoding(request.headers())?;
+    } else if !request.body().is_end_stream() {
+        let empty = to_bytes(mem::take(request.body_mut()), 0);
+        if !matches!(timeout(BODY_WITHIN, empty).await, Ok(Ok(_))) {
+            return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
+        }
+    }
+    Ok(next.run(request).await)
+}
+
+/// The input that one route obeys.
+#[derive(Default)]
+struct Accepted {
+    parameters: Vec<String>,
+    /// The names in lower case, each with its allowed values. An empty list allows all values.
+    headers: BTreeMap<String, Vec<String>>,
+    has_body: bool,
+}
+
+impl Accepted {
+    fn of(api: &Value, route: &Value) -> Self {
+        let text = |value: &Value| value.as_str().expect("names and choices are text").to_string();
+        let mut accepted = Self { has_body: route.get("requestBody").is_some(), ..Self::default() };
+        for input in items(&route["parameters"]) {
+            let shared = input["$ref"].as_str().and_then(|to| api.pointer(to.strip_prefix('#')?));
+            let input = shared.unwrap_or(input);
+            if input["in"] == "query" {
+                accepted.parameters.push(text(&input["name"]));
+            } else if input["in"] == "header" {
+                let values = items(&input["schema"]["enum"]).map(text).collect();
+                accepted.headers.insert(text(&input["name"]).to_lowercase(), values);
+            }
+        }
+        accepted
+    }
+
+    fn check_parameters(&self, query: &str) -> Result<(), String> {
+        let mut names = Vec::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            if !self.parameters.iter().any(|known| known == name) {
+                let known = self.parameters.join(", ");
+                let known = if known.is_empty() { "none" } else { &known };
+                return Err(format!("unknown parameter `{name}`: this request takes {known}"));
+            }
+            if names.contains(&name) || percent_decode_str(value).decode_utf8().is_err() {
+                return Err(format!("parameter `{name}`: send it once, as text in UTF-8"));
+            }
+            names.push(name);
+        }
+        Ok(())
+    }
+
+    fn check_headers(&self, headers: &HeaderMap) -> Result<(), String> {
+        for (name, value) in headers {
+            if !MEANINGFUL_HEADERS.iter().any(|start| name.as_str().starts_with(start)) {
+                continue;
+            }
+            let value = value.to_str().map_err(|_| format!("header `{name}`: use only ASCII"))?;
+            // Clients send their tokens with every request, and a response without data suits any session.
+            if name == SESSION {
+                continue;
+            }
+            let Some(allowed) = self.headers.get(name.as_str()) else {
+                let remedy = if name.as_str().starts_with("if") {
+                    "For a conditional change, send an update such as `compare_and_set` to /v1/update"
+                } else {
+                    "/v1/openapi.json lists its headers"
+                };
+                return Err(format!("this request does not support the header `{name}`. {remedy}"));
+            };
+            if headers.get_all(name).iter().count() > 1 {
+                return Err(format!("header `{name}`: send it once"));
+            }
+            if !allowed.is_empty() && !allowed.iter().any(|one| one.eq_ignore_ascii_case(value)) {
+                return Err(format!(
+                    "header `{name}`: use {}, not {value:?}",
+                    allowed.join(" or ")
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a body whose bytes are not plain UTF-8. Other media types pass, because `curl -d` calls every body
+/// a form.
+fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+    let all = |name| {
+        let values = headers.get_all(name).iter();
+        values.map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())
+    };
+    let is_foreign = |part: &str| match part.trim().strip_prefix("charset=") {
+        Some(charset) => !["utf-8", "utf8", "us-ascii"].contains(&charset.trim_matches('"')),
+        None => part.starts_with("multipart/"),
+    };
+    let encodings = all(CONTENT_ENCODING).filter(|encoding| encoding != "identity");
+    let types = all(CONTENT_TYPE).filter(|kind| kind.split(';').any(is_foreign));
+    let Some(found) = encodings.chain(types).next() else { return Ok(()) };
+    let why = format!("the body is marked as {found:?}: send it uncompressed, as text in UTF-8");
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding", why))
+}
+
+fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}

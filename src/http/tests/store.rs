@@ -1,0 +1,159 @@
+//! The paths for the store, and the description of all paths.
+
+use super::common::{Cluster, open_to_all};
+use crate::{
+    client,
+    protocol::ReplicaId,
+    services::{Store, StoreOp},
+    session::Route,
+};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+#[test]
+fn keys_have_paths() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let mut session = String::new();
+    let mut ask = |at, what: &str, body: &str| {
+        let reply = cluster.ask(at, what, &[("Chinwag-Session", &session)], body);
+        session = reply.session;
+        (reply.status, reply.body)
+    };
+    let text = |text: &str| json!([{ "text": text }]);
+
+    for key in ["a/door", "a/%C3%BC%2F%3F", "b"] {
+        assert_eq!(ask(0, &format!("PUT kv/{key}"), "open").0, 200);
+    }
+    assert_eq!(ask(1, "GET kv/a/door", ""), (200, json!({ "values": text("open") })));
+    let page = |key: &str| json!({ "entries": [[key, text("open")]] });
+    assert_eq!(ask(0, "GET kv?prefix=a/&limit=1", "").1, page("a/door"));
+    assert_eq!(ask(0, "GET kv?prefix=a/&after=a/door", "").1, page("a/ü/?"));
+    assert_eq!(ask(0, "GET kv?limit=many", "").0, 400);
+
+    assert_eq!(ask(0, "DELETE kv/a/door", "").0, 200);
+    let (status, body) = ask(1, "GET kv/a/door", "");
+    assert_eq!((status, &body["code"]), (404, &json!("no_value")));
+}
+
+#[test]
+fn replicas_report_whether_they_cover_a_session() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let session = cluster.ask(0, "PUT kv/door", &[], "open").session;
+    let end = Instant::now() + Duration::from_secs(60);
+    let both = json!([
+        { "replica": 0, "answers": true, "has_session": true },
+        { "replica": 1, "answers": true, "has_session": true },
+    ]);
+    let ask = || cluster.ask(0, "GET replicas", &[("Chinwag-Session", &session)], "").body;
+    while ask() != json!({ "replicas": both }) {
+        assert!(Instant::now() < end, "{}", ask());
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn description_has_every_path_and_method() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let description = cluster.ask(0, "GET openapi.json", &[], "").body;
+    let paths = description["paths"].as_object().unwrap();
+
+    let routes = include_str!("../routes.rs").split(".route(").skip(1);
+    let routes = routes.filter_map(|rest| rest.split('"').nth(1));
+    let routes: BTreeSet<_> = routes.map(|path| path.replace("{*", "{")).collect();
+    assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), routes);
+
+    for (path, described) in paths {
+        for method in ["get", "put", "post", "delete"] {
+            let path = path.strip_prefix("/v1/").unwrap().replace("{key}", "door");
+            let what = format!("{} {path}", method.to_uppercase());
+            let exists = cluster.ask(0, &what, &[], "").status != 405;
+            assert_eq!(described.get(method).is_some(), exists, "{what}");
+        }
+    }
+    let problem = &description["components"]["schemas"]["Problem"];
+    let fields: Vec<_> =
+        problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let found = cluster.ask(0, "GET nothing", &[], "").body;
+    assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
+}
+
+#[test]
+fn value_can_have_a_megabyte() {
+    let (cluster, value) = (Cluster::start::<Store>(2, &open_to_all()), "v".repeat(1 << 20));
+
+    let put = cluster.ask(0, "PUT kv/large", &[], &value);
+    let too_large = cluster.ask(0, "PUT kv/large", &[], &"v".repeat(1_100_000));
+    let get = cluster.ask(1, "GET kv/large", &[("Chinwag-Session", &put.session)], "");
+
+    assert_eq!([put.status, too_large.status, get.status], [200, 413, 200]);
+    assert!(get.body == json!({ "values": [{ "text": value }] }));
+}
+
+#[test]
+fn replica_records_the_updates_of_its_own_api() {
+    let cluster = Cluster::start::<Store>(3, &open_to_all());
+    let (config, name) = (&cluster.configs[0], (client::random_front_end().unwrap(), 0));
+    let (nothing, patience) = (config.group().zero(), Duration::from_secs(60));
+    let mut client = client::connect::<Store>(config, name, nothing, patience).unwrap();
+    for at in 0..3 {
+        client.set_route(Route::Only(ReplicaId(at)));
+        client.update(StoreOp::Delete("door".into())).unwrap();
+        let token = client.token().to_string();
+
+        let put = cluster.ask(at.into(), "PUT kv/door", &[("Chinwag-Session", &token)], "open");
+
+        assert_eq!(put.status, 200);
+        // Even if a retry went elsewhere, this replica got the first copy before this further update.
+        let next = client.update(StoreOp::Delete("door".into())).unwrap();
+        assert!(next.ts.get(ReplicaId(at)) >= 3, "rm{at}: {:?}", next.ts);
+    }
+}
+
+#[test]
+fn every_route_refuses_unknown_input() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let status =
+        |what: &str, headers: &[(&str, &str)], body| cluster.ask(0, what, headers, body).status;
+
+    for (what, body) in [
+        ("PUT kv/a?", "1"),
+        ("DELETE kv/a?", ""),
+        ("GET kv/a?", ""),
+        ("GET kv?", ""),
+        ("GET replicas?", ""),
+        ("GET openapi.json?", ""),
+        ("GET watch?key=a&", ""),
+        ("POST update?", r#"{"delete":"a"}"#),
+        ("POST query?", r#"{"get":"a"}"#),
+    ] {
+        assert_eq!(status(&format!("{what}ttl=1"), &[], body), 400, "{what}");
+        for name in ["If-Match", "Content-Range", "Chinwag-Fresh", "Chinwag-Sesion"] {
+            assert_eq!(status(what, &[(name, "1")], body), 400, "{what} {name}");
+        }
+    }
+    assert_eq!(status("DELETE kv/a", &[], "old"), 400);
+    assert_eq!(status("GET kv?prefix=%ff", &[], ""), 400);
+    assert_eq!(status("GET kv", &[("Chinwag-Fresh", "false"), ("Chinwag-Fresh", "true")], ""), 400);
+    assert_eq!(status("PUT kv/a", &[("Content-Encoding", "gzip")], "1"), 415);
+    assert_eq!(status("PUT kv/a", &[("Content-Type", "text/plain; charset=UTF-16")], "1"), 415);
+    assert_eq!(status("GET kv/a", &[("Chinwag-Fresh", "True")], ""), 404);
+}
+
+#[test]
+fn declined_update_advances_the_session() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "PUT kv/a", &[], "1").session;
+    let lock = r#"{"compare_and_set":{"key":"lock","value":"held"}}"#;
+    cluster.ask(0, "POST update", &[], lock);
+
+    let declined = cluster.ask(0, "POST update", &[("Chinwag-Session", &old)], lock);
+
+    assert_eq!(
+        (declined.status, declined.session),
+        (409, cluster.ask(0, "GET kv/lock", &[], "").session)
+    );
+}

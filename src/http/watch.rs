@@ -1,0 +1,328 @@
+//! `GET /v1/watch`: the changes of an answer, as server-sent events.
+
+use crate::{
+    client::{self, AsyncClient},
+    command::Syntax,
+    host::{SubscribeError, Subscription, Subscriptions},
+    http::{
+        access::Rights,
+        admission::BODY_BYTES_FREE,
+        budget::Lease,
+        json,
+        problem::{Problem, no_store},
+        seen::Seen,
+        sessions::{Api, Sessions},
+    },
+    protocol::Refusal,
+    services::{Page, StoreQuery},
+    session::ClientError,
+    wire::{Notification, SeenUpdate, Since},
+};
+use axum::{
+    Extension,
+    body::{Body, Bytes},
+    extract::{Query, State, rejection::QueryRejection},
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use futures_util::{StreamExt, stream::unfold};
+use serde::Deserialize;
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// A response without events gets a comment at this interval, so that proxies keep it open.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+
+/// How long an event waits for memory. Then the response ends.
+const MEMORY_WITHIN: Duration = Duration::from_secs(40);
+
+/// The headers of the response. Without the last one, nginx holds the events back.
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-cache"),
+    ("x-accel-buffering", "no"),
+];
+
+/// The header in which a browser repeats the position of the last event, when it connects again.
+const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The query to watch, and the position from which to continue.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Watched {
+    query: Option<String>,
+    key: Option<String>,
+    prefix: Option<String>,
+    since: Option<String>,
+}
+
+impl Watched {
+    fn query<S: Syntax>(self) -> Result<S::Query, Problem> {
+        let of_store = |query| S::store_query(query).ok_or_else(no_store::<S>);
+        match (self.query, self.key, self.prefix) {
+            (Some(query), None, None) => json::parse(query.as_bytes()).map_err(Problem::invalid),
+            (None, Some(key), None) => of_store(StoreQuery::Get(key)),
+            (None, None, Some(prefix)) => {
+                of_store(StoreQuery::Entries(Page { prefix, ..Page::default() }))
+            }
+            _ => Err(Problem::invalid("name one of `query`, `key` and `prefix`")),
+        }
+    }
+}
+
+/// Sends an event for the current answer, and then for every later change.
+pub async fn watch<S: Syntax>(
+    State(api): Api<S>,
+    rights: Rights,
+    Extension(local): Extension<Option<Arc<Local<S>>>>,
+    watched: Result<Query<Watched>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Query(watched) = watched.map_err(|error| Problem::invalid(error.body_text()))?;
+    let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+    let since = match last.or(watched.since.as_deref()) {
+        Some(position) => {
+            let position = position.parse();
+            Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
+        }
+        None => {
+            let mut session = api.begin(&rights).await?;
+            if Seen::of(&headers, &mut session, api.cluster())?.is_nothing() {
+                api.catch_up(&mut session, None).await?;
+            }
+            Since::Session(session.token())
+        }
+    };
+    let query = watched.query::<S>()?;
+    rights.check_read(S::prefix_of_query(&query))?;
+    // A gateway cannot check the start itself, and no replica knows which updates a replaced one has lost.
+    if local.is_none() || !api.config().replaced.is_empty() {
+        check_start(&mut *api.begin_slow(&rights).await?, &query, &since).await?;
+    }
+    let source = match local {
+        Some(local) => Source::Replica(
+            local.subscriptions.subscribe(query.clone(), since.clone()).map_err(refused)?,
+            local,
+        ),
+        None => {
+            let mut client = connect(&api).await.map_err(|error| {
+                let why = format!("the gateway has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?;
+            client.subscribe(&query, since.clone()).map_err(refused)?;
+            Source::Cluster(Box::new(client))
+        }
+    };
+    let revoked = api.credentials().revoked(rights.clone(), S::prefix_of_query(&query).into());
+    let watcher = Watcher { source, query, since, rights, api };
+    let events = unfold(Some(Box::new(watcher)), |watcher| async {
+        let mut watcher = watcher?;
+        Some(match watcher.next().await {
+            Ok(event) => (event, Some(watcher)),
+            Err(end) => (end.text().into(), None),
+        })
+    });
+    Ok((HEADERS, Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>)))
+        .into_response())
+}
+
+/// The subscriptions of the replica in this process.
+pub struct Local<S: Syntax> {
+    subscriptions: Subscriptions<S>,
+    /// The last notification with its event. Subscribers of the same query get it one after the other.
+    last: Mutex<Option<(Arc<Notification<S>>, Bytes)>>,
+}
+
+impl<S: Syntax> Local<S> {
+    pub fn new(subscriptions: Subscriptions<S>) -> Arc<Self> {
+        Arc::new(Self { subscriptions, last: Mutex::default() })
+    }
+
+    fn event(&self, notification: Arc<Notification<S>>) -> Option<Bytes> {
+        let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((known, event)) = &*last()
+            && Arc::ptr_eq(known, &notification)
+        {
+            return Some(event.clone());
+        }
+        let event = event(&notification)?;
+        *last() = Some((notification, event.clone()));
+        Some(event)
+    }
+}
+
+fn event<S: Syntax>(notification: &Notification<S>) -> Option<Bytes> {
+    let head = format!("id: {}\ndata: ", notification.position);
+    Some([head.as_bytes(), &json::write_data::<S>(notification).ok()?, b"\n\n"].concat().into())
+}
+
+/// The origin of the notifications for one connection.
+enum Source<S: Syntax> {
+    /// The replica in this process.
+    Replica(Subscription<S>, Arc<Local<S>>),
+    /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
+    Cluster(Box<AsyncClient<S>>),
+}
+
+async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
+    let config = api.config();
+    let keys = api.credentials().keys();
+    let name = (client::random_front_end()?, 0);
+    AsyncClient::connect_with_keys(config, keys, name, config.group().zero(), client::GIVE_UP_AFTER)
+        .await
+}
+
+/// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
+async fn check_start<S: Syntax>(
+    client: &mut AsyncClient<S>,
+    query: &S::Query,
+    since: &Since,
+) -> Result<(), Problem> {
+    match since {
+        Since::Now => {}
+        Since::Session(token) => client.merge_token(token)?,
+        Since::Position(position) => client.merge_token(position.session())?,
+    }
+    client.query(query.clone()).await?;
+    match client.subscribe(query, since.clone()) {
+        Err(SubscribeError::Token(error)) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn refused(error: SubscribeError) -> Problem {
+    match error {
+        SubscribeError::Token(error) => error.into(),
+        SubscribeError::QueryTooLarge | SubscribeError::Encoding(_) => {
+            Problem::invalid(error.to_string())
+        }
+        SubscribeError::TooMany => {
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
+        }
+    }
+}
+
+/// The reason to end a response.
+enum End {
+    /// The client can continue at its position, here or at another server.
+    Interrupted(String),
+    /// The service has panicked on the query, so the client must not try again.
+    Failed,
+}
+
+impl End {
+    fn text(&self) -> String {
+        match self {
+            Self::Interrupted(why) => format!(": {}\n\n", why.replace(['\r', '\n'], " ")),
+            Self::Failed => {
+                let problem = Problem::from(ClientError::Refused(Refusal::ServiceFailed));
+                format!("event: failed\ndata: {}\n\n", serde_json::json!(problem))
+            }
+        }
+    }
+}
+
+impl From<String> for End {
+    fn from(why: String) -> Self {
+        Self::Interrupted(why)
+    }
+}
+
+/// The subscription of one connection.
+struct Watcher<S: Syntax> {
+    source: Source<S>,
+    query: S::Query,
+    /// The position of the last event that was sent.
+    since: Since,
+    rights: Rights,
+    api: Arc<Sessions<S>>,
+}
+
+impl<S: Syntax> Watcher<S> {
+    /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
+    async fn next(&mut self) -> Result<Bytes, End> {
+        let mut reserved: Option<Lease> = None;
+        loop {
+            let Ok(next) = timeout(KEEP_ALIVE_EVERY, self.receive()).await else {
+                return Ok(Bytes::from_static(b":\n\n"));
+            };
+            let (mut event, after) = next?;
+            let bytes = event.len();
+            if bytes > BODY_BYTES_FREE {
+                let lease = reserved.take().filter(|lease| lease.amount() >= bytes);
+                let Some(lease) =
+                    lease.or_else(|| self.api.memory().try_take(self.rights.client(), bytes))
+                else {
+                    // Wait without the event, and get its updates again afterwards.
+                    drop(event);
+                    reserved = Some(self.wait_for_memory(bytes).await?);
+                    self.resume().map_err(|error| error.to_string())?;
+                    continue;
+                };
+                event = lease.attach(event);
+            }
+            self.since = after;
+            return Ok(event);
+        }
+    }
+
+    /// Returns the next event with its position. Dropping the future loses no event.
+    async fn receive(&mut self) -> Result<(Bytes, Since), End> {
+        let next = match &mut self.source {
+            Source::Replica(subscription, _) => match subscription.next().await {
+                None if subscription.has_failed() => return Err(End::Failed),
+                next => next,
+            },
+            Source::Cluster(client) => match client.next_notification().await {
+                Err(ClientError::Refused(Refusal::ServiceFailed)) => return Err(End::Failed),
+                next => next.map_err(|error| error.to_string())?.map(Arc::new),
+            },
+        };
+        let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
+        let after = Since::Position(next.position.clone());
+        let event = match &self.source {
+            Source::Replica(_, local) => local.event(next),
+            Source::Cluster(_) => event(&next),
+        };
+        Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
+    }
+
+    /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
+    /// updates of a step.
+    fn readable(&self, notification: Arc<Notification<S>>) -> Arc<Notification<S>> {
+        let Some(tokens) = self.api.credentials().tokens() else { return notification };
+        let may_read = |update: &SeenUpdate<S>| {
+            tokens.may_still_read(&self.rights, S::key_of_update(&update.op))
+        };
+        if notification.updates.iter().all(may_read) {
+            return notification;
+        }
+        let mut copy = Notification::clone(&notification);
+        copy.updates.retain(may_read);
+        Arc::new(copy)
+    }
+
+    async fn wait_for_memory(&mut self, bytes: usize) -> Result<Lease, String> {
+        let lease =
+            timeout(MEMORY_WITHIN, self.api.memory().take(self.rights.client(), bytes)).await;
+        lease.map_err(|_| {
+            format!("an event of {bytes} bytes exceeds this client's share of the memory")
+        })
+    }
+
+    fn resume(&mut self) -> Result<(), SubscribeError> {
+        match &mut self.source {
+            Source::Replica(subscription, local) => {
+                *subscription =
+                    local.subscriptions.subscribe(self.query.clone(), self.since.clone())?;
+                Ok(())
+            }
+            Source::Cluster(client) => client.subscribe(&self.query, self.since.clone()),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Finds free ports.
+
+use crate::net::UdpTransport;
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    ops::Range,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+/// The ports that [`free_addresses`] tries. Systems assign higher ports automatically (Linux: from 32,768),
+/// so a client could get one of those before the replica binds it.
+const FREE_PORTS: Range<u16> = 10_000..32_000;
+
+/// The distance between the first ports of two processes with consecutive identifiers.
+const PORTS_PER_PROCESS: usize = 37;
+
+/// Returns addresses on loopback that were free for UDP and TCP a moment ago.
+///
+/// Nothing reserves them. To avoid collisions between clusters that start together, each process begins at
+/// its own port, and each call continues after the previous one.
+pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+    let first = std::process::id() as usize % FREE_PORTS.len() * PORTS_PER_PROCESS;
+    let next = |_| {
+        let offset = (first + TRIED.fetch_add(1, Ordering::Relaxed)) % FREE_PORTS.len();
+        let offset = u16::try_from(offset).expect("it is less than the number of ports");
+        SocketAddr::from((Ipv4Addr::LOCALHOST, FREE_PORTS.start + offset))
+    };
+    let is_free = |at: &SocketAddr| UdpSocket::bind(at).is_ok() && TcpListener::bind(at).is_ok();
+    let free: Vec<_> = FREE_PORTS.map(next).filter(is_free).take(count.into()).collect();
+    match free.len() == usize::from(count) {
+        true => Ok(free),
+        false => Err(io::ErrorKind::AddrInUse.into()),
+    }
+}
+
+/// Opens a socket on a free port that can reach all these addresses.
+pub fn client_transport<'a>(
+    addresses: impl IntoIterator<Item = &'a SocketAddr>,
+) -> io::Result<UdpTransport> {
+    match addresses.into_iter().all(SocketAddr::is_ipv4) {
+        true => UdpTransport::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        false => UdpTransport::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    }
+}

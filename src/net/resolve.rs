@@ -1,0 +1,170 @@
+//! Looks host names up repeatedly, because a replica that restarts may have another address.
+//!
+//! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
+//! no other name.
+
+use crate::{config::Config, protocol::ReplicaId};
+use std::{
+    net::{SocketAddr, ToSocketAddrs},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, Sender, channel},
+    },
+    thread,
+    time::Duration,
+};
+
+/// How often a replica looks the names of its peers up.
+pub const RESOLVE_EVERY: Duration = Duration::from_secs(5);
+
+/// How often a client looks names up while a replica does not answer.
+pub const RESOLVE_SILENT_EVERY: Duration = Duration::from_secs(1);
+
+/// How often a client checks whether a lookup has ended.
+pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
+
+/// How long a new client waits for the addresses of further names once it has one address.
+pub const FURTHER_NAMES_WITHIN: Duration = Duration::from_secs(1);
+
+/// Looks names up, now and every [`RESOLVE_EVERY`], and reports the addresses. Reports literal addresses
+/// once.
+///
+/// An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.
+pub fn resolve(
+    names: Vec<String>,
+    is_ipv6: bool,
+    stop: Arc<AtomicBool>,
+) -> Receiver<(ReplicaId, SocketAddr)> {
+    let (sender, receiver) = channel();
+    for (replica, name) in (0..).map(ReplicaId).zip(names) {
+        let (sender, stop) = (sender.clone(), Arc::clone(&stop));
+        if let Ok(address) = name.parse() {
+            sender.send((replica, address)).expect("the receiver is here");
+            continue;
+        }
+        thread::spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                if let Some(address) = lookup_for(&name, is_ipv6)
+                    && sender.send((replica, address)).is_err()
+                {
+                    return;
+                }
+                thread::sleep(RESOLVE_EVERY);
+            }
+        });
+    }
+    receiver
+}
+
+/// Returns the first address of a name, if it has one at present.
+pub fn lookup(name: &str) -> Option<SocketAddr> {
+    lookup_for(name, true)
+}
+
+/// Returns the first address of a name that a socket of this family can reach.
+fn lookup_for(name: &str, is_ipv6: bool) -> Option<SocketAddr> {
+    name.to_socket_addrs().ok()?.find(|address| is_ipv6 || address.is_ipv4())
+}
+
+/// The result of one lookup.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub replica: ReplicaId,
+    pub name: String,
+    pub address: Option<SocketAddr>,
+}
+
+/// The lookups of one client.
+#[derive(Debug)]
+pub(crate) struct Lookups {
+    /// Names that are not literal addresses. During a lookup, the name moves to the lookup's thread.
+    names: Vec<(ReplicaId, String)>,
+    running: usize,
+    channel: (Sender<Found>, Receiver<Found>),
+    /// Can the socket send to IPv6 addresses?
+    pub is_ipv6: bool,
+    only_loopback: bool,
+    next_at: Duration,
+}
+
+impl Lookups {
+    /// Begins to look up the names of all members.
+    pub fn of(config: &Config) -> (Self, Vec<Found>) {
+        let group = config.group();
+        let places = group.places().zip(config.replicas.iter().cloned());
+        let members = places.filter(|(replica, _)| group.is_member(*replica));
+        let (literal, names): (Vec<_>, Vec<_>) =
+            members.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
+        let found = literal.into_iter().map(|(replica, name)| {
+            let address = name.parse().ok();
+            Found { replica, name, address }
+        });
+        let only_loopback = config.key_file.is_none();
+        let mut lookups = Self { names, only_loopback, ..Self::none() };
+        lookups.begin(Duration::ZERO);
+        (lookups, found.collect())
+    }
+
+    /// No names.
+    pub fn none() -> Self {
+        Self {
+            names: Vec::new(),
+            running: 0,
+            channel: channel(),
+            is_ipv6: true,
+            only_loopback: false,
+            next_at: Duration::ZERO,
+        }
+    }
+
+    /// Looks up each name that is not being looked up, but not more often than every
+    /// [`RESOLVE_SILENT_EVERY`].
+    pub fn begin(&mut self, now: Duration) {
+        if now < self.next_at {
+            return;
+        }
+        self.next_at = now + RESOLVE_SILENT_EVERY;
+        for (replica, name) in std::mem::take(&mut self.names) {
+            let (sender, is_ipv6, looked_up) = (self.channel.0.clone(), self.is_ipv6, name.clone());
+            let started = thread::Builder::new().name("lookup".into()).spawn(move || {
+                let address = lookup_for(&looked_up, is_ipv6);
+                // The client may have ended.
+                let _ = sender.send(Found { replica, name: looked_up, address });
+            });
+            match started {
+                Ok(_) => self.running += 1,
+                // No thread is left. The name is looked up next time.
+                Err(_) => self.names.push((replica, name)),
+            }
+        }
+    }
+
+    /// Returns the results of the finished lookups.
+    pub fn take(&mut self) -> Vec<Found> {
+        let all: Vec<_> = self.channel.1.try_iter().collect();
+        self.running -= all.len();
+        self.names.extend(all.iter().map(|found| (found.replica, found.name.clone())));
+        all
+    }
+
+    /// May a request go to this address? Without keys, only to this machine.
+    pub fn allows(&self, address: SocketAddr) -> bool {
+        !self.only_loopback || address.ip().is_loopback()
+    }
+
+    /// Must a new client wait for more results, after this time and with the results `found` so far?
+    pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
+        let has_one = found.iter().any(|found| found.address.is_some());
+        self.running > 0 && !(has_one && waited >= FURTHER_NAMES_WITHIN)
+    }
+
+    /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.
+    pub fn wake_at(&self, now: Duration, must_begin: bool, end: Duration) -> Duration {
+        match self.running {
+            0 if must_begin && !self.names.is_empty() => end.min(self.next_at.max(now)),
+            0 => end,
+            _ => end.min(now + LOOKUP_POLL),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Builds a [`Model`]: a small cluster for the model checker, described in terms of a service.
+
+use crate::protocol::{FrontEndId, Model, Request, RequestId, Serial, Service};
+use std::{fmt, sync::Arc};
+
+/// Begins the description of a small cluster for the model checker.
+pub fn model<S: Service>(name: impl Into<String>) -> Model<S> {
+    Model {
+        name: name.into(),
+        replicas: 2,
+        clients: Vec::new(),
+        properties: Vec::new(),
+        crashes: false,
+        losses: false,
+    }
+}
+
+impl<S: Service> Model<S> {
+    /// Adds a client with these requests.
+    pub fn client(mut self, requests: impl IntoIterator<Item = Request<S>>) -> Self {
+        self.clients.push(requests.into_iter().collect());
+        self
+    }
+
+    /// Sets the number of replicas.
+    pub fn replicas(mut self, replicas: u16) -> Self {
+        self.replicas = replicas;
+        self
+    }
+
+    /// Adds a property that the value of every replica must have at every moment, such as "a removed item
+    /// stays removed".
+    pub fn always(
+        mut self,
+        name: impl Into<String>,
+        holds: impl Fn(&S) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.properties.push((name.into(), Arc::new(holds)));
+        self
+    }
+
+    /// Lets any replica crash at any point, any number of times.
+    pub fn crashes(mut self) -> Self {
+        self.crashes = true;
+        self
+    }
+
+    /// Lets any message get lost.
+    pub fn losses(mut self) -> Self {
+        self.losses = true;
+        self
+    }
+
+    /// Adapts the model to a service that wraps this one.
+    pub(crate) fn wrapped<W>(self, inner: fn(&W) -> &S) -> Model<W>
+    where
+        W: Service<Op = S::Op, Query = S::Query>,
+    {
+        let request = |request| match request {
+            Request::Update(op) => Request::Update(op),
+            Request::Independent(op) => Request::Independent(op),
+            Request::Query(query) => Request::Query(query),
+            Request::Tell { to, body } => Request::Tell { to, body },
+        };
+        let clients = self.clients.into_iter();
+        let property = |(name, holds): (String, crate::protocol::Property<S>)| {
+            let holds: crate::protocol::Property<W> =
+                Arc::new(move |value: &W| holds(inner(value)));
+            (name, holds)
+        };
+        Model {
+            name: self.name,
+            replicas: self.replicas,
+            clients: clients.map(|all| all.into_iter().map(request).collect()).collect(),
+            properties: self.properties.into_iter().map(property).collect(),
+            crashes: self.crashes,
+            losses: self.losses,
+        }
+    }
+}
+
+impl<S: Service> fmt::Debug for Model<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, replicas, clients, .. } = self;
+        write!(f, "{name:?}: {replicas} replicas, clients {clients:?}")
+    }
+}
+
+impl RequestId {
+    /// Returns the identifier of a request in a [`Model`]: `client` and `request` count from 0.
+    ///
+    /// A client counts updates and queries together. For example, if the first client adds an item and then
+    /// reads, the item has the identifier `RequestId::in_model(0, 0)`.
+    pub fn in_model(client: u64, request: u64) -> Self {
+        let serial = Serial { incarnation: 0, number: request };
+        Self { front_end: FrontEndId(client), serial }
+    }
+}

@@ -1,0 +1,429 @@
+//! The durable state of a replica, and the only way to change it.
+//!
+//! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
+//! the state.
+
+mod converting;
+mod failures;
+mod lineage;
+mod restoring;
+
+pub use lineage::ClusterSecret;
+pub use restoring::{RESTORES_MAX, Restore};
+
+use super::{
+    AppliedUpdate, FrontEndId, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
+    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Timestamp, View, Votes, Watermarks,
+    pending::Pending,
+    rules::{Forgetting, Known},
+};
+use crate::protocol::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    panic::resume_unwind,
+    sync::Arc,
+};
+
+/// A change of the durable state, as the journal contains it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub enum Change<S: Service> {
+    /// New records, from a client or from gossip, together with the new replica timestamp.
+    Log {
+        /// The replica timestamp afterwards.
+        replica_ts: Timestamp,
+        /// The records, in ascending order.
+        records: Vec<Arc<LogRecord<S>>>,
+    },
+    /// Records that every replica has leave the log, unless they are blocked here. A blocked record leaves
+    /// with the first such change after it is applied.
+    Discard {
+        /// The last record of each origin that every replica has.
+        upto: Timestamp,
+    },
+    /// The replica has joined a view of the vote on ordered updates.
+    Join {
+        /// The view.
+        view: View,
+    },
+    /// The replica has accepted a proposal of ordered updates.
+    Accept {
+        /// The proposal.
+        proposal: Arc<Proposal<S>>,
+    },
+    /// The replica has raised its barrier, because an immediate update follows.
+    RaiseBarrier {
+        /// The position of the immediate update.
+        position: u64,
+    },
+}
+
+/// The data with its log and timestamps.
+///
+/// The fields are private, because [`Replica::commit`] is the only way to change them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Replica<S: Service> {
+    /// The data.
+    value: S,
+    /// The merged timestamps of all applied records. `replica_ts` covers it.
+    value_ts: Timestamp,
+    /// For each origin, the number of its records that have arrived, without gaps.
+    replica_ts: Timestamp,
+    /// Exactly the records with `discarded < seq <= replica_ts`, and those in `pending` or `applied_late`.
+    log: BTreeMap<RecordKey, Arc<LogRecord<S>>>,
+    /// The records in the log that are blocked, with their missing dependencies.
+    pending: Pending,
+    /// The records in the log that were applied after `discarded` had passed them.
+    applied_late: BTreeSet<RecordKey>,
+    /// The deduplication table: applied updates, each with the merged timestamps of its applied records.
+    ///
+    /// A repeated update is answered with this timestamp.
+    executed: BTreeMap<RequestId, Timestamp>,
+    /// For each client, the number below which all requests are finished. New requests below it are refused.
+    finished: Watermarks,
+    /// The records that every replica is known to have, so this is a lower bound for the replica timestamp of
+    /// every member. They have left the log, except for those in `pending` or `applied_late`.
+    discarded: Timestamp,
+    /// The backups from which the cluster was restored, oldest first.
+    restores: Vec<Restore>,
+    /// Evidence for the runtime, which no handler uses.
+    pub(crate) lineage: lineage::Lineage,
+    /// Promises in the vote on ordered updates.
+    votes: Votes<S>,
+    /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
+    /// `None` for a void record.
+    decided: BTreeMap<RequestId, Option<S::Op>>,
+    /// The calls of the service that have panicked in this process, and are not repeated.
+    #[serde(skip)]
+    failures: Vec<Interruption>,
+}
+
+impl<S: Service> Replica<S> {
+    /// Creates the initial state for a cluster with this number of replicas that accept updates.
+    pub fn empty(entries: usize) -> Self {
+        let zero = Timestamp::zero(entries);
+        Self {
+            value: S::default(),
+            value_ts: zero.clone(),
+            replica_ts: zero.clone(),
+            log: BTreeMap::new(),
+            pending: Pending::default(),
+            applied_late: BTreeSet::new(),
+            executed: BTreeMap::new(),
+            finished: Watermarks::new(),
+            discarded: zero,
+            restores: Vec::new(),
+            lineage: lineage::Lineage::default(),
+            votes: Votes::default(),
+            decided: BTreeMap::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// Makes one change, and applies all updates that become ready.
+    ///
+    /// # Panics
+    ///
+    /// With an [`Interruption`] as the payload, if the service panics.
+    pub fn commit(&mut self, rules: &Rules, change: &Change<S>) {
+        self.commit_noting(rules, change, &mut Vec::new());
+    }
+
+    /// Makes one change, as [`Replica::commit`] does, and adds the processed records to `processed`.
+    pub fn commit_noting(
+        &mut self,
+        rules: &Rules,
+        change: &Change<S>,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        match change {
+            Change::Log { replica_ts, records } => {
+                self.replica_ts = replica_ts.clone();
+                for record in records {
+                    self.add(rules, record);
+                }
+                self.execute(rules, records.iter().map(|r| r.key()).collect(), processed);
+            }
+            Change::Discard { upto } => self.discard(rules, upto),
+            Change::Join { view } => self.votes.view = *view,
+            Change::RaiseBarrier { position } => self.votes.barrier = *position,
+            Change::Accept { proposal } => {
+                self.votes.view = proposal.ballot.view;
+                self.votes.accepted = Some(Arc::clone(proposal));
+            }
+        }
+    }
+
+    fn add(&mut self, rules: &Rules, record: &Arc<LogRecord<S>>) {
+        let finished = self.finished.entry(record.update.id.front_end).or_default();
+        *finished = (*finished).max(record.update.acknowledged);
+        self.log.insert(record.key(), Arc::clone(record));
+        self.pending.add(record.key());
+        self.forget(rules, record, false);
+    }
+
+    /// Applies all updates whose dependencies are met, in causal order, until none is left.
+    ///
+    /// This is part of a single change, so no query sees an intermediate value. `candidates` are blocked
+    /// records that are not in the index of missing dependencies yet.
+    fn execute(
+        &mut self,
+        rules: &Rules,
+        mut candidates: Vec<RecordKey>,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        // Ascending rank respects causality. If another blocked record comes before this one, its
+        // dependencies are smaller, so it is in the set as well and is applied first.
+        let mut ready = BTreeMap::new();
+        loop {
+            for key in candidates.drain(..) {
+                let Some(record) = self.log.get(&key) else { continue };
+                let prev = &record.update.prev;
+                let behind_barrier = || record.awaited_barrier(&self.value_ts);
+                let awaited = rules.awaits(prev, &self.value_ts, &self.replica_ts);
+                match awaited.or_else(behind_barrier) {
+                    Some(awaited) => self.pending.wait(key, record.update.id, awaited),
+                    None => drop(ready.insert((rules.rank(prev, key), key), Arc::clone(record))),
+                }
+            }
+            let Some((_, record)) = ready.pop_first() else { return };
+            if self.is_held_back(rules, &record.ts) {
+                self.pending.hold(record.key(), record.update.id);
+                continue;
+            }
+            let before = self.value_ts.clone();
+            processed.push(self.run(rules, record));
+            if rules.runs_to_fixpoint() {
+                candidates = self.pending.wake(&before, &self.value_ts);
+            }
+        }
+    }
+
+    fn run(&mut self, rules: &Rules, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
+        let key = record.key();
+        let super::Update { id, op, prev, .. } = &record.update;
+        let (id, ts) = (*id, &record.ts);
+        self.pending.remove(key, id);
+        let executed = self.executed.entry(id);
+        let fresh = rules.is_fresh(matches!(executed, Entry::Occupied(_)), ts, &self.value_ts);
+        let update = AppliedUpdate { op, id, prev, ts };
+        let value = &mut self.value;
+        let called = if record.is_void {
+            Ok(())
+        } else if fresh {
+            ServicePanic::catch("apply", op, || value.apply(update))
+        } else {
+            ServicePanic::catch("merge_duplicate", op, || value.merge_duplicate(update))
+        };
+        if let Err(panic) = called {
+            resume_unwind(Box::new(Interruption { record: Some((key, id)), panic }));
+        }
+        executed.and_modify(|merged| merged.merge(ts)).or_insert_with(|| ts.clone());
+        if key.origin == ReplicaId::SEQUENCER {
+            self.decided.insert(id, (!record.is_void).then(|| op.clone()));
+        }
+        rules.reflect(&mut self.value_ts, ts, fresh, &self.replica_ts);
+        if key.seq <= self.discarded.get(key.origin) {
+            self.applied_late.insert(key);
+        }
+        ProcessedRecord { record, is_first: fresh }
+    }
+
+    fn discard(&mut self, rules: &Rules, upto: &Timestamp) {
+        let late = std::mem::take(&mut self.applied_late);
+        let mut removed: Vec<_> =
+            late.iter().filter_map(|key| self.log.remove_entry(key)).collect();
+        for (origin, last) in upto.entries() {
+            let first = RecordKey { origin, seq: self.discarded.get(origin) + 1 };
+            let keys = first..=RecordKey { origin, seq: last };
+            let leaves = |key: &RecordKey| rules.leaves_log(self.pending.contains(*key));
+            removed.extend(self.log.extract_if(keys, |key, _| leaves(key)));
+        }
+        for (key, record) in removed {
+            self.pending.remove(key, record.update.id);
+            self.forget(rules, &record, true);
+        }
+        self.discarded.merge(upto);
+        // `discarded` can cover the timestamp of a blocked record, but the value timestamp cannot.
+        let mut settled = self.discarded.clone();
+        settled.meet(&self.value_ts);
+        self.settle(&settled);
+    }
+
+    fn settle(&mut self, everywhere: &Timestamp) {
+        if self.failed_settling().is_none()
+            && let Err(panic) =
+                ServicePanic::catch("settled", everywhere, || self.value.settled(everywhere))
+        {
+            resume_unwind(Box::new(Interruption { record: None, panic }));
+        }
+    }
+
+    /// Removes identifiers from the deduplication table that no replica will ever record again.
+    ///
+    /// Every replica has `record`, so every replica refuses the requests that it acknowledges. Records that a
+    /// replica made before it had `record` have arrived here, because its gossip claimed them and left no gap
+    /// (see `Rules::learn`). Therefore no further record of these identifiers can arrive. The proof is
+    /// `egc_safe` in `proofs/coq`.
+    ///
+    /// Differs from the paper: Ladin et al. use clocks and a maximum message delay instead.
+    fn forget(&mut self, rules: &Rules, record: &LogRecord<S>, everywhere: bool) {
+        if !rules.collects_on_arrival(everywhere) {
+            return;
+        }
+        let super::Update { id, acknowledged, .. } = record.update;
+        let first = RequestId { serial: Serial::default(), ..id };
+        let last = RequestId { serial: id.serial.max(acknowledged), ..id };
+        let forgotten = self.executed.extract_if(first..=last, |candidate, _| {
+            rules.forgets(Forgetting {
+                candidate: candidate.serial,
+                record: id.serial,
+                acknowledged,
+                everywhere,
+                waiting: self.pending.has(*candidate),
+            })
+        });
+        for (id, _) in forgotten {
+            self.decided.remove(&id);
+        }
+    }
+
+    /// Returns the knowledge about an identifier.
+    pub fn known(&self, id: RequestId) -> Known {
+        Known {
+            finished: self.finished(id.front_end) > id.serial,
+            executed: self.executed.contains_key(&id),
+            waiting: self.pending.has(id),
+        }
+    }
+
+    /// Returns the merged timestamps of all received records of an update, if the update is known.
+    pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
+        let waiting = self.pending.of(id).map(|key| &self.log[&key].ts);
+        waiting.chain(self.executed.get(&id)).cloned().reduce(|mut ts, other| {
+            ts.merge(&other);
+            ts
+        })
+    }
+
+    /// Returns the decided operation of an ordered update, if the update is known and not void.
+    pub fn decided(&self, id: RequestId) -> Option<&S::Op> {
+        self.decision(id).flatten()
+    }
+
+    /// Returns whether an ordered update is known to have no effect: see [`LogRecord::is_void`].
+    pub fn is_void(&self, id: RequestId) -> bool {
+        matches!(self.decision(id), Some(None))
+    }
+
+    fn decision(&self, id: RequestId) -> Option<Option<&S::Op>> {
+        if let Some(decided) = self.decided.get(&id) {
+            return Some(decided.as_ref());
+        }
+        let record =
+            &self.log[&self.pending.of(id).find(|key| key.origin == ReplicaId::SEQUENCER)?];
+        Some((!record.is_void).then_some(&record.update.op))
+    }
+
+    /// Returns the promises in the vote on ordered updates.
+    pub fn votes(&self) -> &Votes<S> {
+        &self.votes
+    }
+
+    /// Returns whether the log has a record that was still blocked when every replica had it, and is applied
+    /// now.
+    pub(super) fn has_applied_late(&self) -> bool {
+        !self.applied_late.is_empty()
+    }
+
+    /// Returns the records that a peer lacks if it has the records in `known`, in ascending order. No peer
+    /// lacks a blocked record that [`Replica::discarded`] counts.
+    ///
+    /// The cost depends on the number of returned records, not on the length of the log.
+    pub fn records_beyond(
+        &self,
+        known: &Timestamp,
+    ) -> impl Iterator<Item = &Arc<LogRecord<S>>> + use<'_, S> {
+        let ordered = (ReplicaId::SEQUENCER, known.ordered());
+        let starts: Vec<_> =
+            known.entries().filter(|start| *start != ordered).chain([ordered]).collect();
+        starts.into_iter().flat_map(|(origin, seq)| {
+            let seq = seq.max(self.discarded.get(origin));
+            let first = RecordKey { origin, seq: seq.saturating_add(1) };
+            let last = RecordKey { origin, seq: u64::MAX };
+            self.log.range(first..=last).map(|(_, record)| record)
+        })
+    }
+
+    /// Returns the data.
+    pub fn value(&self) -> &S {
+        &self.value
+    }
+
+    /// Returns the timestamp of the applied records.
+    pub fn value_ts(&self) -> &Timestamp {
+        &self.value_ts
+    }
+
+    /// Returns the timestamp of the received records.
+    pub fn replica_ts(&self) -> &Timestamp {
+        &self.replica_ts
+    }
+
+    /// Returns the timestamp of the records that every replica is known to have. They have left the log,
+    /// unless they are blocked.
+    pub fn discarded(&self) -> &Timestamp {
+        &self.discarded
+    }
+
+    /// Returns the log in ascending order of its keys.
+    pub fn log(&self) -> impl ExactSizeIterator<Item = &Arc<LogRecord<S>>> {
+        self.log.values()
+    }
+
+    /// Returns one record of the log.
+    pub fn record(&self, key: RecordKey) -> Option<&Arc<LogRecord<S>>> {
+        self.log.get(&key)
+    }
+
+    /// Returns the records that are blocked on missing dependencies.
+    pub fn pending(&self) -> impl Iterator<Item = &Arc<LogRecord<S>>> {
+        self.pending.keys().map(|key| &self.log[&key])
+    }
+
+    /// Returns the number of blocked records.
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
+    pub fn waiting_of(&self, front_end: FrontEndId) -> impl Iterator<Item = RequestId> + '_ {
+        self.pending.of_front_end(front_end)
+    }
+
+    /// Returns the deduplication table.
+    pub fn executed(&self) -> &BTreeMap<RequestId, Timestamp> {
+        &self.executed
+    }
+
+    /// Returns the number below which all requests of a client are finished.
+    pub fn finished(&self, front_end: FrontEndId) -> Serial {
+        self.finished.get(&front_end).copied().unwrap_or_default()
+    }
+
+    /// Returns, for each known client, the number below which all of its requests are finished.
+    pub fn watermarks(&self) -> &Watermarks {
+        &self.finished
+    }
+
+    /// Returns the number of updates that this replica has recorded itself. It is zero for a read-only
+    /// replica.
+    pub fn count_of(&self, me: ReplicaId) -> u64 {
+        if me.index() < self.replica_ts.len() { self.replica_ts.get(me) } else { 0 }
+    }
+}

@@ -1,0 +1,101 @@
+//! Replicas of other clusters: larger ones, and those with an earlier version of the service.
+
+use super::Replica;
+use crate::protocol::{LogRecord, RecordKey, ReplicaId, Service, Timestamp, Update, Votes};
+use std::sync::Arc;
+
+impl<S: Service> Replica<S> {
+    /// Returns the state with longer timestamps. The new entries are zero, because the new replica has
+    /// recorded nothing yet.
+    pub fn widened(&self, entries: usize) -> Self {
+        let mut wide = self.clone();
+        let widen = |ts: &mut Timestamp| *ts = ts.widened(entries);
+        wide.value.resize_timestamps(entries);
+        let own = [&mut wide.value_ts, &mut wide.replica_ts, &mut wide.discarded];
+        own.into_iter().for_each(widen);
+        wide.restores.iter_mut().for_each(|restore| restore.resize_timestamps(entries));
+        wide.executed.values_mut().for_each(widen);
+        wide.votes.accepted = wide.votes.accepted.map(|proposal| proposal.widened(entries));
+        for record in wide.log.values_mut() {
+            *record = Arc::new(record.widened(entries));
+        }
+        wide
+    }
+
+    /// Adds the promises of other replicas in the vote on ordered updates to those of this one.
+    ///
+    /// A replacement replica does this with the promises of all members before it votes. The replaced one can
+    /// have accepted a chosen proposal that a single other member has accepted.
+    pub fn add_votes<'a>(&mut self, others: impl IntoIterator<Item = &'a Votes<S>>) {
+        let ballot = |votes: &Votes<S>| votes.accepted.as_ref().map(|proposal| proposal.ballot);
+        for other in others {
+            self.votes.view = self.votes.view.max(other.view);
+            self.votes.barrier = self.votes.barrier.max(other.barrier);
+            if ballot(other) > ballot(&self.votes) {
+                self.votes.accepted.clone_from(&other.accepted);
+            }
+        }
+    }
+
+    /// Returns the same state with the types of a later version of the service.
+    pub fn migrated<New: Service>(
+        self,
+        value: impl FnOnce(S) -> New,
+        op: impl Fn(S::Op) -> New::Op,
+    ) -> Replica<New> {
+        let map = |update: &Update<S>| op(update.op.clone());
+        let accepted = self.votes.accepted.as_ref().map(|proposal| proposal.map(map));
+        let record = |record: Arc<LogRecord<S>>| Arc::new(record.with_op(map(&record.update)));
+        Replica {
+            value: value(self.value),
+            value_ts: self.value_ts,
+            replica_ts: self.replica_ts,
+            log: self.log.into_iter().map(|(key, old)| (key, record(old))).collect(),
+            pending: self.pending,
+            applied_late: self.applied_late,
+            executed: self.executed,
+            finished: self.finished,
+            discarded: self.discarded,
+            restores: self.restores,
+            lineage: self.lineage,
+            votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
+            decided: self.decided.into_iter().map(|(id, old)| (id, old.map(&op))).collect(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// Checks a state that came from another replica. A state that passes breaks no assumption of the
+    /// handlers.
+    ///
+    /// `entries` is the expected length of all timestamps.
+    pub fn is_sound(&self, entries: usize) -> bool {
+        let all = [&self.value_ts, &self.replica_ts, &self.discarded];
+        let kept = self.restores.iter().map(|restore| &restore.kept);
+        let mut all = all.into_iter().chain(self.executed.values()).chain(kept);
+        if !all.all(|ts| ts.len() == entries) {
+            return false;
+        }
+        let is_passed = |key: &RecordKey| key.seq <= self.discarded.get(key.origin);
+        let fits = |(key, r): (&RecordKey, &Arc<LogRecord<S>>)| {
+            let (prev, origin) = (&r.update.prev, r.origin);
+            (origin.index() < entries || origin == ReplicaId::SEQUENCER)
+                && (r.ts.len(), prev.len()) == (entries, entries)
+                && r.key() == *key
+                && prev.get(origin) < key.seq
+                && r.is_stamped()
+                && key.seq <= self.replica_ts.get(origin)
+        };
+        let is_late = |key: &&RecordKey| is_passed(key) && !self.pending.contains(**key);
+        let held = self.replica_ts.entries().map(|(k, n)| n.saturating_sub(self.discarded.get(k)));
+        let accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
+        let mut accepted = accepted.map(|r| (r.origin, r.ts.len(), r.update.prev.len()));
+        accepted.all(|found| found == (ReplicaId::SEQUENCER, entries, entries))
+            && self.replica_ts.covers(&self.value_ts)
+            && self.replica_ts.covers(&self.discarded)
+            && self.log.iter().all(fits)
+            && held.fold(0, u64::saturating_add)
+                == self.log.keys().filter(|key| !is_passed(key)).count() as u64
+            && self.log.keys().filter(is_late).eq(&self.applied_late)
+            && self.pending.is_sound(&self.log, &self.value_ts)
+    }
+}

@@ -1,0 +1,133 @@
+//! Turns a backup into the initial state of all replicas in a restored cluster.
+//!
+//! The restored cluster skips some update numbers. A timestamp that contains a skipped number belongs to a
+//! client that has seen updates which are not in the backup. Such a client is refused.
+
+use super::Replica;
+use crate::protocol::{Pending, ReplicaId, Rules, Service, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of restores that a replica remembers. When there are more, the oldest two are merged, and
+/// sessions that began between these two are refused.
+pub const RESTORES_MAX: usize = 16;
+
+/// A restore from a backup. It skipped the update numbers after `kept` and before `start`.
+///
+/// The old cluster may have used these numbers after the backup. The restored cluster never uses them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Restore {
+    /// Identifier of the backup.
+    pub backup: u64,
+    /// The backup contains all updates up to these numbers.
+    pub kept: Timestamp,
+    /// The next update of each replica has the number after this one.
+    pub start: u64,
+    /// Whether all replicas have agreed on `start`. Updates are refused until then.
+    pub agreed: bool,
+}
+
+impl Restore {
+    /// Returns whether the restore lost updates that this timestamp contains.
+    pub(crate) fn lacks(&self, prev: &Timestamp) -> bool {
+        prev.entries().any(|(origin, seq)| seq > self.kept.get(origin) && seq < self.start)
+    }
+
+    /// Merges two successive restores: the result skips all numbers that either of them skips.
+    fn and_later(&self, later: &Self) -> Self {
+        Self { kept: self.kept.clone(), ..later.clone() }
+    }
+
+    /// Adds entries for new replicas. They joined after this restore, so it skipped none of their numbers.
+    pub(super) fn resize_timestamps(&mut self, entries: usize) {
+        let joined = self.kept.len()..entries;
+        self.kept = self.kept.widened(entries);
+        joined.for_each(|place| self.kept.set(ReplicaId(place as u16), u64::MAX));
+    }
+}
+
+impl<S: Service> Replica<S> {
+    /// Returns the initial state of each replica in a restored cluster, made from the replica in the backup.
+    ///
+    /// `restore` is the identifier of the backup, and the lowest permitted `start`. With `same_cluster`,
+    /// sessions of the old cluster stay valid if the backup contains everything that they have seen.
+    pub fn restored(
+        &self,
+        rules: &Rules,
+        entries: usize,
+        same_cluster: bool,
+        restore: (u64, u64),
+    ) -> Self {
+        let (backup, start) = restore;
+        let mut new = self.clone();
+        new.failures.retain(|failure| failure.record.is_none());
+        // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
+        // applied without these dependencies, in causal order.
+        let rank = |record: &crate::protocol::LogRecord<S>| {
+            (rules.rank)(&record.update.prev, record.key())
+        };
+        let mut waiting: Vec<_> =
+            new.pending().map(|record| (rank(record), record.key())).collect();
+        waiting.sort_unstable();
+        waiting.into_iter().for_each(|(_, key)| drop(new.run(rules, new.log[&key].clone())));
+        new.pending = Pending::default();
+        // All replicas of the new cluster start with these updates, so no replica has to send them.
+        new.discard(rules, &self.replica_ts);
+        let kept = self.replica_ts.clone();
+        new = new.widened(entries);
+        let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
+        let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
+        let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
+        if same_cluster && entries == self.replica_ts.len() {
+            new.restores.push(restore);
+        } else {
+            let kept = Timestamp::zero(entries);
+            new.restores = vec![Restore { kept, ..restore }];
+            // Users of the new cluster must not be able to sign tokens of the old one.
+            new.lineage.secret = None;
+        }
+        if new.restores.len() > RESTORES_MAX {
+            let oldest = new.restores.remove(0);
+            new.restores[0] = oldest.and_later(&new.restores[0]);
+        }
+        new.skip();
+        // A majority of the old cluster may have chosen the accepted proposal, but no replica of the new one
+        // has recorded it.
+        new.votes.accepted = None;
+        new
+    }
+
+    /// Returns the restores that this cluster remembers, oldest first.
+    pub fn restores(&self) -> &[Restore] {
+        &self.restores
+    }
+
+    /// Returns the latest restore of this cluster.
+    pub fn restore(&self) -> Option<&Restore> {
+        self.restores.last()
+    }
+
+    /// Returns whether a restore lost updates that this timestamp contains.
+    pub fn has_lost(&self, prev: &Timestamp) -> bool {
+        self.restores.iter().any(|restore| restore.lacks(prev))
+    }
+
+    /// Sets the common `start` of a restored cluster, which is the highest `start` of all its replicas.
+    ///
+    /// # Panics
+    ///
+    /// If the start is already agreed on, because updates may have numbers by then.
+    pub fn agree(&mut self, start: u64, agreed: bool) {
+        let restore = self.restores.last_mut().expect("only a restored replica agrees on a start");
+        assert!(!restore.agreed && start >= restore.start, "an update may have been numbered");
+        (restore.start, restore.agreed) = (start, agreed);
+        self.skip();
+    }
+
+    /// Marks all numbers up to `start` as received, because no further updates have such numbers.
+    fn skip(&mut self) {
+        let start = self.restores.last().map_or(0, |restore| restore.start);
+        let ts: Timestamp = self.replica_ts.counts().map(|_| start).collect();
+        let ts = ts.with(ReplicaId::SEQUENCER, start);
+        (self.value_ts, self.replica_ts, self.discarded) = (ts.clone(), ts.clone(), ts);
+    }
+}

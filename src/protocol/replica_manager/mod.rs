@@ -1,0 +1,397 @@
+//! The replica: one handler for each input.
+//!
+//! A handler gets the constants (`self`), the variables (`state`), an input, and a place for its effects. It
+//! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
+//! input was rejected before, or is answered with a refusal.
+
+mod gossip;
+mod positions;
+mod sequencer;
+
+use super::{
+    Change, Destination, Effects, Event, Group, Limits, LogRecord, Message, Order, Refusal,
+    Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
+    Update, View,
+    panics::validate,
+    rules::{self, Repeat},
+};
+use crate::protocol::Hashable;
+use derive_where::derive_where;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The size of the answers to blocked queries in one step, in bytes. Further answers count as lost, and their
+/// clients ask again. Otherwise, one update could make the replica copy a large value thousands of times.
+const RELEASED_BYTES_MAX: usize = 32 << 20;
+
+/// The identity and the settings of a replica. They never change while it runs.
+#[derive(Clone, Debug)]
+pub struct ReplicaManager {
+    /// The number of this replica in the group.
+    pub id: ReplicaId,
+    /// The members of the cluster.
+    pub group: Group,
+    /// Peers to which the replica sends gossip without being asked.
+    pub partners: Vec<ReplicaId>,
+    /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
+    pub batch: u32,
+    /// Whether it requests missing records that a client's request depends on.
+    pub pulls: bool,
+    /// Whether it forwards its timestamp table. This is necessary if not every replica sends gossip to every
+    /// other.
+    pub relays: bool,
+    /// Limits for blocked requests and for messages.
+    pub limits: Limits,
+    rules: &'static Rules,
+}
+
+/// The variables of a replica. Only `replica` survives a crash.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub struct ManagerState<S: Service> {
+    /// The durable state.
+    pub replica: Replica<S>,
+    /// Timestamp table: the records that each replica is known to have.
+    ///
+    /// Each row is a lower bound of the replica's timestamp, now and later, because the replica sent it
+    /// itself and does not lose data.
+    pub known_by_peer: Vec<Timestamp>,
+    /// Queries that are blocked on missing dependencies.
+    pub waiting: BTreeMap<RequestId, WaitingQuery<S>>,
+    /// Peers that have asked for an acknowledgement since the last gossip to them.
+    pub pending_acks: Vec<bool>,
+    /// Updates that were accepted here since the last full batch.
+    pub unsent: u32,
+    /// The vote on ordered updates.
+    pub sequencer: Sequencer<S>,
+    /// The latest timestamps that peers reported but that did not change the table. Only while the log is too
+    /// long for one message: see [`ReplicaManager::on_gossip`].
+    pub claimed: BTreeMap<ReplicaId, Timestamp>,
+}
+
+impl<S: Service> ManagerState<S> {
+    /// Drops a blocked query or a kept ordered update, as if the request had been lost. Returns whether the
+    /// replica had it. A client that still waits repeats its request.
+    pub fn give_up(&mut self, id: RequestId) -> bool {
+        let is_query = self.waiting.remove(&id).is_some();
+        self.sequencer.requests.remove(&id).is_some() || is_query
+    }
+}
+
+/// A blocked query.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub struct WaitingQuery<S: Service> {
+    /// The dependencies, which the answer must reflect.
+    pub prev: Timestamp,
+    /// The content of the query.
+    pub query: S::Query,
+}
+
+impl ReplicaManager {
+    /// Creates a replica that sends gossip to all others, one message for each peer and interval.
+    ///
+    /// A read-only replica sends gossip only when asked, because it has no updates of its own.
+    pub fn new(id: ReplicaId, group: Group) -> Self {
+        let partners = match group.is_writable(id) {
+            true => group.members().filter(|peer| *peer != id).collect(),
+            false => Vec::new(),
+        };
+        let (limits, rules) = (Limits::STANDARD, &rules::STANDARD);
+        Self { id, group, partners, batch: 0, pulls: true, relays: false, limits, rules }
+    }
+
+    /// Returns the same replica with other rules, to seed a bug.
+    #[cfg(feature = "mutants")]
+    pub fn with_rules(self, rules: &'static Rules) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Returns the rules of the protocol that this replica follows.
+    pub fn rules(&self) -> &'static Rules {
+        self.rules
+    }
+
+    /// Starts for the first time, with an empty `saved` state, or after a crash.
+    ///
+    /// The knowledge about peers is lost in a crash. Every member has the discarded records, so this much is
+    /// still known. A lower start value is safe and only costs repeated gossip.
+    pub fn start<S: Service>(&self, saved: Replica<S>, fx: &mut Effects<S>) -> ManagerState<S> {
+        fx.start_timers.extend(self.peers().map(|to| Timer::Gossip { to }));
+        if saved.votes().are_unfinished(saved.replica_ts().ordered()) {
+            fx.start_timers.push(Timer::Order);
+        }
+        let members = usize::from(self.group.replicas);
+        // This is true only for replicas for which records were kept. Another read-only replica can still
+        // lack them, and the table can be forwarded to replicas that keep records for it.
+        let known = |peer| match self.keeps_records_for(peer) && self.group.is_member(peer) {
+            true => {
+                let newcomer = self.group.is_newcomer(peer);
+                self.rules.knows_at_start(saved.discarded(), saved.replica_ts(), newcomer)
+            }
+            false => self.group.zero(),
+        };
+        ManagerState {
+            known_by_peer: self.group.places().map(known).collect(),
+            waiting: BTreeMap::new(),
+            pending_acks: vec![false; members],
+            unsent: 0,
+            sequencer: Sequencer::default(),
+            claimed: BTreeMap::new(),
+            replica: saved,
+        }
+    }
+
+    /// Handles an update from a client.
+    pub fn on_update<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        update: Update<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let id = update.id;
+        let known = state.replica.known(id);
+        if self.rules.is_duplicate(known) {
+            // A duplicate is not recorded again, but it gets a reply, because the first reply can have been
+            // lost.
+            let ts = match self.rules.repeat(known) {
+                Repeat::Recorded => state.replica.timestamp_of(id),
+                Repeat::Value => Some(state.replica.value_ts().clone()),
+                Repeat::Silence => None,
+            };
+            if let Some(ts) = &ts
+                && !self.is_settled(&state.replica, &state.known_by_peer, &update, ts)
+            {
+                return self.reply_later(state, update);
+            }
+            return self.reply(&state.replica, id, ts, fx);
+        }
+        let Some(origin) = self.rules.own_entry(self.id, self.group.writable) else {
+            return fx.refuse(id, Refusal::ReadOnly);
+        };
+        if !self.rules.is_plausible(&update.prev, origin, state.replica.replica_ts()) {
+            self.report_loss(state, update.prev.get(origin), fx);
+            return fx.refuse(id, Refusal::MissingDependency);
+        }
+        if validate::<S>(&update.op).is_err() {
+            return fx.refuse(id, Refusal::Invalid);
+        }
+        if self.is_held_back(&state.replica, origin, &update) {
+            return fx.refuse(id, Refusal::DependencyFailed);
+        }
+        if S::order(&update.op) != Order::Causal {
+            return self.on_ordered_update(state, update, true, fx);
+        }
+        let waits = !state.replica.value_ts().covers(&update.prev);
+        let pending = state.replica.pending_count();
+        if waits && !self.rules.has_room(pending, self.limits.pending_updates) {
+            return fx.refuse(id, Refusal::Overloaded);
+        }
+
+        let ts = self.record(state, origin, update, fx);
+        // The reply does not wait until the update is applied, because the log has it.
+        self.reply(&state.replica, id, Some(ts), fx);
+        self.collect(state, fx);
+        self.answer_waiting(state, fx);
+        self.send_full_batch(state, fx);
+        self.drop_needless_receipts(state);
+    }
+
+    /// Adds an update to the log with a new timestamp, and applies it if its dependencies are met.
+    fn record<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        origin: ReplicaId,
+        update: Update<S>,
+        fx: &mut Effects<S>,
+    ) -> Timestamp {
+        let ts = self.next_timestamp(&state.replica, origin, &update.prev);
+        let replica_ts = self.rules.count(state.replica.replica_ts(), origin, &ts);
+        let prev = update.prev.clone();
+        let record = Arc::new(LogRecord::new(origin, ts.clone(), update));
+        self.commit(state, Change::Log { replica_ts, records: vec![record] }, fx);
+        state.unsent += u32::from(self.batch > 0);
+        self.pull_for(state, &prev, fx);
+        ts
+    }
+
+    /// Returns the timestamp that a causal update with these dependencies would get now.
+    fn next_timestamp<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        origin: ReplicaId,
+        prev: &Timestamp,
+    ) -> Timestamp {
+        let held = replica.replica_ts();
+        let mut ts = self.rules.stamp(prev, origin, held.get(origin) + 1, held);
+        let barrier = self.rules.behind_barrier(ts.ordered(), replica.votes().barrier);
+        ts.set(ReplicaId::SEQUENCER, barrier);
+        ts
+    }
+
+    /// Returns whether a failed record would keep a new update from being applied here.
+    fn is_held_back<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        origin: ReplicaId,
+        update: &Update<S>,
+    ) -> bool {
+        if replica.failures().is_empty() {
+            return false;
+        }
+        let ts = match S::order(&update.op) {
+            Order::Causal => self.next_timestamp(replica, origin, &update.prev),
+            Order::Forced | Order::Immediate => {
+                update.prev.with(ReplicaId::SEQUENCER, replica.replica_ts().ordered() + 1)
+            }
+        };
+        replica.is_held_back(self.rules, &ts)
+    }
+
+    pub(super) fn reply<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        id: RequestId,
+        ts: Option<Timestamp>,
+        fx: &mut Effects<S>,
+    ) {
+        if let Some(ts) = ts {
+            fx.send_to_front_end(id, Message::reply_to_update(replica, id, ts));
+        }
+    }
+
+    /// Handles a query from a client. It is blocked if the value lacks any of its dependencies.
+    pub fn on_query<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        id: RequestId,
+        query: WaitingQuery<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        if self.rules.may_answer(&query.prev, replica.value_ts(), replica.replica_ts()) {
+            return answer(replica, id, &query.query, fx);
+        }
+        if replica.is_held_back(self.rules, &query.prev) {
+            state.waiting.remove(&id);
+            return fx.refuse(id, Refusal::DependencyFailed);
+        }
+        let has_room = self.rules.has_room(state.waiting.len(), self.limits.waiting_queries);
+        if !has_room && !state.waiting.contains_key(&id) {
+            return fx.refuse(id, Refusal::Overloaded);
+        }
+        self.pull_for(state, &query.prev, fx);
+        if self.rules.holds_back() {
+            state.waiting.insert(id, query);
+        }
+    }
+
+    /// Requests the first missing record of a request from the replica that made it, or from the leader of
+    /// ordered updates. If that replica is unreachable, gossip from others brings the record later.
+    pub(crate) fn pull_for<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        prev: &Timestamp,
+        fx: &mut Effects<S>,
+    ) {
+        let replica_ts = state.replica.replica_ts();
+        let Some(missing) = rules::first_beyond(prev, replica_ts) else { return };
+        let from = match (missing.origin, state.replica.votes().view) {
+            (ReplicaId::SEQUENCER, View::NONE) => return,
+            (ReplicaId::SEQUENCER, view) => view.leader,
+            (origin, _) => origin,
+        };
+        if self.pulls && from != self.id && self.group.is_member(from) {
+            let pull = Message::Pull { replica_ts: replica_ts.clone() };
+            fx.sends.push((Destination::Replica(from), pull));
+        }
+    }
+
+    /// Discards records that every member has and that are applied here.
+    pub(super) fn collect<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let known: Vec<_> = self.needed(state).collect();
+        let replica = &state.replica;
+        let blocked = replica.pending().next().map(|record| record.key());
+        let upto = self.rules.discardable(&known, replica.replica_ts(), blocked);
+        if self.rules.collects(!replica.discarded().covers(&upto), replica.has_applied_late()) {
+            self.commit(state, Change::Discard { upto }, fx);
+        }
+    }
+
+    /// Returns the table rows of the members for which this replica keeps records.
+    fn needed<'a, S: Service>(
+        &'a self,
+        state: &'a ManagerState<S>,
+    ) -> impl Iterator<Item = &'a Timestamp> {
+        let counts = |peer: &ReplicaId| self.rules.blocks_discard(*peer, self.group);
+        let needy = self.peers().filter(|peer| self.keeps_records_for(*peer)).filter(counts);
+        needy.map(|peer| &state.known_by_peer[peer.index()])
+    }
+
+    /// A read-only replica forwards nothing, so no other read-only replica depends on its log.
+    fn keeps_records_for(&self, peer: ReplicaId) -> bool {
+        self.group.is_writable(self.id) || self.group.is_writable(peer)
+    }
+
+    pub(super) fn answer_waiting<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let mut measured = fx.sends.len();
+        let mut bytes = 0;
+        state.waiting.retain(|id, waiting| {
+            let ready =
+                self.rules.may_answer(&waiting.prev, replica.value_ts(), replica.replica_ts());
+            if ready {
+                bytes +=
+                    fx.sends[measured..].iter().map(|(_, sent)| answer_bytes(sent)).sum::<usize>();
+                measured = fx.sends.len();
+                if bytes < RELEASED_BYTES_MAX {
+                    answer(replica, *id, &waiting.query, fx);
+                }
+            }
+            !ready
+        });
+    }
+
+    fn report_loss<S: Service>(&self, state: &ManagerState<S>, known: u64, fx: &mut Effects<S>) {
+        let remembered = state.replica.count_of(self.id);
+        fx.events.push(Event::StateLost { known, remembered });
+    }
+
+    /// Changes the durable state and the journal together. There is no other way to change the durable state.
+    pub(super) fn commit<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        change: Change<S>,
+        fx: &mut Effects<S>,
+    ) {
+        state.replica.commit_noting(self.rules, &change, &mut fx.processed);
+        fx.journal.push(change);
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        let me = self.id;
+        self.group.members().filter(move |peer| *peer != me)
+    }
+}
+
+fn answer_bytes<S: Service>(message: &Message<S>) -> usize {
+    let Message::QueryReply { answer, .. } = message else { return 0 };
+    // An answer that cannot be encoded is not sent.
+    crate::encoding::size::<S, _>(answer).unwrap_or(0)
+}
+
+fn answer<S: Service>(replica: &Replica<S>, id: RequestId, query: &S::Query, fx: &mut Effects<S>) {
+    match ServicePanic::catch("answer", query, || replica.value().answer(query)) {
+        Ok(answer) => {
+            let ts = replica.value_ts().clone();
+            fx.send_to_front_end(id, Message::QueryReply { id, ts, answer });
+        }
+        Err(panic) => {
+            fx.events.push(Event::Panicked(panic));
+            fx.refuse(id, Refusal::ServiceFailed);
+        }
+    }
+}

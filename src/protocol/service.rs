@@ -1,0 +1,377 @@
+//! The application: the trait that a program implements to replicate its data, and the types in its methods.
+
+use super::{FrontEndId, RequestId, Timestamp};
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    any::Any,
+    fmt::{self, Debug},
+    hash::Hash,
+    marker::PhantomData,
+    sync::Arc,
+};
+
+/// Requirements for every value that the protocol stores or sends.
+///
+/// All suitable types implement it automatically. They need no order and no hash, so numbers with fractions
+/// and JSON values are possible.
+pub trait Datum:
+    Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+}
+
+impl<T> Datum for T where
+    T: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+}
+
+/// A service whose types can be hashed. Only stateright's actors need it: see `chinwag::testing::actor`.
+///
+/// All suitable services implement it automatically.
+pub trait Hashable:
+    Service<Op: Eq + Hash + Ord, Query: Eq + Hash + Ord, Answer: Eq + Hash + Ord> + Eq + Hash
+{
+}
+
+impl<S> Hashable for S where
+    S: Service<Op: Eq + Hash + Ord, Query: Eq + Hash + Ord, Answer: Eq + Hash + Ord> + Eq + Hash
+{
+}
+
+/// An update with its identifier and its position in the causal order.
+///
+/// Most services use only `op`. A service that distinguishes concurrent updates from ordered ones, such as a
+/// register with several values, checks whether `prev` covers a timestamp of the other update. It must then
+/// know *all* timestamps of the other update: see [`Service::merge_duplicate`].
+#[derive(Debug)]
+pub struct AppliedUpdate<'a, Op> {
+    /// The operation that the client sent.
+    pub op: &'a Op,
+    /// The identifier of the update, which is the same at every replica.
+    pub id: RequestId,
+    /// The dependencies: everything that the client had seen when it sent the update.
+    pub prev: &'a Timestamp,
+    /// The unique timestamp of this record.
+    ///
+    /// An update that two replicas recorded has two timestamps, and replicas differ in the one that they see
+    /// first. A value that stores timestamps must therefore store all of them.
+    pub ts: &'a Timestamp,
+}
+
+// Derived implementations would require `Op: Copy`.
+impl<Op> Clone for AppliedUpdate<'_, Op> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<Op> Copy for AppliedUpdate<'_, Op> {}
+
+/// The order in which replicas apply an operation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Order {
+    /// After everything that its client had seen. Concurrent causal updates are applied in different orders
+    /// on different replicas. One replica is enough to take the update.
+    #[default]
+    Causal,
+    /// As `Causal`, and all forced updates are applied in the same order on every replica. A majority of the
+    /// replicas that take updates is necessary.
+    Forced,
+    /// As `Forced`, and the same set of *all* updates is applied before it on every replica. So it need not
+    /// commute with any other update. The client gets the reply when every writable replica has applied it.
+    ///
+    /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
+    /// service must have a [`fence`](Service::fence).
+    Immediate,
+}
+
+/// The format in which the data of a service are stored and sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Encoding {
+    /// CBOR with the names of fields and variants. It supports `serde_json::Value`, tagged and untagged
+    /// enums, `flatten` and `skip_serializing_if`.
+    #[default]
+    SelfDescribing,
+    /// `postcard`, which has no names, and so is smaller and faster. It supports only types with a fixed
+    /// structure: a replica does not start if its schema has an opaque place.
+    Compact,
+}
+
+/// The version of a service, and the fingerprint of its types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ServiceTypes {
+    /// [`Service::VERSION`].
+    pub version: u32,
+    /// The checksum of the schema. Zero if it is not known, which fits all types.
+    pub fingerprint: u32,
+}
+
+/// `version 2 (types 5f3a12bc)`.
+impl fmt::Display for ServiceTypes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "version {}", self.version)?;
+        if self.fingerprint == 0 { Ok(()) } else { write!(f, " (types {:08x})", self.fingerprint) }
+    }
+}
+
+/// A replicated data type: a value, the updates that change it, and the queries that read it.
+///
+/// The value is the implementing type itself. Every replica starts with its `Default`.
+///
+/// # Law
+///
+/// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
+/// updates in different orders, both respecting causality, must then give the same answers. The law test
+/// checks this.
+///
+/// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
+/// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another
+/// [`Order`].
+///
+/// # Panics
+///
+/// A panic in a method stops no replica, unless the program is built with `panic = "abort"`. It fails the
+/// request, except for a panic in [`Service::apply`] on an update that is already stored.
+pub trait Service: Datum + Default {
+    /// The name of the service in configurations, data directories and messages, for example `todo`.
+    ///
+    /// If it is empty, it is the name of the type. Replicas of services with different names refuse to work
+    /// together, so set it before you rename the type.
+    const NAME: &'static str = "";
+
+    /// The version of the types of this service. Increase it whenever you change any of them, and write a
+    /// migration from the version before.
+    ///
+    /// Replicas refuse stored data, peers and clients that have the same version but other types.
+    const VERSION: u32 = 1;
+
+    /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
+    const ENCODING: Encoding = Encoding::SelfDescribing;
+
+    /// Returns the name: [`Service::NAME`], or else the name of the type.
+    fn name() -> &'static str {
+        if !Self::NAME.is_empty() {
+            return Self::NAME;
+        }
+        let path = std::any::type_name::<Self>();
+        let path = path.split('<').next().unwrap_or(path);
+        path.rsplit("::").next().unwrap_or(path)
+    }
+    /// The content of an update, which changes the value and does not read it.
+    type Op: Datum;
+    /// The content of a query, which reads the value and does not change it.
+    type Query: Datum;
+    /// The result of a query.
+    type Answer: Datum;
+
+    /// Refuses an operation that is invalid for every value, with a reason for the client.
+    ///
+    /// The client calls this method before it sends an update, and a replica before it records one. Stored
+    /// updates are not validated again, so a later program can have a stricter rule.
+    fn validate(op: &Self::Op) -> Result<(), String> {
+        let _ = op;
+        Ok(())
+    }
+
+    /// Applies one update. It cannot fail and returns nothing, because updates do not read.
+    ///
+    /// After a panic, the replica reloads its value from disk. It refuses the update if nobody has stored it
+    /// yet. Otherwise the update and its successors stay blocked there until a corrected program starts.
+    fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
+
+    /// Receives a further timestamp of an update that was applied before. The operation must not be applied
+    /// again.
+    ///
+    /// Only services that compare timestamps need to implement this method. The replica calls it before it
+    /// applies any update whose `prev` covers this timestamp. [`Stamps`](crate::services::Stamps) explains
+    /// the reason.
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+        let _ = update;
+    }
+
+    /// Resizes the stored timestamps to this number of entries: more after a replacement, and more
+    /// or fewer in a cluster that is restored from a backup of another size.
+    ///
+    /// Only services that store timestamps need to implement this method, with [`Timestamp::widened`].
+    fn resize_timestamps(&mut self, entries: usize) {
+        let _ = entries;
+    }
+
+    /// Reports that every replica has applied each update whose timestamp `everywhere` covers, so that the
+    /// service can drop tombstones. A read-only replica does not wait for other read-only replicas.
+    ///
+    /// Compare whole timestamps, with [`Timestamp::covers`]. A single entry proves nothing, because an update
+    /// with missing dependencies can be overtaken by later updates of the same replica.
+    ///
+    /// Replicas call this method at different times, so it must change no answer, now or later. A client
+    /// that has not seen a settled update can still send a concurrent one. The model checker and the
+    /// simulator find a tombstone that is dropped although such an update needs it.
+    fn settled(&mut self, everywhere: &Timestamp) {
+        let _ = everywhere;
+    }
+
+    /// Returns the data that `doctor` compares between replicas that have applied the updates in `applied`.
+    ///
+    /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
+    /// Implement this method if correct replicas can store the same answers in different ways, for example
+    /// in a `Vec` that `answer` sorts. Return answers, such as `Some(self.answer(&()))`, or `None::<()>` to
+    /// opt out. A large value without `settled` can return `Some(self)`, which saves the copy.
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        let mut copy = self.clone();
+        copy.settled(applied);
+        Some(copy)
+    }
+
+    /// Returns the order that an operation needs. It must depend on the operation only.
+    fn order(op: &Self::Op) -> Order {
+        let _ = op;
+        Order::Causal
+    }
+
+    /// Decides a forced operation: returns the operation that every replica applies, for example a refusal.
+    ///
+    /// This method runs once, on one replica, before the operation gets its place in the total order. All
+    /// forced operations with earlier places are reflected in the value or listed in `so_far`. Causal updates
+    /// that this replica has not seen may be missing.
+    ///
+    /// After a panic, the update takes its place without any effect, and its client gets an error.
+    fn decide(&self, so_far: &[Self::Op], op: &Self::Op) -> Self::Op {
+        let _ = so_far;
+        op.clone()
+    }
+
+    /// If a decided operation is a refusal, returns the reason for the client, for example `balance too low`.
+    fn refusal(decided: &Self::Op) -> Option<String> {
+        let _ = decided;
+        None
+    }
+
+    /// Returns a forced operation that changes nothing, if the service has one.
+    ///
+    /// Clients that need the newest value send it before a query: see
+    /// [`Client::synchronize`](crate::client::Client::synchronize). It also takes the place of an
+    /// [immediate](Order::Immediate) update that cannot be applied.
+    fn fence() -> Option<Self::Op> {
+        None
+    }
+
+    /// Returns the operation that replaces an immediate one if a replica does not answer. Only the models
+    /// implement it, because they must know the replaced operation.
+    #[doc(hidden)]
+    fn declined(op: &Self::Op) -> Option<Self::Op> {
+        let _ = op;
+        Self::fence()
+    }
+
+    /// Answers a query.
+    fn answer(&self, query: &Self::Query) -> Self::Answer;
+
+    /// Returns a replacement for an answer that is too large for a message, for example a page in which a
+    /// mark stands for a large value. By default there is none, and the client gets an error.
+    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
+        let _ = answer;
+        None
+    }
+
+    /// Tells whether an update can change the answer of a query, for subscriptions.
+    ///
+    /// Judge only by the operation and the query, because replicas apply concurrent updates in different
+    /// orders.
+    ///
+    /// - `Some(true)`: subscribers are told of every such update.
+    /// - `Some(false)`: the update never changes this answer.
+    /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
+    ///   at once can be left out. The replica has to answer the query after each update to find out.
+    fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
+        let _ = (op, query);
+        None
+    }
+
+    /// Returns how data of earlier versions are read. Without it, a replica refuses them.
+    fn migrations() -> Migrations<Self> {
+        Migrations::none()
+    }
+
+    /// Describes small clusters for the model checker, which the command `check` of the service's program
+    /// runs.
+    fn models() -> Vec<Model<Self>> {
+        Vec::new()
+    }
+}
+
+/// A request of the program that uses the client.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub enum Request<S: Service> {
+    /// Changes the data. The update depends on all earlier requests of this session.
+    Update(S::Op),
+    /// Changes the data without waiting for the timestamps of earlier updates. There is no order between this
+    /// update and those.
+    Independent(S::Op),
+    /// Reads the data.
+    Query(S::Query),
+    /// Sends a message to another client, together with everything that this client has seen.
+    Tell {
+        /// The receiver.
+        to: FrontEndId,
+        /// The content.
+        body: Vec<u8>,
+    },
+}
+
+/// A property of the value of a service.
+pub(crate) type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
+
+/// A small cluster and the requests of its clients, for the model checker.
+///
+/// The checker delivers messages in every order and with any delay, so few requests are enough: each further
+/// one multiplies the number of states. A client waits for the answer to each of its requests before the next
+/// one, and can use any replica for each.
+///
+/// ```
+/// use chinwag::{Model, Request, services::{OrSet, OrSetOp}};
+///
+/// let add = || Request::Update(OrSetOp::Add("milk".into()));
+/// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
+/// let model: Model<OrSet> = chinwag::model("two editors")
+///     .client([add(), Request::Query(())])
+///     .client([remove(), Request::Query(())]);
+/// ```
+pub struct Model<S: Service> {
+    /// The name on the command line and in reports.
+    pub name: String,
+    /// Replicas, which all take updates. The default is 2.
+    pub replicas: u16,
+    /// The requests of each client, in order.
+    pub clients: Vec<Vec<Request<S>>>,
+    /// Invariants of the value of every replica.
+    pub properties: Vec<(String, Property<S>)>,
+    /// Whether any replica can crash at any point, any number of times.
+    pub crashes: bool,
+    /// Whether any message can be lost. Clients then repeat their requests.
+    pub losses: bool,
+}
+
+/// How a service reads data of earlier versions.
+pub struct Migrations<S: Service> {
+    /// The conversions, each an `Earlier<S>` of the runtime. The protocol does not depend on that type.
+    pub(crate) earlier: Vec<Box<dyn Any + Send + Sync>>,
+    service: PhantomData<S>,
+}
+
+impl<S: Service> Migrations<S> {
+    /// This version reads no data of earlier versions.
+    pub fn none() -> Self {
+        Self { earlier: Vec::new(), service: PhantomData }
+    }
+}
+
+/// Returns the reason for the client, if a decided operation means that its update has no effect.
+pub(crate) fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
+    if S::fence().as_ref() == Some(decided) {
+        return Some("a replica that takes updates does not answer, or has a failed update".into());
+    }
+    // After a panic, the update counts as applied, because a refusal promises that it has no effect.
+    let reason = super::ServicePanic::catch("refusal", decided, || S::refusal(decided));
+    reason.unwrap_or_default()
+}

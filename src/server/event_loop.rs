@@ -1,0 +1,208 @@
+//! The event loop of a replica, with a UDP socket and the system clock.
+
+use crate::{
+    config::{Config, ReplicaConfig, sealed},
+    host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
+    net::{Channel, Clock, Party, Transport, UdpTransport, lookup},
+    protocol::{ReplicaId, ReplicaManager, Service},
+    server::{MEMORY_LOOK_EVERY, Memory},
+    storage::{Storage, StorageError},
+    telemetry::Warnings,
+    wire::{DATAGRAM_BYTES_MAX, Obstacle},
+};
+use std::{
+    io::{self, ErrorKind},
+    net::SocketAddr,
+    sync::{
+        atomic::{AtomicBool, Ordering},
+        mpsc::Receiver,
+    },
+    thread,
+    time::Duration,
+};
+use tracing::warn;
+
+/// How long a loop waits at most before it looks whether it should stop.
+pub const STOP_POLL: Duration = Duration::from_millis(50);
+
+/// How long a replica takes no updates after its start: some round trips on any network.
+pub const START_GRACE: Duration = Duration::from_millis(300);
+
+/// Maximum number of consecutive socket errors that count as temporary. They span one second.
+pub const RECEIVE_FAILURES_MAX: u32 = 100;
+
+/// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
+const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
+
+/// The pause after a socket error.
+pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Why a replica stopped serving.
+#[derive(Debug)]
+pub enum ServeError {
+    /// The replica cannot continue.
+    Host(HostError),
+    /// The socket failed, or the configuration is unusable.
+    Socket(io::Error),
+}
+
+impl std::fmt::Display for ServeError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Host(error) => error.fmt(f),
+            Self::Socket(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for ServeError {}
+
+impl From<io::Error> for ServeError {
+    fn from(error: io::Error) -> Self {
+        Self::Socket(error)
+    }
+}
+
+impl From<HostError> for ServeError {
+    fn from(error: HostError) -> Self {
+        Self::Host(error)
+    }
+}
+
+/// The host of the replica that a configuration describes.
+///
+/// Every peer's address must be set, or resolved while serving: see [`resolve`].
+pub fn open<S: Service, D: Storage, O: Observer<S>>(
+    config: &Config,
+    storage: D,
+    observer: O,
+    clock: &impl Clock,
+) -> Result<Host<S, D, O>, HostError> {
+    let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+    let node = manager(config, replica);
+    let gossip_every = Duration::from_millis(replica.gossip_interval_ms);
+    let grace = if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE };
+    let (durability, ack_replicas) = replica.durability.of();
+    let codec = config.codec();
+    let host = HostConfig { node, codec, gossip_every, grace, durability, ack_replicas };
+    let mut host = Host::open(host, storage, observer, clock.now())?;
+    let mut random = [0; 26];
+    getrandom::fill(&mut random).map_err(|error| StorageError::Io {
+        doing: "generate a random number for this process",
+        path: replica.data_dir.clone(),
+        error: io::Error::other(error),
+    })?;
+    let [low, high, secret @ ..] = random;
+    host.identify(u16::from_le_bytes([low, high]));
+    host.propose_secret(crate::protocol::ClusterSecret::new(secret));
+    host.set_missing_dependencies(replica.missing_dependencies);
+    if let Some(records) = replica.log_records_max {
+        host.set_log_records_max(records.get());
+    }
+    host.set_earlier(config.earlier_codecs());
+    host.watch_peers(clock.now());
+    Ok(host)
+}
+
+/// The replica that a configuration describes.
+pub fn manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
+    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.group());
+    node.batch = replica.gossip_batch;
+    if replica.durability.ack_replicas > 1 {
+        // A reply waits for reports from peers, so they get the update at once.
+        node.batch = 1;
+    }
+    node
+}
+
+/// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
+///
+/// All inputs that arrived during a disk write are handled together, and share the next write.
+pub fn serve<S: Service, D: Storage, O: Observer<S>>(
+    host: &mut Host<S, D, O>,
+    transport: &mut impl Transport,
+    clock: &impl Clock,
+    addresses: &Receiver<(ReplicaId, SocketAddr)>,
+    stop: &AtomicBool,
+) -> Result<(), ServeError> {
+    let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+    let (mut wake_at, mut failures, mut warnings) = (clock.now(), 0, Warnings::default());
+    let (mut memory, mut look_at) = (Memory::of_this_process(), clock.now());
+    while !stop.load(Ordering::Relaxed) {
+        let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
+        let mut batch_began = None;
+        for _ in 0..BATCH_INPUTS_MAX {
+            let received = transport.receive(&mut buffer, wait);
+            failures = if received.is_ok() { 0 } else { failures + 1 };
+            let (length, from) = match received {
+                Ok(Some(received)) => received,
+                Ok(None) => break,
+                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServeError::Socket(error))?,
+                Err(error) => {
+                    host.note(DropReason::NotReceived);
+                    if let Some(count) = warnings.count("receive", clock.now()) {
+                        warn!(count, "cannot receive a datagram: {error}");
+                    }
+                    thread::sleep(RECEIVE_PAUSE);
+                    break;
+                }
+            };
+            let bytes = &buffer[..length];
+            let now = clock.now();
+            host.take(now, Input::Datagram { from, bytes })?;
+            if now > *batch_began.get_or_insert(now) + ANSWERS_WITHIN && host.has_queued_answer() {
+                break;
+            }
+            wait = Duration::ZERO;
+        }
+        // Take new addresses before sending, because a lookup may have finished during the wait.
+        addresses.try_iter().for_each(|(peer, address)| host.set_peer(peer, address));
+        host.set_refused(transport.refused());
+        while let Some((from, obstacle)) = transport.obstacle() {
+            host.note_obstacle(clock.now(), from, obstacle);
+        }
+        if clock.now() >= look_at {
+            host.set_log_records_fit(memory.log_records_max(&host.state().replica));
+            look_at = clock.now() + MEMORY_LOOK_EVERY;
+        }
+        host.take(clock.now(), Input::Tick)?;
+        let output = host.commit(clock.now())?;
+        for (to, bytes) in &output.datagrams {
+            // This datagram is lost. The protocol repeats necessary messages.
+            if let Err(error) = transport.send(*to, bytes) {
+                host.note(DropReason::NotSent);
+                if let Some(count) = warnings.count("send", clock.now()) {
+                    warn!(count, "cannot send to {to}: {error}");
+                }
+                host.note_obstacle(clock.now(), *to, Obstacle::Unreachable);
+            }
+        }
+        wake_at = output.wake_at;
+    }
+    host.sync()?;
+    Ok(())
+}
+
+/// The socket of a replica, whose datagrams are encrypted if the configuration names keys.
+///
+/// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
+/// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
+/// exist yet, another process still uses it, or the key ring cannot be read.
+pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<UdpTransport>> {
+    let name = replica.listen.as_ref().unwrap_or(&config.replicas[usize::from(replica.id)]);
+    let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
+    let address = lookup(name).ok_or_else(|| {
+        problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))
+    })?;
+    if !address.ip().is_loopback() && config.key_file.is_none() {
+        let why = format!(
+            "{address}: without keys, the replica would trust every sender. Make a key ring with \
+             `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
+        );
+        return Err(problem(ErrorKind::InvalidInput, why));
+    }
+    let transport = UdpTransport::bind(address)
+        .map_err(|error| problem(error.kind(), format!("{address}: {error}")))?;
+    sealed(config, Party::Replica, transport)
+        .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))
+}

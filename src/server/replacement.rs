@@ -1,0 +1,70 @@
+//! Prepares a data directory that belongs to the cluster before a replacement, or to an earlier version of
+//! the service. The change is made once, durably, before the replica sends anything.
+
+use crate::{
+    config::Config,
+    host::HostError,
+    protocol::{ReplicaId, ReplicaManager, Service},
+    server,
+    storage::{
+        Disk, FileStorage, Identity, Storage, StorageError, migration::recover_from,
+        snapshot as image,
+    },
+    wire::earlier::earlier,
+};
+use std::path::Path;
+
+/// The changes in a data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recorded {
+    /// The number of newly recorded replacements.
+    pub replaced: usize,
+    /// The version of the service that its data had, if it was an earlier one.
+    pub version: Option<u32>,
+}
+
+/// Records in this replica's directory the replacements that its configuration names and it does not know
+/// yet, and migrates its data to this version of the service. Does nothing without a data directory.
+pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
+    let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+    let (directory, id) = (&replica.data_dir, ReplicaId(replica.id));
+    let Some(found) = Identity::of(directory)? else { return Ok(Recorded::default()) };
+    let types = &found.types;
+    let all: Vec<_> = config.earlier().into_iter().chain([config.clone()]).collect();
+    let is_found =
+        |config: &Config| Identity { types: types.clone(), ..config.identity::<S>(id) } == found;
+    let Some(epoch) = all.iter().position(is_found) else { return Ok(Recorded::default()) };
+    let replaced = all.len() - 1 - epoch;
+    let version = Some(types.types().version).filter(|version| earlier::<S>(*version).is_some());
+    if replaced == 0 && version.is_none() {
+        return Ok(Recorded::default());
+    }
+    let storage = FileStorage::open(directory, &found, false)?;
+    let node = server::manager(&all[epoch], replica);
+    record_in::<S, _>(storage, &node, &config.identity::<S>(id))?;
+    Ok(Recorded { replaced, version })
+}
+
+/// Records the replacement in a storage on any disk: the storage of `node` becomes that of `next`. Returns
+/// the disk.
+pub fn record_in<S: Service, D: Disk>(
+    mut storage: FileStorage<D>,
+    node: &ReplicaManager,
+    next: &Identity,
+) -> Result<D, HostError> {
+    let saved = storage.load()?;
+    let held = recover_from::<S>(storage.types(), node, saved.image.as_deref(), &saved.batches)?;
+    let wide = held.widened(next.group.writable.into());
+    let image = image::encode(&wide)?;
+    Ok(storage.become_of(next, &image)?)
+}
+
+impl Identity {
+    /// Reads the identity of a data directory, if it has one.
+    fn of(directory: &Path) -> Result<Option<Self>, StorageError> {
+        let path = directory.join(crate::storage::IDENTITY);
+        let found = crate::storage::disk::read_if_there(&path);
+        let found = found.map_err(crate::storage::disk::io_error("read it", &path))?;
+        found.map(|bytes| Identity::read(&path, &bytes).map(|(identity, _)| identity)).transpose()
+    }
+}

@@ -1,0 +1,262 @@
+//! Errors of a client, and their guarantees about the effect of the request.
+
+use crate::{
+    encoding::DataError,
+    protocol::{Refusal, ReplicaId, RequestId},
+    wire::EncodeError,
+};
+use std::{borrow::Cow, fmt};
+
+/// Updates that a session has seen and that no answering replica has.
+///
+/// The updates may come back, if a replica that did not answer holds them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnavailableDependencies {
+    /// The missing updates: one range for each origin.
+    pub missing: Vec<MissingUpdates>,
+    /// The replicas that answered.
+    pub answered: Vec<ReplicaId>,
+}
+
+/// A range of the updates that one replica took from clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissingUpdates {
+    /// The replica that accepted the updates.
+    pub origin: ReplicaId,
+    /// The number of the first missing update, counted from 1.
+    pub from: u64,
+    /// The number of the last missing update that the session depends on.
+    pub to: u64,
+}
+
+/// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
+impl fmt::Display for UnavailableDependencies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
+            let and = if i == 0 { "" } else { " and " };
+            let whose = if *origin == ReplicaId::SEQUENCER {
+                "ordered".into()
+            } else {
+                format!("{origin:?}'s")
+            };
+            match from == to {
+                true => write!(f, "{and}{whose} update {from}")?,
+                false => write!(f, "{and}{whose} updates {from}..{to}")?,
+            }
+        }
+        let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
+        let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
+        let are = if one { "is" } else { "are" };
+        write!(f, " {are} on no replica that answered ({})", who.join(", "))
+    }
+}
+
+/// Why a request did not succeed.
+#[derive(Clone, Debug)]
+pub enum ClientError {
+    /// Nothing was sent: the request is too large.
+    TooLarge(EncodeError),
+    /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
+    UnencodableRequest(DataError),
+    /// Nothing was sent: [`Service::validate`](crate::protocol::Service::validate) refuses the operation, for this
+    /// reason.
+    Invalid(String),
+    /// The answer does not fit the types of this program.
+    UnreadableAnswer(DataError),
+    /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
+    Refused(Refusal),
+    /// The service refused the update because of its data, for this reason: see
+    /// [`Service::refusal`](crate::protocol::Service::refusal). It has no effect, and never will have.
+    Declined(String),
+    /// Nothing was sent: none of these names of replicas has an address.
+    NoAddress(Vec<String>),
+    /// Nothing was sent: an earlier update of this session, which must come first, is not answered yet.
+    EarlierUpdatePending,
+    /// Nothing was sent: an earlier update of `post` has failed, and has no effect. A client reports each
+    /// failure once, and still sends the other posted updates.
+    PostFailed {
+        /// The first update that failed.
+        id: RequestId,
+        /// The error of this update.
+        cause: Box<ClientError>,
+        /// The number of later updates that failed as well.
+        further: usize,
+    },
+    /// Nothing was sent: the client was created before a `fork`, and belongs to the parent process.
+    Forked,
+    /// A query was not answered in time. It has no effect, and may be asked again.
+    TimedOut,
+    /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
+    NoMajority,
+    /// Nothing was sent: an immediate update or a fresh read needs a service with an ordered
+    /// [`fence`](crate::protocol::Service::fence).
+    NoFence,
+    /// The request cannot be served at present: it depends on updates that the session has seen, and no
+    /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
+    /// replica refused.
+    ///
+    /// Try again when a replica with these updates is back. A new session does not depend on them.
+    DependencyUnavailable(UnavailableDependencies),
+    /// The answer exceeds the size limit.
+    AnswerTooLarge {
+        /// The size of the answer, in bytes.
+        bytes: u64,
+    },
+    /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
+    /// retries for as long as it is used; the update takes effect at most once.
+    ///
+    /// This includes a refused update, if another copy of it got no reply. The session does not retry after
+    /// [`Refusal::ServiceFailed`] and [`Refusal::Invalid`], so its later updates can overtake this one.
+    OutcomeUnknown {
+        /// The update.
+        id: RequestId,
+        /// Why a replica refused it, if one did.
+        refused: Option<Refusal>,
+        /// The dependencies that no answering replica has, if this is the reason.
+        missing: Option<UnavailableDependencies>,
+    },
+}
+
+impl ClientError {
+    /// Returns whether the request certainly has no effect, now or later.
+    pub fn had_no_effect(&self) -> bool {
+        !matches!(self, Self::OutcomeUnknown { .. })
+    }
+
+    /// Turns the error of an earlier update into the error of a request that has waited for it.
+    pub(crate) fn for_later_request(self) -> Self {
+        match self {
+            Self::PostFailed { .. } | Self::Forked => self,
+            _ => Self::EarlierUpdatePending,
+        }
+    }
+}
+
+impl fmt::Display for ClientError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLarge(error) => write!(f, "the request is too large: {error}"),
+            Self::UnencodableRequest(error) => {
+                write!(f, "not sent: the request cannot be encoded and decoded again: {error}")
+            }
+            Self::Invalid(reason) => write!(f, "not sent: the operation is invalid: {reason}"),
+            Self::UnreadableAnswer(error) => write!(
+                f,
+                "the answer cannot be decoded: {error}. Check that the replicas have the same types"
+            ),
+            Self::Refused(reason) => write!(f, "refused, without effect: {}", explain(*reason)),
+            Self::Declined(reason) => write!(f, "declined, without effect: {reason}"),
+            Self::NoAddress(names) => {
+                let has = if names.len() == 1 { "has" } else { "have" };
+                write!(
+                    f,
+                    "not sent: {} {has} no address. Correct `replicas` in the configuration, or check the \
+                     name server",
+                    names.join(", ")
+                )
+            }
+            Self::EarlierUpdatePending => f.write_str("not sent: an earlier update is not answered yet"),
+            Self::PostFailed { id, cause, further } => {
+                write!(f, "posted update {id} and {further} later ones failed: {cause}")
+            }
+            Self::Forked => f.write_str(
+                "not sent: this client belongs to the process before a fork. Connect again, and pass the \
+                 `token` of this client to `merge_token`",
+            ),
+            Self::TimedOut => f.write_str(
+                "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
+                 replicas answer. Replicas do not answer an unknown or revoked key",
+            ),
+            Self::NoMajority => f.write_str(
+                "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which \
+                 replicas answer. An ordinary read needs only one",
+            ),
+            Self::NoFence => f.write_str(
+                "not sent: immediate updates and fresh reads need `Service::fence`. Implement it with a \
+                 forced operation that changes nothing",
+            ),
+            Self::DependencyUnavailable(missing) => {
+                write!(f, "dependency unavailable: this session depends on missing updates: {missing}")
+            }
+            Self::AnswerTooLarge { bytes } => {
+                write!(
+                    f,
+                    "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask \
+                     for less, or increase this setting. If many values of one key are the reason, an \
+                     update without a session replaces them"
+                )
+            }
+            Self::OutcomeUnknown { id, refused, missing } => {
+                write!(f, "update {id:?} may or may not take effect: ")?;
+                match refused {
+                    None => f.write_str("no reply in time")?,
+                    Some(reason) => write!(f, "a copy was refused: {}", explain(*reason))?,
+                }
+                match missing {
+                    None => Ok(()),
+                    Some(missing) => write!(f, "; it depends on missing updates: {missing}"),
+                }
+            }
+        }
+    }
+}
+
+fn explain(reason: Refusal) -> Cow<'static, str> {
+    let text = match reason {
+        Refusal::OtherVersion { client, replica } => {
+            let remedy = match client.version == replica.version {
+                false => "Use a client of the same version, or upgrade the replicas",
+                true => "One of the programs changed a type. Increase `Service::VERSION` there",
+            };
+            return format!(
+                "this client has {client} of the service, and the replica has {replica}, which cannot read \
+                 this request. {remedy}"
+            )
+            .into();
+        }
+        Refusal::KeyReused => {
+            "another update has the same idempotency key. Use a new key for each update, and the same one \
+             only to repeat an update with the same content and the same session token"
+        }
+        Refusal::Encoding => {
+            "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
+             types as this client, and that the answer is not nested too deeply"
+        }
+        Refusal::Invalid => {
+            "the service of the replica finds the operation invalid. A client with the same program as the \
+             replica shows the reason"
+        }
+        Refusal::ServiceFailed | Refusal::DecisionFailed => {
+            "the service panicked on this request. `chinwag doctor` and the log of the replica show the panic"
+        }
+        Refusal::DependencyFailed => {
+            "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
+             shows that update"
+        }
+        Refusal::ReadOnly => "a read-only replica takes no updates",
+        Refusal::MissingDependency => {
+            "this session has seen an update that the replica lacks: the replica lost data, or \
+             the session belongs to another cluster"
+        }
+        Refusal::Overloaded => {
+            "the request would have to wait, but too many are waiting at the replica, or it has \
+             `missing_dependencies = \"reject\"`; or updates of this client made the service panic. Try again"
+        }
+        Refusal::DiskFull => "its disk is full",
+        Refusal::LogFull => {
+            "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
+             start it, or replace it with `chinwag replace`"
+        }
+        Refusal::UnknownSession => {
+            "this cluster has not issued the session token or position: it was edited, or its cluster was \
+             deleted. Start a new session: on the command line, with another file for `--session`"
+        }
+        Refusal::Restored => {
+            "this session has seen updates that are lost, because the cluster was restored from an older \
+             backup. Start a new session: on the command line, with another file for `--session`"
+        }
+    };
+    text.into()
+}
+
+impl std::error::Error for ClientError {}

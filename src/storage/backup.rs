@@ -1,0 +1,319 @@
+//! Backup files: the state of one replica at one moment, from which a new cluster can start.
+//!
+//! The file begins with some lines of text, so that `head` describes it. The schema and the image follow,
+//! and a checksum of the complete file.
+
+use crate::{
+    config::Config,
+    encoding::toml_writer::to_toml,
+    host::HostError,
+    protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
+    storage::{
+        FileStorage, Identity, StorageError, date::http_date, inspect, migration::recover_image,
+        snapshot as image,
+    },
+    wire::{COPY_BYTES_MAX, Schema},
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::{
+    fmt, fs,
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// The version of the file format. A file of another version is refused.
+pub const BACKUP_VERSION: u16 = 2;
+
+const TITLE: &str = "chinwag backup\n";
+const CHECKSUM_BYTES: usize = 32;
+
+/// Maximum size of the text header and the schema, in bytes.
+const TEXT_BYTES_MAX: usize = 64 << 20;
+
+/// The origin of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupHeader {
+    /// The version of the file format.
+    pub format: u16,
+    /// The time at which the backup was taken.
+    pub made: String,
+    /// The service's name.
+    pub service: String,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The cluster's identity.
+    pub cluster_id: String,
+    /// The number of replicas that accepted updates, which is the length of a timestamp.
+    pub writable: u16,
+    /// The replica that provided the backup.
+    pub replica: u16,
+    /// The number of updates in the backup, for each origin.
+    pub holds: Timestamp,
+    /// The size of the image, in bytes.
+    pub bytes: u64,
+}
+
+/// A backup that was read, or is to be written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    /// The origin of the backup.
+    pub header: BackupHeader,
+    schema: Schema,
+    image: Vec<u8>,
+}
+
+/// The reason why a backup or a restore failed.
+#[derive(Debug)]
+pub enum BackupError {
+    /// The file cannot be read or written.
+    Io(PathBuf, io::Error),
+    /// The file is not a backup, or was changed.
+    Damaged(PathBuf, String),
+    /// The file has another format version.
+    Version(PathBuf, u16),
+    /// The backup is of another service.
+    Service {
+        /// The service in the backup.
+        found: String,
+        /// The service in the configuration.
+        expected: String,
+    },
+    /// The data directory cannot be made.
+    Storage(StorageError),
+    /// The service cannot decode or encode the data.
+    Host(HostError),
+    /// The replica did not answer.
+    Silent(ReplicaId),
+}
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::Damaged(path, why) => write!(f, "{}: {why}. Use another backup", path.display()),
+            Self::Version(path, found) => write!(
+                f,
+                "{}: a backup in format {found}, and this program reads format {BACKUP_VERSION} \
+                 only. Use the program that made it, or a newer one",
+                path.display()
+            ),
+            Self::Service { found, expected } => write!(
+                f,
+                "the backup is of service {found:?}, and the configuration says service = {expected:?}"
+            ),
+            Self::Storage(error) => error.fmt(f),
+            Self::Host(error) => error.fmt(f),
+            Self::Silent(replica) => write!(
+                f,
+                "{replica:?} cannot provide a backup: it does not answer, is still starting, cannot encode \
+                 its data, or another backup of it is being taken. `chinwag doctor` shows the cause; \
+                 --replica asks another one"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for BackupError {}
+
+impl From<HostError> for BackupError {
+    fn from(error: HostError) -> Self {
+        Self::Host(error)
+    }
+}
+
+impl Backup {
+    /// Creates a backup from an image that a replica sent.
+    pub(crate) fn received<S: Service>(
+        config: &Config,
+        from: ReplicaId,
+        mut image: Vec<u8>,
+    ) -> Result<Self, BackupError> {
+        let types = image::pop_types(&mut image)?;
+        let replica = recover_image::<S>(&types.into(), &image, config.group().writable)?;
+        if types.version != S::VERSION {
+            image = image::encode(&replica)?;
+        }
+        Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
+    }
+
+    fn of<S: Service>(
+        identity: &Identity,
+        replica: &Replica<S>,
+        image: Vec<u8>,
+        made: SystemTime,
+    ) -> Self {
+        let header = BackupHeader {
+            format: BACKUP_VERSION,
+            made: http_date(made),
+            service: identity.service.clone(),
+            service_version: S::VERSION,
+            cluster: identity.cluster.clone(),
+            cluster_id: identity.cluster_id.to_string(),
+            writable: identity.group.writable,
+            replica: identity.replica.0,
+            holds: replica.replica_ts().clone(),
+            bytes: image.len() as u64,
+        };
+        Self { header, schema: Schema::of::<S>(), image }
+    }
+
+    /// Creates a backup from a data directory that is not in use, or from a copy of one.
+    pub fn of_directory<S: Service>(path: &Path) -> Result<Self, BackupError> {
+        let found = inspect(path).map_err(BackupError::Storage)?;
+        let replica = found.replica::<S>()?;
+        if let Some(damage) = found.damage {
+            return Err(BackupError::Storage(damage));
+        }
+        let image = image::encode(&replica)?;
+        let changed = fs::metadata(path.join("journal")).and_then(|file| file.modified());
+        let made = changed.unwrap_or_else(|_| SystemTime::now());
+        Ok(Self::of(&found.identity, &replica, image, made))
+    }
+
+    /// Reads a file and checks it.
+    pub fn read(path: &Path) -> Result<Self, BackupError> {
+        let unreadable = |error| BackupError::Io(path.into(), error);
+        let file = fs::File::open(path).map_err(unreadable)?;
+        let mut bytes = Vec::new();
+        let most = COPY_BYTES_MAX + (TEXT_BYTES_MAX + CHECKSUM_BYTES) as u64;
+        file.take(most + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        Self::parse(path, &bytes)
+    }
+
+    /// Checks the bytes of a file; the path is for errors.
+    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, BackupError> {
+        let damaged = |why: &str| BackupError::Damaged(path.into(), why.into());
+        let start = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
+        if !start.starts_with(TITLE.as_bytes()) {
+            return Err(damaged("not a backup of chinwag"));
+        }
+        let text = paragraph(start, TITLE.len());
+        let (text, end) = text.ok_or_else(|| damaged("damaged in its first lines"))?;
+        let found = text.lines().find_map(|line| line.strip_prefix("format = "));
+        if let Some(found) =
+            found.and_then(|found| found.parse().ok()).filter(|found| *found != BACKUP_VERSION)
+        {
+            return Err(BackupError::Version(path.into(), found));
+        }
+        let header: BackupHeader =
+            toml::from_str(text).map_err(|_| damaged("damaged in its first lines"))?;
+        let (schema, end) =
+            paragraph(start, end).ok_or_else(|| damaged("damaged in its schema"))?;
+        let schema = Schema::new(header.service_version, schema);
+        let expected =
+            (end as u64).saturating_add(header.bytes).saturating_add(CHECKSUM_BYTES as u64);
+        if bytes.len() as u64 != expected {
+            let found = bytes.len();
+            return Err(damaged(&format!(
+                "damaged: it has {found} bytes and should have {expected}"
+            )));
+        }
+        let (content, checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
+        if Sha256::digest(content)[..] != *checksum {
+            return Err(damaged("damaged: its checksum is wrong"));
+        }
+        Ok(Self { header, schema, image: content[end..].to_vec() })
+    }
+
+    /// Writes the backup in its file format.
+    pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
+        let text = to_toml(&self.header);
+        let text = format!("{TITLE}{text}\n{}\n", self.schema);
+        let checksum = Sha256::new().chain_update(&text).chain_update(&self.image).finalize();
+        to.write_all(text.as_bytes())?;
+        to.write_all(&self.image)?;
+        to.write_all(&checksum)
+    }
+
+    /// Creates the file atomically. Only its owner can read it. Fails if the file exists.
+    pub fn save(&self, path: &Path) -> Result<(), BackupError> {
+        let failed = |error| BackupError::Io(path.into(), error);
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = directory.unwrap_or(Path::new("."));
+        let mut file = tempfile_in(directory).map_err(failed)?;
+        let mut write = || {
+            self.write(&mut file.file)?;
+            file.file.sync_all()?;
+            // Unlike a rename, a link never replaces a file.
+            fs::hard_link(&file.path, path)?;
+            fs::File::open(directory)?.sync_all()
+        };
+        write().map_err(failed)
+    }
+
+    /// Decodes the replica in the backup. Fails if it belongs to another service.
+    pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
+        Ok(recover_image(&self.schema, &self.image, self.header.writable)?)
+    }
+
+    /// Makes the data directory of a replica of a new cluster, which starts with this backup.
+    ///
+    /// All replicas of the cluster must be restored from the same backup. Then they agree on the
+    /// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
+    pub fn restore<S: Service>(&self, config: &Config, start: u64) -> Result<(), BackupError> {
+        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+        self.is_of(config)?;
+        let saved = self.replica::<S>()?;
+        let identity = config.identity::<S>(ReplicaId(replica.id));
+        let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
+        let rules = ReplicaManager::new(identity.replica, identity.group);
+        let entries = identity.group.writable.into();
+        let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
+        let new = crate::host::guard(restore)?;
+        let new = new.map_err(|interruption| HostError::ServiceFailed(interruption.panic))?;
+        let image = image::encode(&new)?;
+        FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
+    }
+
+    /// Checks that a cluster with this configuration can start from the backup.
+    pub fn is_of(&self, config: &Config) -> Result<(), BackupError> {
+        let (found, expected) = (self.header.service.clone(), config.service.clone());
+        if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
+    }
+
+    /// Returns an identifier that is equal for all backups with the same content.
+    fn name(&self) -> u64 {
+        let digest = Sha256::digest(&self.image);
+        u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+    }
+}
+
+/// Returns the text from `start` to the next empty line, and the position after that line.
+fn paragraph(bytes: &[u8], start: usize) -> Option<(&str, usize)> {
+    let end = start + bytes[start..].windows(2).position(|two| two == b"\n\n")?;
+    Some((std::str::from_utf8(&bytes[start..=end]).ok()?, end + 2))
+}
+
+/// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
+///
+/// The cluster cannot have used this number before, unless it made more than a million updates per second or
+/// the clock was set back.
+pub fn restore_start() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_micros().try_into().unwrap_or(0)
+}
+
+/// A file that is removed when this is dropped.
+struct Temporary {
+    path: PathBuf,
+    file: fs::File,
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn tempfile_in(directory: &Path) -> io::Result<Temporary> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let number = getrandom::u64().map_err(io::Error::other)?;
+    let path = directory.join(format!(".chinwag-backup-{number:016x}"));
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+    Ok(Temporary { path, file })
+}

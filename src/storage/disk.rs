@@ -1,0 +1,266 @@
+//! The interface through which [`FileStorage`](crate::storage::FileStorage) uses the files of one directory.
+
+use crate::storage::StorageError;
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+/// A directory with a few files. Synced data survives a power failure, and so does a file name after the
+/// directory is synced. Any part of other data may survive.
+pub trait Disk {
+    /// Reads a whole file. Returns `None` if it does not exist.
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
+
+    /// Creates an empty file, or truncates an existing one.
+    fn create(&mut self, name: &str) -> io::Result<()>;
+
+    /// Writes into an existing file, and extends it if necessary.
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Returns when all data of the file would survive a power failure. After an error, the data since the
+    /// last success may be lost, even if another call succeeds.
+    fn sync(&mut self, name: &str) -> io::Result<()>;
+
+    /// Renames a file, and replaces an existing one.
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Removes a file.
+    fn remove(&mut self, name: &str) -> io::Result<()>;
+
+    /// Returns when all names would survive power loss.
+    fn sync_directory(&mut self) -> io::Result<()>;
+
+    /// Returns the path of a file for messages.
+    fn path(&self, name: &str) -> PathBuf;
+}
+
+impl<D: Disk> Disk for &mut D {
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        (**self).read(name)
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<()> {
+        (**self).create(name)
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        (**self).write_at(name, offset, bytes)
+    }
+
+    fn sync(&mut self, name: &str) -> io::Result<()> {
+        (**self).sync(name)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        (**self).rename(from, to)
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        (**self).remove(name)
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        (**self).sync_directory()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        (**self).path(name)
+    }
+}
+
+/// A directory in the file system. It is locked until this value is dropped.
+#[derive(Debug)]
+pub struct DirectoryDisk {
+    directory: PathBuf,
+    /// Files that were written to, by name.
+    open: BTreeMap<String, File>,
+    _lock: Locked,
+}
+
+impl DirectoryDisk {
+    /// Opens a directory; with `init`, makes it if it is not there.
+    pub fn open(directory: &Path, init: bool) -> Result<Self, StorageError> {
+        if init {
+            make(directory).map_err(io_error("make it", directory))?;
+        } else if !directory.is_dir() {
+            return Err(StorageError::Uninitialised { path: directory.into() });
+        }
+        let lock = lock(&directory.join("lock"))?;
+        Ok(Self { directory: directory.into(), open: BTreeMap::new(), _lock: lock })
+    }
+
+    fn file(&mut self, name: &str) -> io::Result<&mut File> {
+        if !self.open.contains_key(name) {
+            let file = OpenOptions::new().write(true).open(self.path(name))?;
+            self.open.insert(name.into(), file);
+        }
+        Ok(self.open.get_mut(name).expect("it was just inserted"))
+    }
+}
+
+impl Disk for DirectoryDisk {
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        read_if_there(&self.path(name))
+    }
+
+    fn create(&mut self, name: &str) -> io::Result<()> {
+        let file = private_file().truncate(true).open(self.path(name))?;
+        self.open.insert(name.into(), file);
+        Ok(())
+    }
+
+    fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file(name)?;
+        cfg_select! {
+            unix => std::os::unix::fs::FileExt::write_all_at(file, bytes, offset),
+            _ => io::Seek::seek(file, io::SeekFrom::Start(offset)).and_then(|_| file.write_all(bytes)),
+        }
+    }
+
+    fn sync(&mut self, name: &str) -> io::Result<()> {
+        self.file(name)?.sync_data()
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path(from), self.path(to))?;
+        self.open.remove(to);
+        if let Some(file) = self.open.remove(from) {
+            self.open.insert(to.into(), file);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.open.remove(name);
+        fs::remove_file(self.path(name))
+    }
+
+    fn sync_directory(&mut self) -> io::Result<()> {
+        File::open(&self.directory)?.sync_all()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+}
+
+/// Options to create a file that only its owner can read, independent of the umask. The mode of an existing
+/// file stays.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// Creates a directory and its parents that only their owner can enter, independent of the umask. The mode
+/// of an existing directory stays.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
+}
+
+fn make(directory: &Path) -> io::Result<()> {
+    create_private_directory(directory)?;
+    match directory.canonicalize()?.parent() {
+        Some(parent) => File::open(parent)?.sync_all(),
+        None => Ok(()),
+    }
+}
+
+/// A locked file, which is unlocked when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Locked(pub File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing the file is not enough: while another thread starts a child process, the child shares the
+        // lock for a moment.
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock(path: &Path) -> Result<Locked, StorageError> {
+    let open = private_file().open(path);
+    let file = open.map_err(io_error("open it", path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Locked(file)),
+        Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path: path.into() }),
+        Err(TryLockError::Error(error)) => Err(io_error("lock it", path)(error)),
+    }
+}
+
+/// Reads a whole file. Returns `None` if it does not exist.
+pub(crate) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces a file atomically: after power loss, it has the old or the new content. An existing file keeps
+/// its owner, group and mode, and only its owner can read a new one. After an error, the temporary file
+/// `NAME.new` may remain.
+pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_within(0o777, path, content)
+}
+
+/// Replaces a file as [`replace_file`] does, but keeps only these bits of the mode of an existing file.
+pub(crate) fn replace_within(mode_max: u32, path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_os_string();
+    temporary.push(".new");
+    // An existing file would keep its mode and could be a link, so the temporary file is always a new one.
+    remove_if_there(Path::new(&temporary))?;
+    let mut file = private_file().create_new(true).open(&temporary)?;
+    match fs::metadata(path) {
+        Ok(old) => keep_access(&file, &old, mode_max)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Gives a file the owner, the group and the mode of another one. If the system does not allow to keep the
+/// owner and the group, the present group gets no access, because it may be another one.
+#[cfg(unix)]
+fn keep_access(file: &File, old: &fs::Metadata, mode_max: u32) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+    let kept = fchown(file, Some(old.uid()), Some(old.gid())).is_ok();
+    let allowed = if kept { mode_max } else { mode_max & !0o070 };
+    file.set_permissions(fs::Permissions::from_mode(old.mode() & allowed))
+}
+
+#[cfg(not(unix))]
+fn keep_access(_: &File, _: &fs::Metadata, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Removes a file, if there is one.
+pub(crate) fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn io_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> StorageError + use<> {
+    let path = path.to_path_buf();
+    move |error| match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::NoSpace { path },
+        _ => StorageError::Io { doing, path, error },
+    }
+}

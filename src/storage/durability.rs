@@ -1,0 +1,94 @@
+//! The meaning of an acknowledgement.
+
+use serde::{Deserialize, Serialize};
+use std::{fmt, time::Duration};
+
+/// How durable an update is when its client gets the reply.
+///
+/// At every level, a replica syncs an update before it sends the update to a peer. After a power failure,
+/// it may have lost updates that only its clients knew, but none that a peer knows. So replicas never
+/// diverge, and no number is used twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Durability {
+    /// The update is synced, and survives power loss.
+    #[default]
+    Fsync,
+    /// The update survives a process crash at once, and power loss after this interval.
+    Interval(Duration),
+    /// The update survives a process crash. The operating system chooses when to write it to disk.
+    Os,
+}
+
+/// A durability level without its interval, as the configuration names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// See [`Durability::Fsync`].
+    #[default]
+    Fsync,
+    /// See [`Durability::Interval`].
+    Interval,
+    /// See [`Durability::Os`].
+    Os,
+}
+
+impl Durability {
+    /// Returns the level without its interval.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Fsync => Level::Fsync,
+            Self::Interval(_) => Level::Interval,
+            Self::Os => Level::Os,
+        }
+    }
+
+    /// Returns when unsynced data must be synced at the latest.
+    pub(crate) fn sync_at(self, now: Duration) -> Option<Duration> {
+        match self {
+            Self::Fsync => Some(now),
+            Self::Interval(interval) => Some(now + interval),
+            Self::Os => None,
+        }
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fsync => "fsync",
+            Self::Interval => "interval",
+            Self::Os => "os",
+        })
+    }
+}
+
+/// The section `[replica.durability]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DurabilityConfig {
+    /// How durable an acknowledged update is.
+    pub level: Level,
+    /// The maximum time until an update is synced, if the level is [`Level::Interval`]: milliseconds, 1 to
+    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    pub interval_ms: u64,
+    /// How many replicas must hold an update before it is acknowledged.
+    pub ack_replicas: u16,
+}
+
+impl Default for DurabilityConfig {
+    fn default() -> Self {
+        Self { level: Level::Fsync, interval_ms: 1_000, ack_replicas: 1 }
+    }
+}
+
+impl DurabilityConfig {
+    /// The level, and how many replicas must hold an update.
+    pub fn of(&self) -> (Durability, u16) {
+        let durability = match self.level {
+            Level::Fsync => Durability::Fsync,
+            Level::Interval => Durability::Interval(Duration::from_millis(self.interval_ms)),
+            Level::Os => Durability::Os,
+        };
+        (durability, self.ack_replicas)
+    }
+}

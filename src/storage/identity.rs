@@ -1,0 +1,184 @@
+//! The identity of a data directory, and the file headers that contain it.
+
+use crate::{
+    encoding::toml_writer::{list_of_lines, to_toml},
+    protocol::{Group, ReplicaId},
+    storage::{FORMAT_VERSION, StorageError},
+    wire::{ClusterId, Schema},
+};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// Bytes before the first frame of a file.
+pub(crate) const HEADER_BYTES: usize = 36;
+
+const MAGIC: &[u8; 4] = b"CWJ\n";
+
+/// Identifies the cluster, service and replica of a data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The cluster's identity, which covers its size as well.
+    pub cluster_id: ClusterId,
+    /// The cluster's size.
+    pub group: Group,
+    /// The number of the replica.
+    pub replica: ReplicaId,
+    /// The types of the data.
+    pub types: Schema,
+}
+
+/// The content of the file `identity`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    format: u16,
+    cluster: String,
+    service: String,
+    cluster_id: String,
+    writable: u16,
+    replicas: u16,
+    replica: u16,
+    service_version: u32,
+    /// The lines of the schema, at the end of the file.
+    #[serde(skip_serializing)]
+    schema: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<u16>,
+    directory: String,
+    /// The low halves of the peers' directory numbers, by replica number; zero before the first contact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    peers: Vec<u32>,
+}
+
+/// A data directory's random number, and those of the peers that it has met.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Numbers {
+    pub own: u64,
+    pub peers: Vec<u32>,
+}
+
+impl Identity {
+    /// The text of the file, for a directory of this number.
+    pub(crate) fn text(&self, numbers: &Numbers) -> String {
+        let Self { cluster, service, cluster_id, group, replica, types } = self.clone();
+        let written = Written {
+            format: FORMAT_VERSION,
+            cluster,
+            service,
+            cluster_id: cluster_id.to_string(),
+            writable: group.writable,
+            replicas: group.replicas,
+            replica: replica.0,
+            service_version: types.types().version,
+            schema: types.to_string().lines().map(String::from).collect(),
+            replaced: group
+                .places()
+                .filter(|place| !group.is_member(*place))
+                .map(|p| p.0)
+                .collect(),
+            directory: format!("{:016x}", numbers.own),
+            peers: numbers.peers.clone(),
+        };
+        to_toml(&written) + &list_of_lines("schema", &written.schema)
+    }
+
+    /// Parses the file into the identity and the directory numbers.
+    pub(crate) fn read(path: &Path, bytes: &[u8]) -> Result<(Self, Numbers), StorageError> {
+        let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
+        let text = String::from_utf8_lossy(bytes);
+        if let Some(found) = other_version(&text) {
+            return Err(StorageError::Version { path: path.into(), found });
+        }
+        let written: Written = toml::from_str(&text)
+            .map_err(|_| corrupt("it does not name the replica of this directory"))?;
+        let number = |text: &str| {
+            let number = u64::from_str_radix(text, 16);
+            number.map_err(|_| corrupt("it contains an invalid number"))
+        };
+        let (directory, cluster_id) = (number(&written.directory)?, number(&written.cluster_id)?);
+        let schema: String = written.schema.iter().flat_map(|line| [line, "\n"]).collect();
+        let identity = Self {
+            cluster: written.cluster,
+            service: written.service,
+            cluster_id: ClusterId(cluster_id),
+            group: Group {
+                writable: written.writable,
+                replicas: written.replicas,
+                ..Group::replaced(&written.replaced)
+            },
+            replica: ReplicaId(written.replica),
+            types: Schema::new(written.service_version, &schema),
+        };
+        Ok((identity, Numbers { own: directory, peers: written.peers }))
+    }
+
+    /// Returns a short description for messages.
+    pub fn describe(&self) -> String {
+        let Self { cluster, service, cluster_id, group, replica, types } = self;
+        let Group { writable, replicas, .. } = *group;
+        format!(
+            "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
+             {writable} writable, service {service} {}",
+            types.types().version
+        )
+    }
+}
+
+/// Returns the format version in the text, if it differs from the supported one.
+fn other_version(text: &str) -> Option<u16> {
+    let line = text.lines().find_map(|line| line.strip_prefix("format = "))?;
+    line.trim().parse().ok().filter(|version| *version != FORMAT_VERSION)
+}
+
+/// The header of each file. It prevents that files of two directories or of two times are mixed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub replica: ReplicaId,
+    pub cluster: ClusterId,
+    /// Chosen at random when the directory was made.
+    pub directory: u64,
+    /// The number of the last frame before the file.
+    pub base: u64,
+}
+
+impl Header {
+    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[..4].copy_from_slice(MAGIC);
+        bytes[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[6..8].copy_from_slice(&self.replica.0.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.cluster.0.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.directory.to_le_bytes());
+        bytes[24..32].copy_from_slice(&self.base.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[..32]);
+        bytes[32..].copy_from_slice(&crc.to_le_bytes());
+        bytes
+    }
+
+    /// Where the chain of checksums starts. Nobody outside can know it, so no operation's bytes can be made
+    /// to look like a frame.
+    pub fn seed(&self) -> u32 {
+        // Leave out the header's own checksum, because a CRC over data and their CRC is a constant.
+        crc32fast::hash(&self.bytes()[..HEADER_BYTES - 4])
+    }
+
+    /// Reads the start of a file of `owner`'s directory; its `base` is the file's own.
+    pub fn read(owner: &Self, file: &[u8]) -> Result<Self, &'static str> {
+        let Some((found, _)) = file.split_first_chunk::<HEADER_BYTES>() else {
+            return Err("the file is shorter than its header");
+        };
+        let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
+        let expected = Self { base, ..*owner };
+        match *found == expected.bytes() {
+            true => Ok(expected),
+            false if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] => {
+                Err("the header's checksum is wrong")
+            }
+            false => Err("the file was written for another directory, or by another version"),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The storage interface of a host, and an implementation in memory. [`FileStorage`](super::FileStorage)
+//! uses files.
+
+use crate::protocol::{ReplicaId, ServiceTypes};
+use std::{cmp::Ordering, fmt, io, path::PathBuf};
+
+/// The version of the disk format. A directory of another version is refused.
+pub const FORMAT_VERSION: u16 = 4;
+
+/// Durable storage of one replica.
+pub trait Storage {
+    /// The last checkpoint and every whole batch after it, oldest first.
+    fn load(&mut self) -> Result<Saved, StorageError>;
+
+    /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
+    /// and a later call can succeed. A batch that fits never finds a full disk.
+    fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
+
+    /// Reserves space for a batch with client updates. It leaves a reserve for gossip and checkpoints,
+    /// because these can free space. Errors are the same as for [`Storage::reserve`].
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        self.reserve(bytes)
+    }
+
+    /// Adds a batch, durable once [`Storage::sync`] has returned. On error the node must stop: whether the
+    /// batch is there is unknown.
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
+
+    /// Returns when all batches would survive a power failure. After an error the replica must stop. A
+    /// failed sync is never repeated, because the system may have discarded the data.
+    fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Replaces everything by `image`, atomically and durably. After [`StorageError::NoSpace`] the stored
+    /// state is still complete.
+    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError>;
+
+    /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
+    /// is not known. Empty: this storage is no data directory.
+    fn directories(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    /// Records durably which data directory a peer has.
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        let _ = (peer, directory);
+        Ok(())
+    }
+}
+
+/// The recovered data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Saved {
+    /// The last checkpoint; none at first.
+    pub image: Option<Vec<u8>>,
+    /// The batches after the checkpoint.
+    pub batches: Vec<Vec<u8>>,
+    /// The size of an incomplete last batch that was discarded, in bytes.
+    pub torn_bytes: u64,
+}
+
+/// Why a replica cannot be read or written. The node must not continue.
+#[derive(Debug)]
+pub enum StorageError {
+    /// A system call failed.
+    Io {
+        /// The failed operation.
+        doing: &'static str,
+        /// The affected file.
+        path: PathBuf,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// The content of a file is damaged.
+    Corrupt {
+        /// The damaged file.
+        path: PathBuf,
+        /// The offset of the damage, in bytes.
+        offset: u64,
+        /// The damage.
+        problem: &'static str,
+    },
+    /// The directory contains no replica, and initialisation was not requested.
+    Uninitialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// There is no data directory and no backup at this path.
+    NoReplica {
+        /// The path.
+        path: PathBuf,
+    },
+    /// Initialisation was requested, but the directory already contains a replica.
+    Initialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// A replica is to be restored, and the directory is not empty.
+    NotEmpty {
+        /// The existing file.
+        path: PathBuf,
+    },
+    /// The directory is another replica's.
+    Foreign {
+        /// The file with the identity.
+        path: PathBuf,
+        /// The identity in the directory.
+        found: String,
+        /// The identity in the configuration.
+        expected: String,
+    },
+    /// The data have other types than the service.
+    Types {
+        /// The file that names the types.
+        path: PathBuf,
+        /// The service's name.
+        service: String,
+        /// The types of the data.
+        found: ServiceTypes,
+        /// The types of the service.
+        expected: ServiceTypes,
+        /// The first place in which the types differ.
+        change: String,
+    },
+    /// The directory has another disk format version.
+    Version {
+        /// The file that names the version.
+        path: PathBuf,
+        /// The format version of the directory.
+        found: u16,
+    },
+    /// No space is left. Nothing was changed.
+    NoSpace {
+        /// The file that could not grow.
+        path: PathBuf,
+    },
+    /// A checkpoint or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
+    TooLarge {
+        /// The size of the data, in bytes.
+        bytes: usize,
+    },
+    /// The disk failed earlier in this process, and is not tried again.
+    FailedBefore {
+        /// The file that was not written.
+        path: PathBuf,
+    },
+    /// Another process has locked the directory.
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+    },
+}
+
+impl fmt::Display for StorageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io { doing, path, error } => write!(f, "{}: {doing}: {error}", path.display()),
+            Self::Corrupt { path, offset, problem } => write!(
+                f,
+                "{}: corrupt at byte {offset}: {problem}. This replica cannot run with damaged \
+                 data. Put back the newest undamaged copy of the whole directory; its peers \
+                 refuse it if that is too old. `chinwag dump` shows the readable part",
+                path.display()
+            ),
+            Self::Uninitialised { path } => write!(
+                f,
+                "{}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
+                 restore the directory, because a replica that lost its data must not come back",
+                path.display()
+            ),
+            Self::NoReplica { path } => {
+                write!(
+                    f,
+                    "{}: is neither a backup nor the data directory of a replica",
+                    path.display()
+                )
+            }
+            Self::Initialised { path } => {
+                write!(f, "{}: a replica is here already. Leave out --init", path.display())
+            }
+            Self::NotEmpty { path } => write!(
+                f,
+                "{}: already exists, but a restore needs an empty data directory. Nothing was \
+                 changed. Move the directory away first",
+                path.display()
+            ),
+            Self::Foreign { path, found, expected } => write!(
+                f,
+                "{}: belongs to `{found}`, but the configuration says `{expected}`",
+                path.display()
+            ),
+            Self::Types { path, service, found, expected, change } => {
+                let (path, written, now) = (path.display(), found.version, expected.version);
+                write!(
+                    f,
+                    "{path}: nothing was changed. The data were written by {service} {written}"
+                )?;
+                match written.cmp(&now) {
+                    Ordering::Less => write!(
+                        f,
+                        ", and this is {service} {now}, which cannot read them. Return a migration from \
+                         version {written}, with exactly its types, in `Service::migrations`"
+                    ),
+                    Ordering::Greater => {
+                        write!(f, ", and this is {service} {now}. Use the newer program")
+                    }
+                    Ordering::Equal => write!(
+                        f,
+                        ", and since then the types of the service have changed, but not its version: \
+                         {change}. Increase `Service::VERSION` and write a migration, or undo the change"
+                    ),
+                }
+            }
+            Self::Version { path, found } => write!(
+                f,
+                "{}: written in format {found}, and this program reads format {} only. Use the \
+                 program that wrote it; nothing was changed",
+                path.display(),
+                crate::storage::FORMAT_VERSION
+            ),
+            Self::NoSpace { path } => write!(f, "{}: no space is left for it", path.display()),
+            Self::TooLarge { bytes } => write!(
+                f,
+                "the data take {bytes} bytes, and must be smaller than 4 GiB. Delete data, or start \
+                 absent replicas so that the log becomes shorter"
+            ),
+            Self::FailedBefore { path } => {
+                write!(f, "{}: not written, because of an earlier disk failure", path.display())
+            }
+            Self::Locked { path } => {
+                write!(f, "{}: another process uses this directory", path.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for StorageError {}
+
+/// Storage in memory, for tests and simulations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemoryStorage {
+    saved: Saved,
+}
+
+impl Storage for MemoryStorage {
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        Ok(self.saved.clone())
+    }
+
+    fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        self.saved.batches.push(batch.to_vec());
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+        self.saved = Saved { image: Some(image.to_vec()), ..Saved::default() };
+        Ok(())
+    }
+}

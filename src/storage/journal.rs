@@ -1,0 +1,81 @@
+//! Encoding of journal batches.
+
+use crate::{
+    host::HostError,
+    protocol::{Change, Group, Service, ServiceTypes},
+    wire::{DecodeError, EncodeError, Reader, Writer, sequencing},
+};
+
+/// Maximum number of bytes by which journal changes exceed the datagram that caused them: the numbers of a
+/// record, and two timestamps of [`WRITABLE_MAX`](crate::wire::WRITABLE_MAX) entries.
+pub const CHANGE_BYTES_EXTRA: usize = 512;
+
+/// Puts changes, in order, into one batch.
+pub fn encode_changes<S: Service>(changes: &[Change<S>]) -> Result<Vec<u8>, EncodeError> {
+    let mut out = Writer::default();
+    for change in changes {
+        out.with_order(|out, ordered| write(out, change, if ordered { HAS_ORDER } else { 0 }));
+    }
+    out.finish()
+}
+
+/// Flag of a change: each timestamp has the number of ordered updates.
+const HAS_ORDER: u8 = 0x80;
+
+fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
+    match change {
+        Change::Log { replica_ts, records } => {
+            out.put(&flags).timestamp(replica_ts).put(&records.len());
+            for record in records {
+                out.record(record);
+            }
+        }
+        Change::Discard { upto } => {
+            out.put(&(1 | flags)).timestamp(upto);
+        }
+        Change::Join { view } => {
+            out.put(&(2 | flags)).put(&view.round).put(&view.leader.0);
+        }
+        Change::Accept { proposal } => sequencing::write_proposal(out.put(&(3 | flags)), proposal),
+        Change::RaiseBarrier { position } => drop(out.put(&(4 | flags)).put(position)),
+    }
+}
+
+/// Reads a batch back.
+pub fn decode_changes<S: Service>(
+    group: Group,
+    bytes: &[u8],
+) -> Result<Vec<Change<S>>, DecodeError> {
+    read(&mut Reader::new(bytes, group))
+}
+
+/// Reads a batch that this version of the service has written. The error names the place in the data.
+pub(crate) fn read_batch<S: Service>(
+    group: Group,
+    version: u32,
+    bytes: &[u8],
+) -> Result<Vec<Change<S>>, HostError> {
+    let mut reader = Reader::new(bytes, group);
+    reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
+    read(&mut reader).map_err(|error| {
+        let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
+        HostError::Unreadable { what: "journal", why }
+    })
+}
+
+fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeError> {
+    let mut changes = Vec::new();
+    while !reader.is_empty() {
+        let first: u8 = reader.take()?;
+        reader.with_order(first & HAS_ORDER != 0);
+        changes.push(match first & !HAS_ORDER {
+            0 => Change::Log { replica_ts: reader.timestamp()?, records: reader.records()? },
+            1 => Change::Discard { upto: reader.timestamp()? },
+            2 => Change::Join { view: sequencing::read_view(reader)? },
+            3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
+            4 => Change::RaiseBarrier { position: reader.count()? },
+            _ => return Err(DecodeError::Kind),
+        });
+    }
+    Ok(changes)
+}

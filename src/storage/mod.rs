@@ -1,0 +1,35 @@
+//! The data directory of a replica, which survives a power failure.
+
+mod backup;
+pub(crate) mod date;
+pub(crate) mod migration;
+pub(crate) mod snapshot;
+
+pub use backup::{Backup, BackupError, restore_start};
+pub(crate) use disk::Locked;
+pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
+
+pub(crate) mod disk;
+mod durability;
+mod faulty_disk;
+pub(crate) mod file_storage;
+pub(crate) mod frames;
+pub(crate) mod identity;
+mod inspect;
+mod interface;
+pub(crate) mod journal;
+pub(crate) mod journal_file;
+mod reserve;
+
+pub use disk::{DirectoryDisk, Disk, create_private_directory, replace_file};
+pub use durability::{Durability, DurabilityConfig, Level};
+pub use faulty_disk::FaultyDisk;
+pub use file_storage::{FileStorage, is_empty};
+pub(crate) use file_storage::{IDENTITY, IMAGE, JOURNAL};
+pub use frames::FRAME_BYTES_MAX;
+pub use identity::Identity;
+pub(crate) use identity::{HEADER_BYTES, Header, Numbers};
+pub use inspect::{Inspection, inspect};
+pub use interface::{FORMAT_VERSION, MemoryStorage, Saved, Storage, StorageError};
+pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
+pub use reserve::RESERVE;

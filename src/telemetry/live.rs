@@ -1,0 +1,193 @@
+//! A snapshot of a replica for the live view, without keys and values.
+//!
+//! A replica makes snapshots only after a recent request. Otherwise it only counts its gossip.
+
+use crate::{
+    host::lag::lags,
+    protocol::{
+        Group, LogRecord, ManagerState, ReplicaId, RequestId, Service, Timestamp,
+        rules::first_beyond,
+    },
+};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+/// Maximum number of rows in each list (log, deduplication table, blocked queries). The totals are always
+/// reported.
+pub const ROWS_MAX: usize = 40;
+
+/// How long a replica continues to make snapshots after the last request for one.
+pub const WANTED_FOR: Duration = Duration::from_secs(5);
+
+/// The minimum interval between snapshots.
+pub const SHOW_EVERY: Duration = Duration::from_millis(200);
+
+/// The style sheet that the live view, the data page and the explorer share.
+pub const STYLE: &str = include_str!("live/page.css");
+
+/// The JavaScript module that draws the card of a replica, in the live view and the explorer.
+pub const CARDS: &str = include_str!("live/cards.js");
+
+/// The latest snapshot, shared between the thread of the replica and that of the HTTP server.
+#[derive(Debug, Default)]
+pub(crate) struct Live {
+    /// The clock time until which the replica makes snapshots, in milliseconds.
+    wanted_until: AtomicU64,
+    latest: Mutex<Option<(Duration, Value)>>,
+}
+
+impl Live {
+    /// Requests snapshots, and returns the latest one with its age, or `null` if there is none yet.
+    pub fn ask(&self, now: Duration) -> Value {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.is_wanted(now) {
+            *latest = None; // The snapshot is out of date.
+        }
+        self.wanted_until.store(millis(now + WANTED_FOR), Relaxed);
+        match &*latest {
+            Some((at, state)) => {
+                json!({ "age_ms": millis(now.saturating_sub(*at)), "state": state })
+            }
+            None => Value::Null,
+        }
+    }
+
+    /// Publishes a new snapshot if a page has asked for one and the last one is old enough. Never blocks.
+    pub fn show(&self, now: Duration, make: impl FnOnce() -> Value) {
+        if !self.is_wanted(now) {
+            return;
+        }
+        let Ok(mut latest) = self.latest.try_lock() else { return };
+        if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= SHOW_EVERY) {
+            *latest = Some((now, make()));
+        }
+    }
+
+    fn is_wanted(&self, now: Duration) -> bool {
+        millis(now) < self.wanted_until.load(Relaxed)
+    }
+}
+
+/// The numbers of gossip messages exchanged with one peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Exchange {
+    pub sent: u64,
+    pub received: u64,
+    /// The arrival time of the last message.
+    pub heard_at: Option<Duration>,
+}
+
+/// Describes a running replica: its [`portrait`], the age of its blocked queries, and its gossip with each
+/// peer. `held` has the time at which each query was blocked.
+pub(crate) fn running<S: Service>(
+    (me, group): (ReplicaId, Group),
+    state: &ManagerState<S>,
+    gossip: &BTreeMap<ReplicaId, Exchange>,
+    held: &BTreeMap<RequestId, Duration>,
+    now: Duration,
+) -> Value {
+    let ago = |at: &Duration| millis(now.saturating_sub(*at));
+    let peers = (0..).map(ReplicaId).zip(lags(me, group, state));
+    let peers = peers.filter(|(peer, _)| *peer != me && group.is_member(*peer));
+    let peers = peers.map(|(peer, lag)| {
+        let Exchange { sent, received, heard_at } = gossip.get(&peer).copied().unwrap_or_default();
+        let heard = heard_at.as_ref().map(ago);
+        json!({ "peer": shows(&peer), "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
+    });
+    let mut shown = portrait(state, ROWS_MAX, |_| Value::Null);
+    let rows = shown["queries"].as_array_mut().into_iter().flatten();
+    rows.zip(state.waiting.keys())
+        .for_each(|(row, id)| row["held_ms"] = json!(held.get(id).map(ago)));
+    let replica = &state.replica;
+    let counts = [
+        ("records in the log", replica.log().len()),
+        ("updates in the deduplication table", replica.executed().len()),
+        ("blocked queries", state.waiting.len()),
+    ];
+    let long = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
+    let note = |(what, count)| format!("{count} {what}, of which {ROWS_MAX} are shown");
+    shown["notes"] = json!(long.map(note).collect::<Vec<_>>());
+    shown["gossip"] = json!(peers.collect::<Vec<_>>());
+    shown["waiting_updates"] = json!(replica.pending_count());
+    shown["held_queries"] = json!(state.waiting.len());
+    shown
+}
+
+/// Describes a replica, with at most this number of rows for each list. Blocked log records come first.
+/// Rows have permanent identifiers. `op` describes an update.
+pub fn portrait<S: Service>(
+    state: &ManagerState<S>,
+    rows_max: usize,
+    op: impl Fn(&LogRecord<S>) -> Value,
+) -> Value {
+    let replica = &state.replica;
+    let value_ts = replica.value_ts();
+    let waiting: Vec<_> = replica.pending().take(rows_max).collect();
+    // Both lists are sorted, so the search does not visit the whole log.
+    let mut pending = replica.pending().map(|record| record.key()).peekable();
+    let stable = replica.log().filter(|record| pending.next_if_eq(&record.key()).is_none());
+    let stable =
+        stable.take(rows_max - waiting.len()).map(|record| (record.key(), (record, false)));
+    let log: BTreeMap<_, _> =
+        waiting.iter().map(|record| (record.key(), (*record, true))).chain(stable).collect();
+    let log = log.values().map(|(record, waits)| log_row(record, *waits, value_ts, &op));
+    let executed = replica.executed().iter().take(rows_max);
+    let executed = executed.map(|(id, ts)| json!({ "id": shows(id), "ts": entries(ts) }));
+    let peers = (0..).map(ReplicaId).zip(&state.known_by_peer);
+    let peers = peers.map(|(peer, ts)| json!({ "id": shows(&peer), "ts": entries(ts) }));
+    let queries = state.waiting.iter().take(rows_max).map(|(id, query)| {
+        let lacks = first_beyond(&query.prev, value_ts).map(|key| shows(&key));
+        json!({ "id": shows(id), "prev": entries(&query.prev), "waits_for": lacks })
+    });
+    json!({
+        "value_ts": entries(value_ts),
+        "replica_ts": entries(replica.replica_ts()),
+        "discarded": entries(replica.discarded()),
+        "log": log.collect::<Vec<_>>(),
+        "dedup_entries": executed.collect::<Vec<_>>(),
+        "table": peers.collect::<Vec<_>>(),
+        "queries": queries.collect::<Vec<_>>(),
+    })
+}
+
+/// Describes a log record, and the update on which it is blocked.
+fn log_row<S: Service>(
+    record: &LogRecord<S>,
+    waits: bool,
+    value_ts: &Timestamp,
+    op: impl Fn(&LogRecord<S>) -> Value,
+) -> Value {
+    let awaited = first_beyond(&record.update.prev, value_ts).filter(|_| waits);
+    json!({
+        "id": shows(&record.key()),
+        "update": shows(&record.update.id),
+        "op": op(record),
+        "ts": entries(&record.ts),
+        "prev": entries(&record.update.prev),
+        "waits": waits,
+        "waits_for": awaited.map(|key| shows(&key)),
+    })
+}
+
+fn entries(ts: &Timestamp) -> Value {
+    json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
+}
+
+fn shows(thing: &impl Debug) -> String {
+    format!("{thing:?}")
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,267 @@
+//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
+
+use crate::{
+    host::lag::lags,
+    net::SystemDrops,
+    protocol::{Group, ManagerState, ReplicaId, Service},
+    wire::{Condition, LostPeer},
+};
+use prometheus_client::{
+    encoding::text,
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::{Registry, Unit},
+};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+type Label = [(&'static str, String); 1];
+type Real = Gauge<f64, AtomicU64>;
+
+/// The media type of [`Metrics::text`].
+pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A counter for each value of one label. The values are string constants, so there are few.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counts {
+    label: &'static str,
+    family: Family<Label, Counter>,
+    /// A cache of counters by the address of their text, which avoids a lock and a search in the family.
+    /// Equal texts at two addresses have two entries here, and share one counter.
+    known: Vec<(&'static str, Counter)>,
+}
+
+impl Counts {
+    pub fn add(&mut self, value: &'static str, by: u64) {
+        let known = self.known.iter().find(|(text, _)| std::ptr::eq(*text, value));
+        if let Some((_, counter)) = known {
+            counter.inc_by(by);
+            return;
+        }
+        let counter = self.family.get_or_create_owned(&[(self.label, word(value))]);
+        counter.inc_by(by);
+        self.known.push((value, counter));
+    }
+}
+
+/// The text as a label: `update reply` is `update_reply`.
+fn word(text: &str) -> String {
+    let parts = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
+}
+
+/// The durations of disk operations.
+#[derive(Clone, Debug)]
+pub(crate) struct Disk {
+    pub sync: Histogram,
+    pub checkpoint: Histogram,
+}
+
+/// The metrics of a replica. Clones share them, and any thread can read them.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    registry: Arc<Registry>,
+    pub(crate) received: Counts,
+    pub(crate) received_bytes: Counts,
+    pub(crate) sent: Counts,
+    pub(crate) sent_bytes: Counts,
+    pub(crate) dropped: Counts,
+    pub(crate) updates: Counter,
+    pub(crate) queries: Counter,
+    pub(crate) held_back: Counter,
+    pub(crate) held_for: Histogram,
+    pub(crate) oldest: Real,
+    pub(crate) batch_records: Histogram,
+    pub(crate) batch_bytes: Histogram,
+    pub(crate) checkpoint_bytes: Gauge,
+    pub(crate) torn_bytes: Counter,
+    pub(crate) panics: Counter,
+    pub(crate) disk: Disk,
+    gauges: Gauges,
+    system_drops: SystemDrops,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Gauges {
+    waiting: Gauge,
+    log: Gauge,
+    pending: Gauge,
+    failed: Gauge,
+    executed: Gauge,
+    condition: Family<Label, Gauge>,
+    lag: Family<Label, Gauge>,
+    silent: Family<Label, Gauge>,
+    held: Family<Label, Gauge>,
+}
+
+fn seconds() -> Histogram {
+    // 16 us to 8 s.
+    Histogram::new(exponential_buckets(16e-6, 2.0, 20))
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::with_prefix("chinwag");
+        let r = &mut registry;
+        let mut counts = |name, label, help| counts(r, name, label, help);
+        let received = counts("datagrams_received", "kind", "Datagrams received and decoded");
+        let received_bytes = counts("bytes_received", "kind", "Total size of received datagrams");
+        let sent = counts("datagrams_sent", "kind", "Datagrams handed to the system");
+        let sent_bytes = counts("bytes_sent", "kind", "Total size of sent datagrams");
+        let dropped = counts("dropped", "reason", "Datagrams dropped on arrival or before sending");
+        let (disk, gauges) = (disk(r), gauges(r));
+        let (updates, queries, held_back) = requests(r);
+        let (batch_records, batch_bytes) = batches(r);
+        let held_for = seconds();
+        let help = "Time for which answered queries were blocked";
+        r.register_with_unit("query_held_back", help, Unit::Seconds, held_for.clone());
+        let oldest = Real::default();
+        let help = "Age of the oldest blocked query";
+        r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
+        let checkpoint_bytes = Gauge::default();
+        let help = "Size of the last checkpoint";
+        r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
+        let torn_bytes = Counter::default();
+        let help = "Bytes of an incomplete last batch, discarded at the start";
+        r.register("torn_bytes", help, torn_bytes.clone());
+        let panics = Counter::default();
+        r.register("service_panics", "Panics in methods of the service", panics.clone());
+        let system_drops = SystemDrops::default();
+        r.register_collector(Box::new(system_drops.clone()));
+        Self {
+            registry: registry.into(),
+            received,
+            received_bytes,
+            sent,
+            sent_bytes,
+            dropped,
+            updates,
+            queries,
+            held_back,
+            held_for,
+            oldest,
+            batch_records,
+            batch_bytes,
+            checkpoint_bytes,
+            torn_bytes,
+            panics,
+            disk,
+            gauges,
+            system_drops,
+        }
+    }
+}
+
+fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> Counts {
+    let counts = Counts { label, ..Counts::default() };
+    r.register(name, help, counts.family.clone());
+    counts
+}
+
+fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
+    let mut counter = |name, help| {
+        let counter = Counter::default();
+        r.register(name, help, counter.clone());
+        counter
+    };
+    let updates = counter("updates", "Updates recorded here for clients");
+    let queries = counter("queries", "Queries answered");
+    (updates, queries, counter("queries_held_back", "Queries that had to wait"))
+}
+
+fn batches(r: &mut Registry) -> (Histogram, Histogram) {
+    let records = Histogram::new(exponential_buckets(1.0, 2.0, 13));
+    r.register("batch_records", "Records in a batch of the journal", records.clone());
+    let bytes = Histogram::new(exponential_buckets(64.0, 2.0, 15));
+    r.register_with_unit("batch", "Size of a batch of the journal", Unit::Bytes, bytes.clone());
+    (records, bytes)
+}
+
+fn disk(r: &mut Registry) -> Disk {
+    let disk = Disk { sync: seconds(), checkpoint: seconds() };
+    r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
+    let help = "How long a checkpoint took";
+    r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
+    disk
+}
+
+fn gauges(r: &mut Registry) -> Gauges {
+    let all = Gauges::default();
+    r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
+    r.register("log_records", "Records in the log", all.log.clone());
+    r.register("pending_records", "Records blocked on missing dependencies", all.pending.clone());
+    r.register(
+        "failed_records",
+        "Stored updates on which the service panicked",
+        all.failed.clone(),
+    );
+    r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
+    r.register("replica_state", "1 for the current state of the replica", all.condition.clone());
+    let help = "Updates held here that a peer is not known to hold";
+    r.register("replication_lag_updates", help, all.lag.clone());
+    let help = "How long a peer has not answered; 0 while there is contact";
+    r.register_with_unit("peer_silent", help, Unit::Seconds, all.silent.clone());
+    r.register("updates_held", "Updates ever received, by origin", all.held.clone());
+    all
+}
+
+impl Metrics {
+    /// Returns all metrics in the OpenMetrics text format.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        text::encode(&mut text, &self.registry).expect("a string takes everything");
+        text
+    }
+
+    /// Also reports datagrams that the system drops at the socket with this address.
+    pub fn watch_socket(&self, at: SocketAddr) {
+        // There is one socket; a second one would be reported under the first one's name.
+        let _ = self.system_drops.0.set(at);
+    }
+
+    /// Sets how long the peers of this group have been silent.
+    pub(crate) fn silent(&self, (me, group): (ReplicaId, Group), lost: &[LostPeer]) {
+        for peer in group.members().filter(|peer| *peer != me) {
+            let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
+            let label = [("peer", format!("{peer:?}"))];
+            self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
+        }
+    }
+
+    /// Updates the metrics that follow from the state.
+    pub(crate) fn look<S: Service>(
+        &self,
+        (me, group): (ReplicaId, Group),
+        state: &ManagerState<S>,
+        condition: Condition,
+    ) {
+        let (gauges, replica) = (&self.gauges, &state.replica);
+        gauges.waiting.set(whole(state.waiting.len() as u64));
+        gauges.log.set(whole(replica.log().len() as u64));
+        gauges.failed.set(whole(replica.failed_records().count() as u64));
+        gauges.pending.set(whole(replica.pending_count() as u64));
+        gauges.executed.set(whole(replica.executed().len() as u64));
+        for each in Condition::ALL {
+            let gauge = gauges.condition.get_or_create_owned(&[("state", word(each.word()))]);
+            gauge.set((each == condition).into());
+        }
+        let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
+        let peers = (0..).map(ReplicaId).zip(lags(me, group, state));
+        for (peer, lag) in peers.filter(|(peer, _)| *peer != me && group.is_member(*peer)) {
+            gauges.lag.get_or_create_owned(&label("peer", peer)).set(whole(lag));
+        }
+        for (origin, count) in replica.replica_ts().entries() {
+            gauges.held.get_or_create_owned(&label("origin", origin)).set(whole(count));
+        }
+    }
+}
+
+fn whole(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}

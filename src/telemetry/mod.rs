@@ -1,0 +1,21 @@
+//! The sources of information for operators: logs, metrics, pages and recorded runs.
+
+mod timed_storage;
+
+pub use observer::{HEALTHY_WITHIN, Health, LOOK_EVERY, Watch};
+pub use timed_storage::TimedStorage;
+
+pub mod live;
+pub(crate) mod metrics;
+mod observer;
+pub mod pages;
+mod recorder;
+mod trace;
+mod warnings;
+
+pub(crate) use metrics::Disk;
+pub use metrics::{Metrics, OPENMETRICS};
+
+pub use recorder::{Recorder, trace_file_name};
+pub use trace::{Digest, TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceState, TraceStep};
+pub use warnings::{WARN_EVERY, Warnings};

@@ -1,0 +1,318 @@
+//! Turns the events of a host into log lines and metrics. The log contains no keys and values.
+
+use crate::{
+    host::{
+        DropReason, Observer,
+        lag::{kept_for, lags},
+        recorded_by,
+    },
+    net::Clock,
+    protocol::{
+        Change, Destination, Event, Group, ManagerState, Message, ReplicaId, RequestId, Sender,
+        Service,
+    },
+    storage::Saved,
+    telemetry::{
+        Metrics, WARN_EVERY, Warnings,
+        live::{self, Exchange, Live},
+    },
+    wire::{Condition, Conflict, LostPeer, Obstacle},
+};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tracing::{debug, error, info, warn};
+
+/// How often metrics are sampled from the state.
+pub const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
+/// [`STOP_POLL`](crate::server::STOP_POLL).
+pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often the log repeats that a peer has no contact.
+pub const REMIND_EVERY: Duration = Duration::from_secs(600);
+
+/// The condition of a replica, for other threads, and a snapshot for the live view.
+#[derive(Debug, Default)]
+pub struct Health {
+    condition: AtomicUsize,
+    /// The time of the last commit, in milliseconds; zero before the first commit.
+    committed_at: AtomicU64,
+    lost: Mutex<Vec<LostPeer>>,
+    pub(crate) live: Live,
+}
+
+impl Health {
+    /// Returns the condition of the replica at its last commit.
+    pub fn condition(&self) -> Condition {
+        Condition::ALL[self.condition.load(Relaxed)]
+    }
+
+    /// The peers without contact. They do not keep the replica from serving.
+    pub fn lost_peers(&self) -> Vec<LostPeer> {
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_lost(&self, peers: &[LostPeer]) {
+        peers.clone_into(&mut self.lost.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Returns whether the replica has committed within [`HEALTHY_WITHIN`].
+    pub fn is_alive(&self, now: Duration) -> bool {
+        let at = self.committed_at.load(Relaxed);
+        at > 0 && now.saturating_sub(Duration::from_millis(at)) < HEALTHY_WITHIN
+    }
+
+    fn committed(&self, now: Duration, condition: Condition) {
+        let place = Condition::ALL.iter().position(|each| *each == condition);
+        self.condition.store(place.expect("it is one of all"), Relaxed);
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        self.committed_at.store(now_ms.max(1), Relaxed);
+    }
+}
+
+/// An observer that writes the log, and updates the metrics and the [`Health`] of a replica.
+#[derive(Debug)]
+pub struct Watch<C> {
+    me: ReplicaId,
+    group: Group,
+    clock: C,
+    metrics: Metrics,
+    health: Arc<Health>,
+    warnings: Warnings,
+    /// The peers without contact, and when the log last said so.
+    lost: BTreeMap<ReplicaId, (Obstacle, Duration)>,
+    condition: Option<Condition>,
+    /// The time at which each query was blocked. The host can drop a query without reporting it here.
+    held: BTreeMap<RequestId, Duration>,
+    look_at: Duration,
+    gossip: BTreeMap<ReplicaId, Exchange>,
+    /// Gets the condition of the replica in words.
+    tell: Option<fn(&str)>,
+}
+
+impl<C: Clock> Watch<C> {
+    /// Sets a function that gets the condition of the replica in words whenever it changes.
+    pub fn tell(&mut self, tell: Option<fn(&str)>) {
+        self.tell = tell;
+    }
+
+    /// Watches this replica.
+    pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
+        Self {
+            tell: None,
+            me,
+            group: Group::of(me.0 + 1),
+            lost: BTreeMap::new(),
+            clock,
+            metrics,
+            health,
+            warnings: Warnings::default(),
+            condition: None,
+            held: BTreeMap::new(),
+            look_at: Duration::ZERO,
+            gossip: BTreeMap::new(),
+        }
+    }
+
+    fn changed<S: Service>(&mut self, state: &ManagerState<S>, condition: Condition) {
+        let me = self.me;
+        match condition {
+            Condition::LogFull => {
+                let lags: Vec<_> = lags(me, self.group, state).collect();
+                let absent: Vec<_> = kept_for(&lags).iter().map(|r| format!("{r:?}")).collect();
+                let absent = absent.join(" and ");
+                let records = state.replica.log().len();
+                warn!(
+                    records,
+                    "{me:?}: {condition}: {records} are kept for {absent}. Start it, or replace it with \
+                     `chinwag replace`"
+                );
+            }
+            Condition::Full => warn!("{me:?}: {condition}"),
+            Condition::Recovering | Condition::Ready => info!("{me:?}: {condition}"),
+        }
+        self.condition = Some(condition);
+        if let Some(tell) = self.tell {
+            tell(&format!("{me:?}: {condition}"));
+        }
+    }
+
+    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, condition: Condition) {
+        self.look_at = now + LOOK_EVERY;
+        self.held.retain(|id, _| state.waiting.contains_key(id));
+        let oldest =
+            self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
+        self.metrics.oldest.set(oldest.as_secs_f64());
+        self.metrics.look((self.me, self.group), state, condition);
+        let live = &self.health.live;
+        live.show(now, || {
+            live::running((self.me, self.group), state, &self.gossip, &self.held, now)
+        });
+    }
+}
+
+impl<S: Service, C: Clock> Observer<S> for Watch<C> {
+    fn recovered(&mut self, saved: &Saved) {
+        let (me, torn) = (self.me, saved.torn_bytes);
+        self.metrics.torn_bytes.inc_by(torn);
+        if torn > 0 {
+            warn!("{me:?}: dropped a batch of {torn} bytes that was only partly written");
+        }
+    }
+
+    fn started(&mut self, group: Group) {
+        self.group = group;
+        self.metrics.silent((self.me, group), &[]);
+    }
+
+    fn lost(&mut self, peers: &[LostPeer]) {
+        let (me, now) = (self.me, self.clock.now());
+        self.metrics.silent((me, self.group), peers);
+        self.health.set_lost(peers);
+        for lost in peers {
+            let said = self.lost.get(&lost.peer);
+            let is_news = |(obstacle, at): &(_, Duration)| {
+                *obstacle != lost.obstacle && now >= *at + WARN_EVERY || now >= *at + REMIND_EVERY
+            };
+            if said.is_none_or(is_news) {
+                warn!("{me:?}: {lost}");
+                self.lost.insert(lost.peer, (lost.obstacle, now));
+            }
+        }
+        self.lost.retain(|peer, _| {
+            let is_lost = peers.iter().any(|lost| lost.peer == *peer);
+            if !is_lost {
+                info!("{me:?}: {peer:?} answers again");
+            }
+            is_lost
+        });
+    }
+
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        if let (Sender::Replica(peer), Message::Gossip { .. }) = (from, message) {
+            let exchange = self.gossip.entry(peer).or_default();
+            exchange.received += 1;
+            exchange.heard_at = Some(self.clock.now());
+        }
+    }
+
+    fn arrived(&mut self, kind: &'static str, bytes: usize) {
+        self.metrics.received.add(kind, 1);
+        self.metrics.received_bytes.add(kind, bytes as u64);
+        debug!(kind, bytes, "arrived");
+    }
+
+    fn left(&mut self, kind: &'static str, bytes: usize) {
+        self.metrics.sent.add(kind, 1);
+        self.metrics.sent_bytes.add(kind, bytes as u64);
+        debug!(kind, bytes, "left");
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        let (me, reason) = (self.me, why.reason());
+        self.metrics.dropped.add(reason, 1);
+        // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
+        // the errors of the system.
+        if let DropReason::Conflict(_)
+        | DropReason::Unconfirmed
+        | DropReason::NotSent
+        | DropReason::NotReceived = why
+        {
+            return;
+        }
+        if let Some(count) = self.warnings.count(reason, self.clock.now()) {
+            warn!(count, reason, "{me:?}: dropped {count}: {reason}");
+        }
+    }
+
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        if let Some(count) = self.warnings.count(conflict.reason(), self.clock.now()) {
+            warn!(count, %at, "{:?}: {}", self.me, conflict.explain(peer));
+        }
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        let records = changes.iter().map(|change| match change {
+            Change::Log { records, .. } => records.len(),
+            Change::Discard { .. }
+            | Change::Join { .. }
+            | Change::Accept { .. }
+            | Change::RaiseBarrier { .. } => 0,
+        });
+        let records: usize = records.sum();
+        self.metrics.updates.inc_by(recorded_by(self.me, changes));
+        self.metrics.batch_records.observe(records as f64);
+        self.metrics.batch_bytes.observe(bytes as f64);
+    }
+
+    fn checkpointed(&mut self, bytes: usize) {
+        self.metrics.checkpoint_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        debug!(bytes, "{:?}: checkpoint", self.me);
+    }
+
+    fn held_back(&mut self, id: RequestId) {
+        let now = self.clock.now();
+        // A repeated query keeps the arrival time of its first copy.
+        self.held.entry(id).or_insert_with(|| {
+            self.metrics.held_back.inc();
+            now
+        });
+    }
+
+    fn sent(&mut self, to: Destination, message: &Message<S>, _datagrams: usize) {
+        if let (Destination::Replica(peer), Message::Gossip { .. }) = (to, message) {
+            self.gossip.entry(peer).or_default().sent += 1;
+        }
+        if let Message::QueryReply { id, .. } = message {
+            self.metrics.queries.inc();
+            if let Some(since) = self.held.remove(id) {
+                let held = self.clock.now().saturating_sub(since);
+                self.metrics.held_for.observe(held.as_secs_f64());
+            }
+        }
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+        let now = self.clock.now();
+        self.health.committed(now, condition);
+        let changed = self.condition != Some(condition);
+        if changed {
+            self.changed(state, condition);
+        }
+        if changed || now >= self.look_at {
+            self.look(now, state, condition);
+        }
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        let me = self.me;
+        match event {
+            Event::StateLost { known, remembered } => {
+                error!(
+                    known,
+                    remembered, "{me:?}: peers report that this replica has lost updates"
+                );
+            }
+            Event::Panicked(panic) => {
+                self.metrics.panics.inc();
+                // The log omits the operation, because it can contain secrets.
+                if let Some(count) = self.warnings.count("panic", self.clock.now()) {
+                    let method = &panic.method;
+                    error!(
+                        count,
+                        "{me:?}: the service panicked in `{method}`. `chinwag doctor` shows the input"
+                    );
+                }
+            }
+            Event::Stamped { .. } | Event::Answered { .. } | Event::Told { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Traces: a record of each atomic step of a replica, for later checks.
+//!
+//! `docs/trace-format.md` describes the files. They contain the input, the outputs and a summary of the
+//! state after each step, so that every step can be computed again.
+
+use crate::protocol::{
+    Change, Destination, Group, ManagerState, Message, ReplicaId, ReplicaManager, RequestId,
+    Sender, Service, Timer, Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The name and version of the format. Each change of the format needs a new version.
+pub const TRACE_FORMAT: &str = "chinwag-trace/1";
+
+/// One line of a trace file.
+#[allow(clippy::large_enum_variant, reason = "nearly every line is a step")]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "", rename_all = "snake_case")]
+pub enum TraceLine<S: Service> {
+    /// The first line.
+    Header(TraceHeader),
+    /// One atomic step.
+    Step(TraceStep<S>),
+    /// The last line of a replica that was stopped.
+    Stop {
+        /// Steps in this file.
+        steps: u64,
+    },
+    /// The last line of a trace that ended early. Later steps are missing.
+    Incomplete {
+        /// Steps in this file.
+        steps: u64,
+        /// The reason why the trace ended.
+        why: String,
+    },
+}
+
+/// The replica and its constants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TraceHeader {
+    /// The format of the file: [`TRACE_FORMAT`].
+    pub format: String,
+    /// The cluster's number, as in its datagrams.
+    pub cluster: u64,
+    /// The service's name.
+    pub service: String,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// How many replicas take updates.
+    pub writable: u16,
+    /// How many replicas there are.
+    pub replicas: u16,
+    /// The number of this replica.
+    pub node: u16,
+    /// The number of earlier starts that were recorded in this directory.
+    pub boot: u32,
+    /// The gossip partners.
+    pub partners: Vec<ReplicaId>,
+    /// [`ReplicaManager::batch`].
+    pub batch: u32,
+    /// [`ReplicaManager::pulls`].
+    pub pulls: bool,
+    /// [`ReplicaManager::relays`].
+    pub relays: bool,
+}
+
+impl TraceHeader {
+    /// Returns the header for a replica of this cluster, and of the service with this name and version.
+    pub fn of(
+        node: &ReplicaManager,
+        cluster: crate::wire::ClusterId,
+        service: (&str, u32),
+    ) -> Self {
+        Self {
+            format: TRACE_FORMAT.into(),
+            cluster: cluster.0,
+            service: service.0.into(),
+            service_version: service.1,
+            writable: node.group.writable,
+            replicas: node.group.replicas,
+            node: node.id.0,
+            boot: 0,
+            partners: node.partners.clone(),
+            batch: node.batch,
+            pulls: node.pulls,
+            relays: node.relays,
+        }
+    }
+
+    /// Returns the members of the cluster.
+    pub fn group(&self) -> Group {
+        Group::of(self.writable).and_read_only(self.replicas - self.writable)
+    }
+
+    /// Returns the replica that this header describes.
+    pub fn manager(&self) -> ReplicaManager {
+        let mut node = ReplicaManager::new(ReplicaId(self.node), self.group());
+        node.partners.clone_from(&self.partners);
+        (node.batch, node.pulls, node.relays) = (self.batch, self.pulls, self.relays);
+        node
+    }
+}
+
+/// One atomic step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "", deny_unknown_fields)]
+pub struct TraceStep<S: Service> {
+    /// The index of the step since the start, from 0.
+    pub seq: u64,
+    /// The batch of steps that became durable together, from 0. All of a batch is written before any of it
+    /// is journalled, and all of it is journalled before anything of it is sent.
+    pub commit: u64,
+    /// The cause of the step.
+    pub input: TraceInput<S>,
+    /// Changes of the durable replica, in order.
+    pub journal: Vec<Change<S>>,
+    /// The messages of the step, before they are split into datagrams. Each of them can be lost.
+    pub sends: Vec<(Destination, Message<S>)>,
+    /// Timers that the step starts.
+    pub start_timers: Vec<Timer>,
+    /// Timers that the step stops.
+    pub cancel_timers: Vec<Timer>,
+    /// The state after the step.
+    pub after: TraceState,
+}
+
+/// An input of a replica.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "", rename_all = "snake_case")]
+pub enum TraceInput<S: Service> {
+    /// The start, with the recovered data.
+    Start {
+        /// The digest of the recovered replica.
+        replica: Digest,
+    },
+    /// A message arrives.
+    Message {
+        /// The sender.
+        from: Sender,
+        /// The message, or one fragment of it.
+        message: Message<S>,
+    },
+    /// A timer fires.
+    Timer(Timer),
+    /// An update arrives for which the disk has no room: the host refuses it.
+    TurnedAway {
+        /// The sender.
+        from: Sender,
+        /// The update.
+        message: Message<S>,
+    },
+    /// The host drops queries and ordered updates that were blocked for too long, as if they had been lost.
+    GiveUp {
+        /// The identifiers of the dropped requests.
+        queries: Vec<RequestId>,
+    },
+}
+
+/// A summary of a state. Different states have different summaries, except for collisions of the 64-bit
+/// digest. It protects against accidents, not against forgery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TraceState {
+    /// The digest of the whole durable replica, the value included.
+    pub replica: Digest,
+    /// The replica timestamp.
+    pub replica_ts: Timestamp,
+    /// The value timestamp.
+    pub value_ts: Timestamp,
+    /// The timestamp up to which log records were discarded.
+    pub discarded: Timestamp,
+    /// Records in the log.
+    pub log: u64,
+    /// The number of records that are blocked on missing dependencies.
+    pub pending: u64,
+    /// Identifiers in the deduplication table.
+    pub dedup_entries: u64,
+    /// The timestamp table.
+    pub known_by_peer: Vec<Timestamp>,
+    /// Peers that asked for an acknowledgement.
+    pub pending_acks: Vec<bool>,
+    /// Updates since the last full batch.
+    pub unsent: u32,
+    /// Queries that are blocked.
+    pub waiting: u64,
+    /// The digest of the blocked queries.
+    pub queries: Digest,
+}
+
+impl TraceState {
+    /// Summarises a state. The cost is proportional to the size of the replica, unless `last` is the digest
+    /// of the same durable data.
+    ///
+    /// Every change of a replica is in the journal, so a step without journal entries keeps the digest.
+    pub fn of<S: Service>(state: &ManagerState<S>, unchanged: Option<&TraceState>) -> Self {
+        let ManagerState {
+            replica,
+            known_by_peer,
+            waiting,
+            pending_acks,
+            unsent,
+            claimed: _,
+            sequencer: _,
+        } = state;
+        let queries: Vec<_> = waiting.iter().map(|(id, w)| (id, &w.prev, &w.query)).collect();
+        let mut summary = Self {
+            replica: unchanged.map_or(Digest(0), |last| last.replica),
+            replica_ts: replica.replica_ts().clone(),
+            value_ts: replica.value_ts().clone(),
+            discarded: replica.discarded().clone(),
+            log: replica.log().len() as u64,
+            pending: replica.pending_count() as u64,
+            dedup_entries: replica.executed().len() as u64,
+            known_by_peer: known_by_peer.clone(),
+            pending_acks: pending_acks.clone(),
+            unsent: *unsent,
+            waiting: waiting.len() as u64,
+            queries: Digest::of(&queries),
+        };
+        if !unchanged.is_some_and(|last| last.has_the_replica_of(&summary)) {
+            // A replay has no lineage, and a recording must not depend on the secret.
+            let mut replica = replica.clone();
+            replica.lineage = Default::default();
+            summary.replica = Digest::of(&replica);
+        }
+        summary
+    }
+
+    fn has_the_replica_of(&self, other: &Self) -> bool {
+        let of = |s: &Self| (s.log, s.pending, s.dedup_entries);
+        of(self) == of(other)
+            && self.replica_ts == other.replica_ts
+            && self.value_ts == other.value_ts
+            && self.discarded == other.discarded
+    }
+}
+
+/// Length and CRC-32 of the value in `postcard` encoding. It is the same on all machines.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Digest(pub u64);
+
+impl Digest {
+    /// The digest of a value.
+    pub fn of<T: Serialize + ?Sized>(value: &T) -> Self {
+        // Postcard cannot write `flatten`. Such values all have one digest, and so are not compared.
+        let bytes = postcard::to_allocvec(value).unwrap_or_default();
+        Self((bytes.len() as u64) << 32 | u64::from(crc32fast::hash(&bytes)))
+    }
+}
+
+/// Sixteen hexadecimal digits.
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<Digest> for String {
+    fn from(digest: Digest) -> Self {
+        digest.to_string()
+    }
+}
+
+impl TryFrom<String> for Digest {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
+        let number = digits.then(|| u64::from_str_radix(&text, 16).ok()).flatten();
+        number.map(Self).ok_or_else(|| format!("{text:?} is not sixteen hexadecimal digits"))
+    }
+}

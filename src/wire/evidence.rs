@@ -1,0 +1,66 @@
+//! The optional fields between the sender and the payload of a datagram. With them, the receiver checks that
+//! the timestamps in the payload count the same updates as its own. The protocol never sees these fields.
+
+use super::codec::{DecodeError, Reader, Writer};
+use crate::protocol::ClusterSecret;
+
+const HAS_IDENTITY: u8 = 0x20;
+const HAS_SECRET: u8 = 0x40;
+const HAS_DIGESTS: u8 = 0x80;
+
+/// The evidence in one datagram.
+#[derive(Debug, Default)]
+pub(crate) struct Evidence {
+    /// In a request: the random identity of the cluster whose updates the session has seen.
+    pub identity: Option<[u8; 8]>,
+    /// In a reply: the secret of the replica's cluster.
+    pub secret: Option<ClusterSecret>,
+    /// In gossip: digests of the sender's records. `host/digests.rs` selects the records.
+    pub digests: Vec<u64>,
+}
+
+impl Evidence {
+    /// The flags before the sender that announce these fields.
+    pub(super) const FLAGS: u8 = HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
+
+    /// Returns the maximum size of the digests in gossip, which has at most two for each origin.
+    pub(super) fn digest_bytes_max(writable: u16) -> usize {
+        1 + 2 * size_of::<u64>() * (usize::from(writable) + 1)
+    }
+
+    pub(super) fn flags(&self) -> u8 {
+        let digests = if self.digests.is_empty() { 0 } else { HAS_DIGESTS };
+        self.identity.map_or(0, |_| HAS_IDENTITY) | self.secret.map_or(0, |_| HAS_SECRET) | digests
+    }
+
+    pub(super) fn write(&self, out: &mut Writer) {
+        if let Some(identity) = &self.identity {
+            out.raw(identity);
+        }
+        if let Some(secret) = &self.secret {
+            out.raw(&secret.identity).raw(&secret.key);
+        }
+        if !self.digests.is_empty() {
+            out.put(&self.digests.len());
+        }
+        for digest in &self.digests {
+            out.raw(&digest.to_le_bytes());
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>, flags: u8) -> Result<Self, DecodeError> {
+        let mut evidence = Self::default();
+        if flags & HAS_IDENTITY != 0 {
+            evidence.identity = Some(reader.array()?);
+        }
+        if flags & HAS_SECRET != 0 {
+            evidence.secret = Some(ClusterSecret::new(reader.array()?));
+        }
+        if flags & HAS_DIGESTS != 0 {
+            for _ in 0..reader.count()? {
+                evidence.digests.push(u64::from_le_bytes(reader.array()?));
+            }
+        }
+        Ok(evidence)
+    }
+}

@@ -1,0 +1,155 @@
+//! The reasons why a replica has no contact with a peer. `host/contacts.rs` detects them.
+
+use crate::{
+    net::SealError,
+    protocol::{ReplicaId, ServiceTypes},
+    wire::DecodeError,
+};
+use serde::{Deserialize, Serialize};
+use std::{fmt, net::SocketAddr};
+
+/// How many lost peers a status can name, because it must fit into one datagram.
+pub const LOST_PEERS_MAX: u16 = 8;
+
+/// Why a replica has no contact with a peer, as far as the replica can see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// Nothing arrives from the peer.
+    Silent,
+    /// The name of the peer has no address.
+    NoAddress,
+    /// The system cannot send to the address of the peer.
+    Unreachable,
+    /// The datagrams of the peer come from this address, and the configured address does not answer.
+    OtherAddress(SocketAddr),
+    /// The datagrams of the peer arrive, but it does not answer.
+    OneWay,
+    /// The peer uses a key that this replica does not have.
+    UnknownKey,
+    /// The peer uses another key with the same number, or belongs to another cluster.
+    OtherKey,
+    /// The peer has no keys, but this replica has.
+    Unsealed,
+    /// The peer has keys, but this replica has none; or another program uses its address.
+    Unreadable,
+    /// This replica and the peer do not accept each other's data directory, or have not checked it yet.
+    Refused,
+    /// The peer belongs to another cluster: its name, service or number of replicas differs.
+    OtherCluster,
+    /// The peer speaks another version of the protocol.
+    OtherVersion,
+    /// The peer has data of a newer version of the service.
+    NewerService,
+    /// The peer has the same version of the service, but other types.
+    OtherTypes {
+        /// The types of the peer.
+        theirs: ServiceTypes,
+        /// The types of this replica.
+        ours: ServiceTypes,
+    },
+}
+
+impl Obstacle {
+    /// Returns the reason for lost contact that follows from a datagram with an invalid seal.
+    pub(crate) fn of_seal(error: SealError) -> Option<Self> {
+        match error {
+            SealError::UnknownKey => Some(Self::UnknownKey),
+            SealError::Forged => Some(Self::OtherKey),
+            SealError::Plain => Some(Self::Unsealed),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason for lost contact that follows from a datagram with invalid content.
+    pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
+        match error {
+            DecodeError::Magic => Some(Self::Unreadable),
+            DecodeError::Cluster => Some(Self::OtherCluster),
+            DecodeError::Version => Some(Self::OtherVersion),
+            DecodeError::ServiceVersion => Some(Self::NewerService),
+            DecodeError::Types { theirs, ours } => Some(Self::OtherTypes { theirs, ours }),
+            _ => None,
+        }
+    }
+}
+
+/// The reason and the remedy.
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Silent => {
+                "nothing arrives from it. Check that it runs, that `replicas` has its address, and that no \
+                 firewall drops UDP in between"
+            }
+            Self::NoAddress => "its name has no address here. Correct `replicas` or the name server",
+            Self::Unreachable => {
+                "the system cannot send to its address. Check the network, the route and the firewall"
+            }
+            Self::OtherAddress(address) => {
+                return write!(
+                    f,
+                    "its datagrams come from {address}, but it does not answer at the address in `replicas`. \
+                     Correct `replicas`"
+                );
+            }
+            Self::OtherTypes { theirs, ours } => {
+                return write!(
+                    f,
+                    "it has {theirs} of the service, and this replica has {ours}. One of the programs \
+                     changed a type. Increase `Service::VERSION` there, and write a migration"
+                );
+            }
+            Self::OneWay => {
+                "its datagrams arrive, but it does not answer. Check its log, its key ring and its \
+                 `replicas`, and that no firewall drops UDP towards it"
+            }
+            Self::UnknownKey => {
+                "it uses a key that is not in the key ring here. Copy the newest key ring to both replicas \
+                 and send SIGHUP to both"
+            }
+            Self::OtherKey => {
+                "its datagrams are encrypted with another key or for another cluster. Compare \
+                 the key rings and `cluster` of both replicas"
+            }
+            Self::Unsealed => {
+                "it has no keys, but this replica has. Give both the same key ring by `key_file`"
+            }
+            Self::Unreadable => {
+                "its datagrams are not readable here. Either it has keys and this replica has none, or \
+                 another program uses its address"
+            }
+            Self::Refused => {
+                "one of the two does not accept the data directory of the other. The log and `chinwag \
+                 doctor` name the conflict"
+            }
+            Self::OtherCluster => {
+                "it belongs to another cluster. `cluster`, `service` and the number of `replicas` must be \
+                 equal"
+            }
+            Self::OtherVersion => "it speaks another version of the protocol. Upgrade the older program",
+            Self::NewerService => {
+                "it runs a version of the service whose data this replica cannot read. Upgrade this replica"
+            }
+        })
+    }
+}
+
+/// A peer without contact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct LostPeer {
+    /// The peer.
+    pub peer: ReplicaId,
+    /// Seconds since its last answer, or since the start of this replica if it has never answered.
+    pub seconds: u32,
+    /// The reason.
+    pub obstacle: Obstacle,
+}
+
+/// `no contact with rm2 for 12 s: ..`.
+impl fmt::Display for LostPeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { peer, seconds, obstacle } = self;
+        write!(f, "no contact with {peer:?} for {seconds} s: {obstacle}")
+    }
+}

@@ -1,0 +1,70 @@
+//! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
+//! replica. `host/subscribers.rs` decides what a subscriber gets.
+
+use crate::wire::Position;
+use crate::{
+    protocol::{RequestId, Service},
+    wire::SessionToken,
+};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// A subscriber is told its new position after at least this number of updates that do not concern it.
+pub(crate) const PROGRESS_EVERY_MIN: u64 = 1_000;
+
+/// Where a subscription begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Since {
+    /// Start with the current answer, and then every later change.
+    #[default]
+    Now,
+    /// Start with an answer that reflects everything that this session has seen, and then every later change.
+    Session(SessionToken),
+    /// After the notification with this position, which can be from another replica.
+    Position(Position),
+}
+
+/// A message to a subscriber.
+///
+/// In JSON:
+/// `{"kind":"changed","updates":[{"id":"7a59e1c4.0.3","op":{"Put":…}}],"answer":…,"position":"cw…"}`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct Notification<S: Service> {
+    /// The reason for the message.
+    pub kind: NotificationKind,
+    /// The updates since the previous notification that can have changed the answer, in causal order.
+    /// Only for [`NotificationKind::Changed`].
+    pub updates: Vec<SeenUpdate<S>>,
+    /// The answer now. It reflects all updates that were reported so far. `None` only for
+    /// [`NotificationKind::Progress`].
+    pub answer: Option<S::Answer>,
+    /// The position from which to resume after this notification, at any replica: see [`Since::Position`].
+    pub position: Position,
+}
+
+/// The reason for a notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NotificationKind {
+    /// The subscription begins. Later changes follow.
+    Started,
+    /// Updates were applied.
+    Changed,
+    /// The replica does not have all updates since the given position any more. This is the current
+    /// answer. Later changes follow. Also if the updates are too long for one message.
+    TooOld,
+    /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
+    /// too old.
+    Progress,
+}
+
+/// An update in a notification.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct SeenUpdate<S: Service> {
+    /// The identifier of the update, the same at every replica.
+    pub id: RequestId,
+    /// The operation.
+    pub op: Arc<S::Op>,
+}

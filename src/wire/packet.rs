@@ -1,0 +1,165 @@
+//! The kinds of packets. `datagram.rs` encodes and decodes them.
+
+use crate::{
+    protocol::{
+        Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Service,
+        ServiceTypes, Timestamp, View,
+    },
+    wire::{CopyPart, Poll, Rejection, Status, Transfer, ValueReport, Wanted},
+};
+use derive_where::derive_where;
+use std::net::SocketAddr;
+
+/// Maximum number of datagrams for one gossip message. The rest counts as lost: the acknowledgement shows
+/// the received part, and the next message continues there.
+pub const GOSSIP_FRAGMENTS_MAX: usize = 64;
+
+/// Maximum number of records to encode for one gossip message. This limits the work of fragmenting it.
+pub const GOSSIP_RECORDS_MAX: usize = GOSSIP_ANSWER_MAX;
+
+/// Maximum number of replicas whose lag a status reports, so that it fits into a datagram.
+pub const LAGS_MAX: u16 = 64;
+
+pub(crate) const MAGIC: [u8; 2] = *b"CW";
+
+/// Bytes before the sender.
+pub(crate) const HEADER_BYTES: usize = 12;
+
+/// Where the kind is in the header; the versions are before it.
+pub(crate) const KIND_AT: usize = 3;
+pub(crate) const VERSION_AT: usize = 2;
+
+/// The sender and the receiver of a datagram. They decide which key seals it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// From a replica to a peer.
+    BetweenReplicas,
+    /// From a client to a replica.
+    ToReplica,
+    /// From a replica to a client.
+    ToClient,
+}
+
+/// The content of a datagram: a message of the protocol or of the runtime.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub enum Packet<S: Service> {
+    /// A message of the protocol.
+    Message(Message<S>),
+    /// A datagram of the transfer of a message that is too long for one datagram.
+    Transfer(Direction, Transfer),
+    /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
+    AnswerTooLarge {
+        /// The query.
+        id: RequestId,
+        /// The size of the answer, in bytes.
+        bytes: u64,
+    },
+    /// A request of a client with data of another version of the service, or of changed types.
+    OtherVersion {
+        /// The request.
+        id: RequestId,
+        /// The types of the client.
+        types: ServiceTypes,
+    },
+    /// A subscriber asks for its next notification.
+    Poll(Poll),
+    /// The reply to a poll.
+    PollReply {
+        /// The poll.
+        id: RequestId,
+        /// The encoded notification or error.
+        result: Vec<u8>,
+    },
+    /// The reply to a declined ordered update, for a client of an earlier version of the service. Such a
+    /// client cannot read the decided operation.
+    Declined {
+        /// The update.
+        id: RequestId,
+        /// The timestamp of the update.
+        ts: Timestamp,
+        /// The reason that the service gave.
+        reason: String,
+    },
+    /// A client asks for the status of a replica.
+    StatusRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+    },
+    /// The status of a replica, after the `round` of its request.
+    Status(u32, Status),
+    /// A client asks for the value timestamp of a replica, and for the digest of its value.
+    ValueRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+        /// The value timestamp for which the client wants the digest, if it wants one.
+        at: Option<Timestamp>,
+    },
+    /// The reply to a request for a digest, after the `round` of this request.
+    ValueReport(u32, ValueReport),
+    /// A replica has started, and asks which of its updates the peer knows.
+    Joining {
+        /// The updates that the sender has.
+        replica_ts: Timestamp,
+    },
+    /// A replacement replica asks for pieces of a copy of the whole replica.
+    CopyRequest(Wanted),
+    /// A piece of a copy.
+    CopyPart(CopyPart),
+    /// A client asks for pieces of a backup. A request for no pieces frees the image.
+    BackupRequest(Wanted),
+    /// A piece of a backup.
+    BackupPart(CopyPart),
+    /// A replica of a restored cluster proposes the number after which updates are counted.
+    Restored(Proposal),
+    /// The receiver was replaced and must stop.
+    Replaced,
+    /// The receiver is not accepted as the replica that it claims to be.
+    Rejected {
+        /// The reason.
+        why: Rejection,
+        /// The address of the process that is accepted, if it was heard.
+        other: Option<SocketAddr>,
+    },
+    /// The state that the receiver must have, according to its peer.
+    Known(PeerReport),
+}
+
+/// The knowledge of a peer, with which a replica checks that it has not lost state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PeerReport {
+    /// The receiver has lost data if it lacks any of these updates.
+    pub replica_ts: Timestamp,
+    /// For each origin, the last record that both replicas have, and the digest of all records up to it.
+    pub digests: Vec<(RecordKey, u64)>,
+    /// The votes that the receiver has sent to the peer.
+    pub promises: Promises,
+    /// The secret of the peer's cluster, unless the cluster is just being created.
+    pub secret: Option<ClusterSecret>,
+}
+
+/// The highest promises of a replica in the vote on ordered updates.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
+)]
+pub struct Promises {
+    /// The view that the replica has joined.
+    pub view: Option<View>,
+    /// The proposal that the replica has accepted.
+    pub ballot: Option<Ballot>,
+    /// The position to which the replica has raised its barrier.
+    pub barrier: u64,
+}
+
+/// After which number a replica of a restored cluster wants to count updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Proposal {
+    /// The identifier of the backup, or zero if the replica was never restored.
+    pub backup: u64,
+    /// The number after which updates are counted.
+    pub start: u64,
+    /// Whether all replicas have agreed on `start`, so that updates may have followed.
+    pub agreed: bool,
+    /// The sender requests the same information in return.
+    pub asks: bool,
+}

@@ -1,0 +1,373 @@
+//! The content of a datagram after its header, for each kind.
+
+use crate::{
+    protocol::{Gossip, LogRecord, Message, RequestId, Sender, Service},
+    wire::{
+        COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, DecodeError,
+        Direction, MESSAGE_BYTES_MAX, Packet, PeerReport, Poll, Proposal, Reader, Transfer,
+        TransferOffer, Writer, compact, comparison, sequencing,
+        status_payload::{read_status, write_status},
+    },
+};
+use std::sync::Arc;
+
+const KIND_UPDATE: u8 = 0;
+const KIND_UPDATE_REPLY: u8 = 1;
+const KIND_QUERY: u8 = 2;
+pub(crate) const KIND_ANSWER: u8 = 3;
+const KIND_REFUSED: u8 = 4;
+const KIND_GOSSIP: u8 = 5;
+const KIND_PULL: u8 = 6;
+const KIND_TELL: u8 = 7;
+const KIND_TRANSFER_TO_CLIENT: u8 = 8;
+const KIND_ANSWER_TOO_LARGE: u8 = 9;
+const KIND_STATUS_REQUEST: u8 = 10;
+const KIND_STATUS: u8 = 11;
+const KIND_JOINING: u8 = 12;
+const KIND_KNOWN: u8 = 13;
+const KIND_COPY_REQUEST: u8 = 14;
+const KIND_COPY_PART: u8 = 15;
+const KIND_REPLACED: u8 = 16;
+const KIND_REJECTED: u8 = 17;
+const KIND_RESTORED: u8 = 18;
+const KIND_BACKUP_REQUEST: u8 = 19;
+const KIND_BACKUP_PART: u8 = 20;
+const KIND_SEQUENCING: u8 = 21;
+const KIND_DECIDED: u8 = 22;
+const KIND_TRANSFER_TO_REPLICA: u8 = 23;
+const KIND_TRANSFER_TO_PEER: u8 = 24;
+const KIND_POLL: u8 = 25;
+const KIND_POLL_REPLY: u8 = 26;
+const KIND_DECLINED: u8 = 27;
+const KIND_LAST: u8 = KIND_DECLINED;
+
+pub(crate) fn direction(kind: u8) -> Option<Direction> {
+    match kind {
+        KIND_GOSSIP | KIND_PULL | KIND_SEQUENCING | KIND_JOINING | KIND_KNOWN => {
+            Some(Direction::BetweenReplicas)
+        }
+        KIND_COPY_REQUEST | KIND_COPY_PART | KIND_REPLACED | KIND_REJECTED | KIND_RESTORED => {
+            Some(Direction::BetweenReplicas)
+        }
+        KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
+            Some(Direction::ToReplica)
+        }
+        KIND_TRANSFER_TO_PEER => Some(Direction::BetweenReplicas),
+        KIND_POLL | KIND_TRANSFER_TO_REPLICA => Some(Direction::ToReplica),
+        0..=KIND_LAST => Some(Direction::ToClient),
+        _ => None,
+    }
+}
+
+/// Returns whether datagrams of this kind carry the secret of the cluster. Pieces have no room for it.
+pub(super) fn has_secret(kind: u8) -> bool {
+    direction(kind) == Some(Direction::ToClient)
+        && !matches!(kind, KIND_TRANSFER_TO_CLIENT | KIND_BACKUP_PART)
+}
+
+pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
+    match packet {
+        Packet::Message(Message::Update(_)) => KIND_UPDATE,
+        Packet::Message(Message::UpdateReply { decided: Some(_), .. }) => KIND_DECIDED,
+        Packet::Message(Message::UpdateReply { decided: None, .. }) => KIND_UPDATE_REPLY,
+        Packet::Message(Message::Query { .. }) => KIND_QUERY,
+        Packet::Message(Message::QueryReply { .. }) => KIND_ANSWER,
+        Packet::Message(Message::Refused { .. }) => KIND_REFUSED,
+        Packet::Message(Message::Gossip(_)) => KIND_GOSSIP,
+        Packet::Message(Message::Pull { .. }) => KIND_PULL,
+        Packet::Message(Message::Tell { .. }) => KIND_TELL,
+        Packet::Message(Message::Sequencing(_)) => KIND_SEQUENCING,
+        Packet::Transfer(Direction::ToClient, _) => KIND_TRANSFER_TO_CLIENT,
+        Packet::Transfer(Direction::ToReplica, _) => KIND_TRANSFER_TO_REPLICA,
+        Packet::Transfer(Direction::BetweenReplicas, _) => KIND_TRANSFER_TO_PEER,
+        Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
+        // This packet is never sent. It results from decoding a request of another version of the service.
+        Packet::OtherVersion { .. } => KIND_QUERY,
+        Packet::StatusRequest { .. } | Packet::ValueRequest { .. } => KIND_STATUS_REQUEST,
+        Packet::Declined { .. } => KIND_DECLINED,
+        Packet::Poll(_) => KIND_POLL,
+        Packet::PollReply { .. } => KIND_POLL_REPLY,
+        Packet::Status(..) | Packet::ValueReport(..) => KIND_STATUS,
+        Packet::Joining { .. } => KIND_JOINING,
+        Packet::Known { .. } => KIND_KNOWN,
+        Packet::CopyRequest(_) => KIND_COPY_REQUEST,
+        Packet::CopyPart(_) => KIND_COPY_PART,
+        Packet::BackupRequest(_) => KIND_BACKUP_REQUEST,
+        Packet::BackupPart(_) => KIND_BACKUP_PART,
+        Packet::Restored(_) => KIND_RESTORED,
+        Packet::Replaced => KIND_REPLACED,
+        Packet::Rejected { .. } => KIND_REJECTED,
+    }
+}
+
+/// The kind in words, for counters.
+pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
+    match packet {
+        Packet::Message(message) => message.kind(),
+        Packet::Transfer(..) => "transfer",
+        Packet::AnswerTooLarge { .. } => "answer too large",
+        Packet::OtherVersion { .. } => "request of another version",
+        Packet::StatusRequest { .. } => "status request",
+        Packet::Declined { .. } => "declined",
+        Packet::Poll(_) => "poll",
+        Packet::PollReply { .. } => "poll reply",
+        Packet::Status(..) => "status",
+        Packet::ValueRequest { .. } => "value request",
+        Packet::ValueReport(..) => "value report",
+        Packet::Joining { .. } => "recovering",
+        Packet::Known { .. } => "known",
+        Packet::CopyRequest(_) => "copy request",
+        Packet::CopyPart(_) => "copy part",
+        Packet::BackupRequest(_) => "backup request",
+        Packet::BackupPart(_) => "backup part",
+        Packet::Restored(_) => "restored",
+        Packet::Replaced => "replaced",
+        Packet::Rejected { .. } => "rejected",
+    }
+}
+
+/// Reads the payload of this kind, if this sender may send it.
+pub(crate) fn read<S: Service>(
+    codec: &Codec,
+    reader: &mut Reader<'_>,
+    sender: Sender,
+    kind: u8,
+) -> Result<Packet<S>, DecodeError> {
+    let message = match (kind, sender) {
+        (KIND_UPDATE, Sender::FrontEnd(front_end)) => {
+            let id = RequestId { front_end, serial: reader.clone().serial()? };
+            let update = match reader.update(front_end) {
+                Err(DecodeError::ServiceVersion) => {
+                    reader.remainder();
+                    return Ok(Packet::OtherVersion { id, types: reader.types::<S>() });
+                }
+                update => update?,
+            };
+            Message::Update(update)
+        }
+        (KIND_QUERY, Sender::FrontEnd(front_end)) => {
+            let id = RequestId { front_end, serial: reader.serial()? };
+            let prev = reader.timestamp()?;
+            match reader.query::<S>() {
+                Err(DecodeError::ServiceVersion) => {
+                    reader.remainder();
+                    return Ok(Packet::OtherVersion { id, types: reader.types::<S>() });
+                }
+                query => Message::Query { id, prev, query: query? },
+            }
+        }
+        (KIND_TELL, Sender::FrontEnd(_)) => {
+            Message::Tell { ts: reader.timestamp()?, body: reader.remainder().to_vec() }
+        }
+        (KIND_STATUS_REQUEST, Sender::FrontEnd(_)) => {
+            return Ok(match comparison::read_round(reader)? {
+                (round, false) => Packet::StatusRequest { round },
+                (round, true) => {
+                    Packet::ValueRequest { round, at: comparison::read_request(reader)? }
+                }
+            });
+        }
+        (KIND_UPDATE_REPLY, Sender::Replica(_)) => Message::UpdateReply {
+            id: reader.request_id()?,
+            ts: reader.timestamp()?,
+            decided: None,
+        },
+        (KIND_DECIDED, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            Message::UpdateReply { id, ts, decided: Some(reader.op::<S>()?) }
+        }
+        (KIND_DECLINED, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            return Ok(Packet::Declined { id, ts, reason: reader.take()? });
+        }
+        (KIND_ANSWER, Sender::Replica(_)) => {
+            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            Message::QueryReply { id, ts, answer: reader.answer::<S>()? }
+        }
+        (KIND_REFUSED, Sender::Replica(_)) => {
+            Message::Refused { id: reader.request_id()?, reason: reader.take()? }
+        }
+        (KIND_GOSSIP, Sender::Replica(_)) => Message::Gossip(read_gossip(codec, reader)?),
+        (KIND_SEQUENCING, Sender::Replica(_)) => Message::Sequencing(sequencing::read(reader)?),
+        (KIND_PULL, Sender::Replica(_)) => Message::Pull { replica_ts: reader.timestamp()? },
+        (KIND_TRANSFER_TO_CLIENT | KIND_TRANSFER_TO_PEER, Sender::Replica(_))
+        | (KIND_TRANSFER_TO_REPLICA, Sender::FrontEnd(_)) => {
+            let direction = direction(kind).ok_or(DecodeError::Kind)?;
+            return Ok(Packet::Transfer(direction, read_transfer(reader)?));
+        }
+        (KIND_ANSWER_TOO_LARGE, Sender::Replica(_)) => {
+            let (id, bytes) = (reader.request_id()?, reader.take()?);
+            return Ok(Packet::AnswerTooLarge { id, bytes });
+        }
+        (KIND_STATUS, Sender::Replica(_)) => {
+            return Ok(match comparison::read_round(reader)? {
+                (round, false) => Packet::Status(round, read_status(reader)?),
+                (round, true) => Packet::ValueReport(round, comparison::read_report(reader)?),
+            });
+        }
+        (KIND_POLL, Sender::FrontEnd(client)) => {
+            return Poll::read(reader, client).map(Packet::Poll);
+        }
+        (KIND_POLL_REPLY, Sender::Replica(_)) => {
+            let (id, result) = (reader.request_id()?, reader.remainder().to_vec());
+            return Ok(Packet::PollReply { id, result });
+        }
+        (KIND_JOINING, Sender::Replica(_)) => {
+            return Ok(Packet::Joining { replica_ts: reader.timestamp()? });
+        }
+        (KIND_KNOWN, Sender::Replica(_)) => {
+            let replica_ts = reader.timestamp()?;
+            let digests = (0..reader.count()?).map(|_| reader.take()).collect::<Result<_, _>>()?;
+            let (promises, secret) = reader.take()?;
+            return Ok(Packet::Known(PeerReport { replica_ts, digests, promises, secret }));
+        }
+        (KIND_COPY_REQUEST, Sender::Replica(_)) => {
+            return Ok(Packet::CopyRequest(reader.take()?));
+        }
+        (KIND_COPY_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::CopyPart),
+        (KIND_BACKUP_REQUEST, Sender::FrontEnd(_)) => {
+            return Ok(Packet::BackupRequest(reader.take()?));
+        }
+        (KIND_BACKUP_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::BackupPart),
+        (KIND_RESTORED, Sender::Replica(_)) => {
+            let (backup, start) = (reader.take()?, reader.count()?);
+            let (agreed, asks) = (reader.take()?, reader.take()?);
+            return Ok(Packet::Restored(Proposal { backup, start, agreed, asks }));
+        }
+        (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
+        (KIND_REJECTED, Sender::Replica(_)) => {
+            return Ok(Packet::Rejected { why: reader.take()?, other: reader.take()? });
+        }
+        (0..=KIND_LAST, _) => return Err(DecodeError::Sender),
+        _ => return Err(DecodeError::Kind),
+    };
+    Ok(Packet::Message(message))
+}
+
+/// Reads only the identifier of the request to which a payload with data of the service belongs.
+pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> Option<RequestId> {
+    match (kind, sender) {
+        (KIND_UPDATE | KIND_QUERY, Sender::FrontEnd(front_end)) => {
+            Some(RequestId { front_end, serial: reader.serial().ok()? })
+        }
+        (KIND_ANSWER | KIND_DECIDED, Sender::Replica(_)) => reader.request_id().ok(),
+        _ => None,
+    }
+}
+
+fn read_gossip<S: Service>(
+    codec: &Codec,
+    reader: &mut Reader<'_>,
+) -> Result<Gossip<S>, DecodeError> {
+    let (complete, asks) = (reader.take()?, reader.take()?);
+    let (ts, rows): (_, u16) = (reader.timestamp()?, reader.take()?);
+    if rows != 0 && rows != codec.group.replicas {
+        return Err(DecodeError::Table);
+    }
+    let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<Vec<_>, _>>()?;
+    // A sender never reports more of a peer than it holds itself, or sends more than it claims.
+    if table.iter().any(|row| !ts.covers(row)) {
+        return Err(DecodeError::Table);
+    }
+    let log = compact::read_records(reader)?;
+    if log.iter().any(|record: &Arc<LogRecord<S>>| record.key().seq > ts.get(record.origin)) {
+        return Err(DecodeError::Record);
+    }
+    Ok(Gossip { log, ts, complete, asks, table, epoch: codec.group.epoch })
+}
+
+/// Writes the payload.
+pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
+    match packet {
+        Packet::Message(Message::Update(update)) => out.update(update),
+        Packet::Message(Message::UpdateReply { id, ts, decided }) => {
+            out.request_id(*id).timestamp(ts);
+            decided.iter().fold(out, |out, op| out.data::<S>(op))
+        }
+        Packet::Message(Message::Sequencing(message)) => sequencing::write(out, message),
+        Packet::Message(Message::Query { id, prev, query }) => {
+            out.serial(id.serial).timestamp(prev).data::<S>(query)
+        }
+        Packet::Message(Message::QueryReply { id, ts, answer }) => {
+            out.request_id(*id).timestamp(ts).data::<S>(answer)
+        }
+        Packet::Message(Message::Refused { id, reason }) => out.request_id(*id).put(reason),
+        Packet::Message(Message::Gossip(gossip)) => write_gossip(out, gossip),
+        Packet::Message(Message::Pull { replica_ts }) => out.timestamp(replica_ts),
+        Packet::Message(Message::Tell { ts, body }) => out.timestamp(ts).raw(body),
+        Packet::Transfer(_, transfer) => write_transfer(out, transfer),
+        Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
+        Packet::StatusRequest { round } => out.put(round),
+        Packet::OtherVersion { .. } => out,
+        Packet::Declined { id, ts, reason } => out.request_id(*id).timestamp(ts).put(reason),
+        Packet::Poll(poll) => poll.write(out),
+        Packet::PollReply { id, result } => out.request_id(*id).raw(result),
+        Packet::Status(round, status) => write_status(out.put(round), status),
+        Packet::ValueRequest { round, at } => comparison::write_request(out, *round, at.as_ref()),
+        Packet::ValueReport(round, report) => comparison::write_report(out, *round, report),
+        Packet::Joining { replica_ts } => out.timestamp(replica_ts),
+        Packet::Known(PeerReport { replica_ts, digests, promises, secret }) => {
+            out.timestamp(replica_ts).put(digests).put(promises).put(secret)
+        }
+        Packet::CopyRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
+        Packet::Restored(Proposal { backup, start, agreed, asks }) => {
+            out.put(backup).put(start).put(agreed).put(asks)
+        }
+        Packet::CopyPart(part) | Packet::BackupPart(part) => write_copy(out, part),
+        Packet::Replaced => out,
+        Packet::Rejected { why, other } => out.put(why).put(other),
+    };
+}
+
+fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {
+    let Gossip { log, ts, complete, asks, table, .. } = gossip;
+    out.put(complete).put(asks).timestamp(ts).put(&table.len());
+    for row in table {
+        out.timestamp(row);
+    }
+    compact::write_records(out, log)
+}
+
+fn write_copy<'a>(out: &'a mut Writer, part: &CopyPart) -> &'a mut Writer {
+    let CopyPart { digest, total, offset, bytes } = part;
+    out.raw(digest).put(total).put(offset).put(&(bytes.len() as u64)).raw(bytes)
+}
+
+fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
+    let (digest, total, offset) = (reader.array()?, reader.count()?, reader.count()?);
+    let (length, bytes) = (reader.count()?, reader.remainder());
+    if length != bytes.len() as u64 || bytes.len() > COPY_PART_BYTES {
+        return Err(DecodeError::Malformed);
+    }
+    if total > COPY_BYTES_MAX || offset + length > total {
+        return Err(DecodeError::Count);
+    }
+    Ok(CopyPart { digest, total, offset, bytes: bytes.to_vec() })
+}
+
+fn write_transfer<'a>(out: &'a mut Writer, transfer: &Transfer) -> &'a mut Writer {
+    match transfer {
+        Transfer::Offer(offer) => out.put(&0u8).put(offer),
+        Transfer::Request(wanted) => out.put(&1u8).put(wanted),
+        Transfer::Piece(piece) => write_copy(out.put(&2u8), piece),
+        Transfer::End(digest) => out.put(&3u8).raw(digest),
+    }
+}
+
+fn read_transfer(reader: &mut Reader<'_>) -> Result<Transfer, DecodeError> {
+    match reader.take::<u8>()? {
+        0 => {
+            let offer: TransferOffer = reader.take()?;
+            // Every datagram of a transfer is shorter, so transfers cannot be nested.
+            let lengths = DATAGRAM_BYTES_MAX as u64 + 1..=MESSAGE_BYTES_MAX as u64;
+            lengths
+                .contains(&offer.total)
+                .then_some(Transfer::Offer(offer))
+                .ok_or(DecodeError::Count)
+        }
+        1 => reader.take().map(Transfer::Request),
+        2 => read_copy(reader).map(Transfer::Piece),
+        3 => reader.array().map(Transfer::End),
+        _ => Err(DecodeError::Malformed),
+    }
+}

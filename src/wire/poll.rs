@@ -1,0 +1,92 @@
+//! The messages of a subscription over the network. `host/polls.rs` and `client/subscriber.rs` exchange them.
+//!
+//! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
+//! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
+
+use crate::{
+    protocol::{ClusterSecret, FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp},
+    wire::{DecodeError, Place, Reader, Writer},
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a replica holds a poll without a change. Then it sends the current position, which also shows
+/// that it still runs.
+pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
+
+/// Maximum size of the encoded query in a poll, in bytes, so that a poll fits into one datagram.
+pub const POLL_QUERY_BYTES_MAX: usize = 900;
+
+/// Where a subscriber is.
+#[derive(Clone, Debug)]
+pub(crate) enum From {
+    /// The subscriber gets an answer that reflects these updates.
+    Session(Timestamp),
+    /// The subscriber has received all updates up to this place.
+    Place(Place),
+}
+
+/// A request for the next notification.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Poll {
+    /// The identifier, which all repetitions of this request share.
+    pub id: RequestId,
+    /// The types in which the subscriber writes the query and reads the notification.
+    pub types: ServiceTypes,
+    /// The timestamp of the position, or of the session before the first notification.
+    pub ts: Timestamp,
+    /// The digest of the answer in the position. `None` before the first notification.
+    pub answer: Option<u64>,
+    /// The digest of the signatures in the position. Zero if there are none.
+    pub proof: u128,
+    /// The encoded query.
+    pub query: Vec<u8>,
+}
+
+/// The beginning of the reply to a poll, which clients of every version of a service can read. After `Ok`,
+/// the notification follows in the encoding of the service.
+pub(crate) type PollResult = Result<(), PollError>;
+
+/// The reason why a replica sends no notification.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum PollError {
+    Refused(Refusal),
+    AnswerTooLarge { bytes: u64 },
+}
+
+impl Poll {
+    /// Returns whether the cluster with this secret has issued the position, if the poll has one.
+    pub(crate) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
+        match self.start() {
+            From::Session(_) => true,
+            From::Place(place) => place.is_issued_with(secret, self.proof),
+        }
+    }
+
+    pub(crate) fn start(&self) -> From {
+        let ts = self.ts.clone();
+        match self.answer {
+            None => From::Session(ts),
+            Some(answer) => From::Place(Place { ts, answer }),
+        }
+    }
+
+    pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        let Self { id, types, ts, answer, proof, query } = self;
+        out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
+    }
+
+    pub(crate) fn read(
+        reader: &mut Reader<'_>,
+        front_end: FrontEndId,
+    ) -> Result<Self, DecodeError> {
+        let id = RequestId { front_end, serial: reader.serial()? };
+        let (types, ts, answer) = (reader.take()?, reader.timestamp()?, reader.take()?);
+        let proof = reader.take()?;
+        let query = reader.remainder();
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(DecodeError::TooLong);
+        }
+        Ok(Self { id, types, ts, answer, proof, query: query.to_vec() })
+    }
+}

@@ -1,0 +1,113 @@
+//! The status of a replica, for operators and clients.
+
+use crate::{
+    protocol::{RecordKey, ReplicaId, ServicePanic, Timestamp},
+    storage::Level,
+    wire::{Condition, Conflict, LostPeer},
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Maximum length of [`Status::data_problem`], in bytes.
+pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
+
+/// The status of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct Status {
+    /// The updates that the replica has received.
+    pub replica_ts: Timestamp,
+    /// The updates that the replica has applied.
+    pub value_ts: Timestamp,
+    /// The timestamp up to which log records were discarded.
+    pub discarded: Timestamp,
+    /// Records in the log.
+    pub log: u64,
+    /// The number of log records that are blocked on missing dependencies.
+    pub pending: u64,
+    /// Queries that are blocked on missing dependencies.
+    pub waiting: u64,
+    /// Identifiers in the deduplication table.
+    pub dedup_entries: u64,
+    /// Number of dropped datagrams, for any reason.
+    pub dropped: u64,
+    /// The number of dropped datagrams with another version of the protocol or the service.
+    pub other_versions: u64,
+    /// The durability of acknowledged updates.
+    pub durability: Level,
+    /// How many replicas hold an update when it is acknowledged.
+    pub ack_replicas: u16,
+    /// Whether the replica refuses updates because its disk is full.
+    pub full: bool,
+    /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.
+    pub log_full: bool,
+    /// Whether the replica has refused an update within the last minute because its disk was full.
+    pub was_full: bool,
+    /// Whether the replica refuses updates until its peers have answered after a start.
+    pub recovering: bool,
+    /// Whether the replica leads the vote on ordered updates, as far as it knows.
+    pub leads: bool,
+    /// The number of client updates that the replica has recorded since its start.
+    pub updates: u64,
+    /// The number of queries that the replica has answered since its start.
+    pub queries: u64,
+    /// How many of its updates each replica is not known to have, for the first
+    /// [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas.
+    pub lag: Vec<u32>,
+    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
+    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_problem: Option<String>,
+    /// The worst panic of the service since the start of the replica, or the last one among equals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub panic: Option<Box<PanicReport>>,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
+    pub lost: Vec<LostPeer>,
+    /// Peers that it refuses or that refuse it, within the last minute; at most
+    /// [`LAGS_MAX`](crate::wire::LAGS_MAX).
+    pub conflicts: Vec<(ReplicaId, Conflict)>,
+}
+
+impl Status {
+    /// Returns whether the replica accepts updates, or the reason why it does not.
+    pub fn condition(&self) -> Condition {
+        Condition::of(self.recovering, self.full, self.log_full)
+    }
+}
+
+/// A panic of the service, with its consequence for the replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PanicReport {
+    /// A stored update is not applied, and neither are the updates after it.
+    Blocked {
+        /// The record of the update.
+        record: RecordKey,
+        /// The panic, which names the operation.
+        panic: ServicePanic,
+    },
+    /// The replica no longer calls [`Service::settled`](crate::protocol::Service::settled).
+    Settling(ServicePanic),
+    /// One request has failed, and the replica has no problem.
+    Request(ServicePanic),
+}
+
+/// Names the panic, its consequence and the remedy.
+impl fmt::Display for PanicReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Blocked { record, panic } => write!(
+                f,
+                "{panic}. This update, {record:?}, is stored but stays blocked here, and so do the updates \
+                 after it. Correct the service, and restart the replica with the same data directory"
+            ),
+            Self::Settling(panic) => write!(
+                f,
+                "{panic}. The replica keeps all tombstones from now on. Correct the service, and restart \
+                 the replica"
+            ),
+            Self::Request(panic) => write!(f, "{panic}. Only that request failed"),
+        }
+    }
+}

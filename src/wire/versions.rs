@@ -1,0 +1,75 @@
+//! The versions in the header of a datagram: that of the wire format, and that of the service's types.
+//!
+//! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
+//! service's version, from which a program of a near version infers the whole number.
+
+use crate::{
+    host::Mark,
+    protocol::{Group, Service, ServiceTypes},
+    wire::{ClusterId, Codec, VALUE_BYTES_DEFAULT},
+};
+
+/// The version of the wire format. Datagrams of other versions are dropped and counted.
+pub const WIRE_VERSION: u8 = 2;
+
+/// How many bits of the byte the wire version has.
+const WIRE_BITS: u8 = 4;
+
+/// How many versions a program may be behind another one and still know its version.
+pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
+
+impl Codec {
+    /// Reads and writes the datagrams of a cluster.
+    pub const fn new(cluster: ClusterId, group: Group) -> Self {
+        let (records_max, mark) = (usize::MAX, Mark { directory: 0, run: 0 });
+        let value_bytes_max = VALUE_BYTES_DEFAULT;
+        Self {
+            cluster,
+            group,
+            value_bytes_max,
+            service_version: None,
+            types: 0,
+            records_max,
+            mark,
+            secret: None,
+            identity: None,
+        }
+    }
+
+    /// Marks datagrams with the types of this service, so that replicas with other types refuse them.
+    pub fn of_service<S: Service>(self) -> Self {
+        Self { types: ServiceTypes::of::<S>().fingerprint, ..self }
+    }
+
+    /// Limits the number of records in each gossip datagram, for tests.
+    pub fn cutting(self, records_max: usize) -> Self {
+        Self { records_max: records_max.max(1), ..self }
+    }
+
+    /// Writes answers for a client that uses this version of the service.
+    pub fn towards(self, version: u32) -> Self {
+        Self { service_version: Some(version), ..self }
+    }
+
+    /// The version of the service in answers that are written.
+    pub(crate) fn written<S: Service>(&self) -> u32 {
+        self.service_version.unwrap_or(S::VERSION)
+    }
+}
+
+/// The byte in the header for this version of a service.
+pub(crate) fn version_byte(service_version: u32) -> u8 {
+    WIRE_VERSION | service_version.to_le_bytes()[0] << WIRE_BITS
+}
+
+/// The version of the service in this byte, for a program with the service `S`. `None`: the wire format is
+/// another one.
+pub(crate) fn service_version<S: Service>(byte: u8) -> Option<u32> {
+    let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
+    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::VERSION.to_le_bytes()[0]) & 0xf);
+    let version = match ahead <= SERVICE_VERSIONS_APART_MAX {
+        true => S::VERSION.saturating_add(ahead),
+        false => S::VERSION.saturating_sub(16 - ahead),
+    };
+    is_wire.then_some(version)
+}
