@@ -5,7 +5,7 @@
 
 use chinwag::{
     AsyncClient, Config,
-    client::{GIVE_UP_AFTER, random_front_end},
+    client::{REQUEST_TIMEOUT, random_client_id},
     services::Counter,
 };
 use std::{error::Error, path::Path};
@@ -16,8 +16,8 @@ const UPDATES: i128 = 10;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 async fn session(config: Config) -> Result<i128> {
-    let (name, seen) = ((random_front_end()?, 0), config.group().zero());
-    let mut client = AsyncClient::<Counter>::connect(&config, name, seen, GIVE_UP_AFTER).await?;
+    let (name, seen) = ((random_client_id()?, 0), config.membership().zero());
+    let mut client = AsyncClient::<Counter>::connect(&config, name, seen, REQUEST_TIMEOUT).await?;
     for _ in 0..UPDATES {
         client.update(1).await?;
     }

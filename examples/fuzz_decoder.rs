@@ -11,7 +11,7 @@
 
 use chinwag::{
     Service,
-    net::{KeyRing, KeyUse, Opened, Party, Sealer},
+    net::{KeyRing, KeyUse, Opened, Party, SecureChannel},
     services::{BulletinBoard, Counter, OrSet, Store},
     wire::{DecodeError, Packet},
 };
@@ -22,10 +22,10 @@ mod mutate;
 use mutate::{Chance, codec, mutate as damage, seeds};
 
 /// One input in this number is encrypted.
-const SEALED_EVERY: u64 = 16;
+const SEALED_INTERVAL: u64 = 16;
 
 /// Inputs between two lines of progress.
-const PROGRESS_EVERY: u64 = 10_000_000;
+const PROGRESS_INTERVAL: u64 = 10_000_000;
 
 fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
@@ -43,7 +43,7 @@ fn main() {
     let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     let start = Instant::now();
     for n in 1..=inputs {
-        let outcome = if n % SEALED_EVERY == 0 {
+        let outcome = if n % SEALED_INTERVAL == 0 {
             sealed.one(&mut chance)
         } else {
             let mut bytes = corpus[chance.below(corpus.len())].clone();
@@ -62,7 +62,7 @@ fn main() {
             outcome
         };
         *outcomes.entry(outcome).or_default() += 1;
-        if n % PROGRESS_EVERY == 0 {
+        if n % PROGRESS_INTERVAL == 0 {
             println!("{n} inputs, {:.0} a second", n as f64 / start.elapsed().as_secs_f64());
         }
     }
@@ -99,7 +99,7 @@ fn one<S: Service>(bytes: &[u8]) -> &'static str {
 
 /// A replica, a client that it knows, and a datagram from that client.
 struct Sealed {
-    replica: Sealer,
+    replica: SecureChannel,
     good: Vec<u8>,
 }
 
@@ -108,8 +108,8 @@ impl Sealed {
         let mut ring = KeyRing::default();
         ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).expect("there is room");
         let cluster = codec().cluster;
-        let mut replica = Sealer::new(Party::Replica, cluster, ring.clone(), [1; 40]);
-        let mut client = Sealer::new(Party::Client, cluster, ring, [2; 40]);
+        let mut replica = SecureChannel::new(Party::Replica, cluster, ring.clone(), [1; 40]);
+        let mut client = SecureChannel::new(Party::Client, cluster, ring, [2; 40]);
         let (here, there) = (address(1), address(2));
         let (_, query) =
             seeds().into_iter().find(|(name, _)| name == "query").expect("it is there");

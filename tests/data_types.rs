@@ -3,7 +3,7 @@
 use crate::hosts::request;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
-    protocol::FrontEndId,
+    protocol::ClientId,
     services::{
         OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
         data::{Data, List, Map, Place, Register, Set, Sum},
@@ -251,7 +251,7 @@ pub fn a_history() -> impl Strategy<Value = Vec<Move>> {
 /// Runs `apply` as the update with this number, which has seen all earlier ones.
 fn in_update<Op>(number: u64, op: &Op, apply: impl FnOnce(AppliedUpdate<'_, Op>)) {
     // Neighbouring updates come from different clients, so that identifiers do not ascend.
-    let id = RequestId { front_end: FrontEndId(number * 2 % 3), ..request(number) };
+    let id = RequestId { front_end: ClientId(number * 2 % 3), ..request(number) };
     let [prev, ts] = [number, number + 1].map(|count| Timestamp::from_iter([count]));
     apply(AppliedUpdate { op, id, prev: &prev, ts: &ts });
 }

@@ -9,16 +9,17 @@ use crate::hosts::{self, MS, address, open, request};
 use chinwag::{
     ReplicaId, Timestamp,
     host::{Counters, Host, HostConfig, HostError, Input, Output},
-    protocol::{Group, Message, Sender},
+    protocol::{Membership, Message, Sender},
     services::Counter,
     storage::{
-        Durability, FaultyDisk, FileStorage, Identity, Level, MemoryStorage, Storage, StorageError,
+        Durability, DurabilityLevel, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage,
+        StorageError,
     },
     wire::{ClusterId, Codec, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Group = Group::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(2).and_read_only(1);
 
 type OnDisk = FileStorage<FaultyDisk>;
 type DiskHost = Host<Counter, OnDisk, Counters>;
@@ -34,7 +35,7 @@ fn config(id: u16) -> HostConfig {
 fn identity() -> Identity {
     let (cluster, service) = ("test".into(), "counter".into());
     let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
-    Identity { cluster, service, cluster_id, group: GROUP, replica, types: Default::default() }
+    Identity { cluster, service, cluster_id, membership: GROUP, replica, types: Default::default() }
 }
 
 fn on_disk(durability: Durability) -> DiskHost {
@@ -97,9 +98,9 @@ fn claimed(packet: &Packet<Counter>) -> Option<&Timestamp> {
 fn acknowledged_updates_have_the_configured_durability() {
     let interval = 10 * MS;
     let cases = [
-        (Durability::Fsync, Level::Fsync, [1, 1]),
-        (Durability::Interval(interval), Level::Interval, [0, 1]),
-        (Durability::Os, Level::Os, [0, 0]),
+        (Durability::Fsync, DurabilityLevel::Fsync, [1, 1]),
+        (Durability::Interval(interval), DurabilityLevel::Interval, [0, 1]),
+        (Durability::Os, DurabilityLevel::Os, [0, 0]),
     ];
     for (durability, level, expected) in cases {
         let mut host = on_disk(durability);

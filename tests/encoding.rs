@@ -6,10 +6,10 @@ use chinwag::{
     Timestamp,
     command::{AsJson, Syntax},
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
-    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Counters, Host, HostError, Input},
+    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
     net::{Clock, Transport},
     protocol::{
-        Effects, FrontEndId, Group, Message, Refusal, Replica, ReplicaManager, Serial, Update,
+        ClientId, Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update,
         WaitingQuery,
     },
     services::data::{List, Map, Register, Set, Sum},
@@ -127,7 +127,7 @@ fn with_note() -> Item {
     Item::Flat { details: Details { note: Some("text".into()), ..details() } }
 }
 
-const GROUP: Group = Group::of(2);
+const GROUP: Membership = Membership::of(2);
 const CLIENT: u16 = 9;
 
 /// Two hosts, and the network and the clock of one client, which talks to the first host.
@@ -173,13 +173,13 @@ impl Pair {
             inbox: VecDeque::new(),
             renames_for: None,
         }));
-        pair.pass(hosts::GOSSIP_EVERY);
+        pair.pass(hosts::GOSSIP_INTERVAL);
         pair
     }
 
     fn client(&self) -> Client<Shelf, &Self, &Self> {
         let setup = ClientSetup {
-            front_end: FrontEndId(2),
+            front_end: ClientId(2),
             incarnation: 0,
             codec: hosts::codec(GROUP),
             earlier: Vec::new(),
@@ -259,7 +259,7 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
     }
     let news = client.notifications().next().unwrap().unwrap();
     pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
-    pair.pass(hosts::GOSSIP_EVERY);
+    pair.pass(hosts::GOSSIP_INTERVAL);
 
     assert!(news.updates.iter().map(|update| &*update.op).eq(&items));
     assert_eq!(pair.stored(0), items);
@@ -432,7 +432,7 @@ fn unreadable_checkpoint_keeps_the_journal() {
     assert!(pair.problem(0).contains("Shelf` differs after decoding"), "{}", pair.problem(0));
 
     client.update(Item::Clear).unwrap();
-    pair.pass(CHECKPOINT_RETRY_EVERY);
+    pair.pass(CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(pair.problem(0), "");
     assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().image.is_some());
 }
@@ -476,7 +476,7 @@ fn unreadable_gossip_is_refused_and_reported() {
     pair.0.borrow_mut().renames_for = Some(1);
 
     pair.client().update(with_note()).unwrap();
-    pair.pass(hosts::GOSSIP_EVERY);
+    pair.pass(hosts::GOSSIP_INTERVAL);
 
     assert_eq!(pair.stored(1), []);
     assert!(pair.problem(1).contains("at `Flat.vote`"), "{}", pair.problem(1));

@@ -9,7 +9,7 @@ mod invariants;
 #[path = "inductive/sample.rs"]
 mod sample;
 
-use chinwag::protocol::{FrontEndId, Input, Rules, rules::STANDARD};
+use chinwag::protocol::{ClientId, Input, Rules, rules::STANDARD};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Act, Case};
@@ -121,9 +121,9 @@ fn sample_contains_every_kind_of_input_and_state() {
         count("forgotten", replica.value().0.len() > replica.executed().len());
         count("waiting", !before.waiting.is_empty());
         count("owed", before.pending_acks.contains(&true));
-        count("read-only", !manager.group.is_writable(manager.id));
-        count("a member was replaced", manager.group.epoch > 0);
-        count("newcomer", manager.group.is_newcomer(manager.id));
+        count("read-only", !manager.membership.is_writable(manager.id));
+        count("a member was replaced", manager.membership.epoch > 0);
+        count("newcomer", manager.membership.is_newcomer(manager.id));
         let kind = match &act {
             Act::StartAgain => "start",
             Act::Handle(Input::Message(_, message)) => message.kind(),
@@ -146,7 +146,7 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
         };
         let waiting: Vec<_> = replica.log().filter(waits).collect();
         assert_eq!(replica.pending_count(), waiting.len());
-        for front_end in (0..3).map(FrontEndId) {
+        for front_end in (0..3).map(ClientId) {
             let mut ids: Vec<_> = waiting.iter().map(|r| r.update.id).collect();
             ids.retain(|id| id.front_end == front_end);
             ids.sort();

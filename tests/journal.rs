@@ -4,7 +4,7 @@ use crate::hosts::{self, address};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     host::{Counters, Host, HostError, Input},
-    protocol::{FrontEndId, Group, Serial},
+    protocol::{ClientId, Membership, Serial},
     services::Counter,
     storage::{
         Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage, StorageError,
@@ -26,12 +26,12 @@ const FIRST: usize = HEADER + OVERHEAD;
 
 pub fn identity() -> Identity {
     let (cluster, service) = ("test".into(), "counter".into());
-    let group = Group::of(2);
+    let membership = Membership::of(2);
     Identity {
         cluster,
         service,
         cluster_id: ClusterId(7),
-        group,
+        membership,
         replica: ReplicaId(1),
         types: Default::default(),
     }
@@ -209,7 +209,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 
 // ---- storage with a host ----
 
-const GROUP: Group = Group::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(2).and_read_only(1);
 
 fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
     let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
@@ -219,10 +219,10 @@ fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
 }
 
 fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
-    update_of(FrontEndId(number % 3), number, prev, amount)
+    update_of(ClientId(number % 3), number, prev, amount)
 }
 
-fn update_of(front_end: FrontEndId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
+fn update_of(front_end: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
     let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
     hosts::update(GROUP, id, prev, amount)
 }

@@ -5,14 +5,14 @@ use chinwag::{
     ReplicaId, RequestId, Timestamp,
     config::MissingDependencies,
     host::{DropReason, Input, WAITING_UPDATES_MAX},
-    protocol::{FrontEndId, Group, Message, Refusal, Sender, Serial, Update},
+    protocol::{ClientId, Membership, Message, Refusal, Sender, Serial, Update},
     services::Counter,
     storage::MemoryStorage,
     wire::{Codec, Packet},
 };
 use std::time::Duration;
 
-const GROUP: Group = Group::of(2);
+const GROUP: Membership = Membership::of(2);
 
 fn codec() -> Codec {
     hosts::codec(GROUP)
@@ -35,7 +35,7 @@ fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec
 }
 
 fn update(front_end: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
-    let front_end = FrontEndId(front_end);
+    let front_end = ClientId(front_end);
     let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
     let prev = Timestamp::from_iter(prev);
     let update = Update { id, acknowledged: Serial::default(), prev, op: 1 };

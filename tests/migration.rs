@@ -6,12 +6,12 @@ use chinwag::{
     config::ReplicaConfig,
     host::{Host, HostConfig, HostError, Input},
     protocol::{
-        FrontEndId, Group, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
+        ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
     server::{self, replacement},
     session::{ClientSetup, Session},
     storage::{Backup, FileStorage, StorageError, inspect},
-    wire::{DecodeError, Obstacle, Packet},
+    wire::{DecodeError, LinkError, Packet},
 };
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
@@ -109,7 +109,7 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>
     let host = HostConfig {
         node: server::manager(&config, config.replica.as_ref().unwrap()),
         codec: config.codec(),
-        gossip_every: Duration::from_millis(100),
+        gossip_interval: Duration::from_millis(100),
         grace: Duration::ZERO,
         durability: Default::default(),
         ack_replicas: 1,
@@ -123,8 +123,8 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
     let mut host = open::<first::List>(directory.path(), true).unwrap();
     for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
     {
-        let (front_end, serial) = (FrontEndId(5), Serial { incarnation: 0, number: number as u64 });
-        let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+        let (front_end, serial) = (ClientId(5), Serial { incarnation: 0, number: number as u64 });
+        let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
         let update = Update::<first::List> { id, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));
         let config = config(directory.path());
@@ -211,7 +211,7 @@ fn earlier_version_with_other_types_is_refused() {
     let update = Update::<variants_sorted::List> {
         id,
         acknowledged: id.serial,
-        prev: Group::of(1).zero(),
+        prev: Membership::of(1).zero(),
         op,
     };
     let bytes = plain
@@ -254,8 +254,8 @@ fn older_data_migrate_once_and_newer_are_refused() {
 fn updates_of_other_versions_are_converted_or_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let codec = config(directory.path()).codec();
-    let (front_end, serial) = (FrontEndId(5), Serial::default());
-    let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+    let (front_end, serial) = (ClientId(5), Serial::default());
+    let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
     let old = Update::<first::List> {
         id,
         acknowledged: serial,
@@ -285,18 +285,19 @@ fn changed_types_without_a_new_version_are_rejected() {
     let types = ServiceTypes::of::<field_in_the_value::List>();
     let both = [types, ServiceTypes::of::<first::List>()].map(|types| types.to_string());
 
-    let joining = Packet::<field_in_the_value::List>::Joining { replica_ts: Group::of(1).zero() };
+    let joining =
+        Packet::<field_in_the_value::List>::Joining { replica_ts: Membership::of(1).zero() };
     let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
     assert!(plain.decode::<first::List>(&bytes).is_ok(), "programs without types take part");
     let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode::<first::List>(&bytes)
     else {
         panic!("it is accepted");
     };
-    let text = Obstacle::OtherTypes { theirs: found, ours: own }.to_string();
+    let text = LinkError::OtherTypes { theirs: found, ours: own }.to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
 
-    let (front_end, serial) = (FrontEndId(5), Serial::default());
-    let (id, prev) = (RequestId { front_end, serial }, Group::of(1).zero());
+    let (front_end, serial) = (ClientId(5), Serial::default());
+    let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
     let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
     let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
     let read = ours.decode::<first::List>(&bytes).unwrap().1;
@@ -310,7 +311,7 @@ fn changed_types_without_a_new_version_are_rejected() {
 fn old_client_learns_the_decision_of_a_new_replica() {
     let config = config(Path::new("unused"));
     let setup = ClientSetup {
-        front_end: FrontEndId(5),
+        front_end: ClientId(5),
         incarnation: 0,
         codec: config.codec(),
         earlier: Vec::new(),
@@ -319,12 +320,13 @@ fn old_client_learns_the_decision_of_a_new_replica() {
         give_up_after: Duration::from_secs(1),
         sending: Default::default(),
     };
-    let mut session = Session::<first::List>::new(setup, config.group().zero());
+    let mut session = Session::<first::List>::new(setup, config.membership().zero());
 
     let outcomes = [0, 1].map(|item| {
         let id = session.update(Duration::ZERO, first::Op::Check(item)).unwrap();
         let decided = Some(second::Op::Check(item.into()));
-        let reply = Message::<second::List>::UpdateReply { id, ts: config.group().zero(), decided };
+        let reply =
+            Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
         let sent = config.codec().towards(1).datagrams(Sender::Replica(ReplicaId(0)), &reply);
         session.handle_datagram(Duration::ZERO, &sent.unwrap()[0]);
         let end = session.take_events().pop().expect("the client can read the reply");

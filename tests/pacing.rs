@@ -1,17 +1,17 @@
 //! Pacing: when a host repeats records for its peers, and which records it omits because they are in flight.
 
-use crate::hosts::{self, GOSSIP_EVERY, MS, MemoryHost, address, codec, config, open, request};
+use crate::hosts::{self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request};
 use chinwag::{
     ReplicaId,
-    host::{Input, Output, PULL_EVERY, PULLS_MAX, SILENT_RECORDS_MAX, TELL_SILENT_EVERY},
-    protocol::{Group, Message, Sender},
+    host::{Input, Output, PULL_INTERVAL, PULLS_MAX, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL},
+    protocol::{Membership, Message, Sender},
     services::Counter,
     storage::MemoryStorage,
     wire::{GOSSIP_FRAGMENTS_MAX, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Group = Group::of(2);
+const GROUP: Membership = Membership::of(2);
 /// A time at which the host may repeat the requests of its start.
 const LATER: Duration = Duration::from_millis(10);
 
@@ -81,7 +81,7 @@ fn records_in_flight_are_not_repeated() {
         sent += records(&gossip);
         deliver(&mut rm1, MS, 0, &gossip);
     }
-    sent += records(&tick(&mut rm0, GOSSIP_EVERY));
+    sent += records(&tick(&mut rm0, GOSSIP_INTERVAL));
 
     assert_eq!((sent, held(&rm1)), (50, 50));
 }
@@ -94,9 +94,9 @@ fn lost_records_are_repeated_without_a_request() {
     let mut rounds = 0;
     while held(&rm1) == 0 && rounds < 10 {
         rounds += 1;
-        let gossip = tick(&mut rm0, rounds * GOSSIP_EVERY);
+        let gossip = tick(&mut rm0, rounds * GOSSIP_INTERVAL);
         // The replies are lost.
-        deliver(&mut rm1, rounds * GOSSIP_EVERY, 0, &gossip);
+        deliver(&mut rm1, rounds * GOSSIP_INTERVAL, 0, &gossip);
     }
 
     assert_eq!((held(&rm1), rounds), (1, 3));
@@ -106,11 +106,11 @@ fn lost_records_are_repeated_without_a_request() {
 fn silent_peer_gets_few_records_until_it_asks() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
-    let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_EVERY * count));
+    let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_INTERVAL * count));
 
     let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
     let later: Datagrams = ticks.flatten().collect();
-    let now = GOSSIP_EVERY * 200 + TELL_SILENT_EVERY;
+    let now = GOSSIP_INTERVAL * 200 + TELL_SILENT_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);
     let answer = deliver(&mut rm0, now, 1, &asked);
@@ -160,13 +160,13 @@ fn long_backlog_needs_no_timer() {
         update(&mut rm0, LATER, number);
     }
 
-    let mut to_rm1 = tick(&mut rm0, GOSSIP_EVERY);
+    let mut to_rm1 = tick(&mut rm0, GOSSIP_INTERVAL);
     let mut messages = 0;
     while !to_rm1.is_empty() {
         messages += 1;
         assert!(to_rm1.len() <= GOSSIP_FRAGMENTS_MAX);
-        let asked = deliver(&mut rm1, GOSSIP_EVERY, 0, &to_rm1);
-        to_rm1 = deliver(&mut rm0, GOSSIP_EVERY, 1, &asked);
+        let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &to_rm1);
+        to_rm1 = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
     }
 
     assert_eq!((held(&rm1), messages), (10_000, 5));
@@ -203,12 +203,12 @@ fn each_query_pulls_its_dependencies_at_once() {
 fn gap_is_not_requested_during_a_long_message() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
-    let message = tick(&mut rm0, GOSSIP_EVERY);
+    let message = tick(&mut rm0, GOSSIP_INTERVAL);
     let (first, rest) = message.split_at(message.len() / 2);
 
-    let asked = deliver(&mut rm1, GOSSIP_EVERY, 0, &first.to_vec());
-    let asked_in_between = query(&mut rm1, GOSSIP_EVERY, 1, 1_000);
-    let asked_after = deliver(&mut rm1, GOSSIP_EVERY, 0, &rest.to_vec());
+    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &first.to_vec());
+    let asked_in_between = query(&mut rm1, GOSSIP_INTERVAL, 1, 1_000);
+    let asked_after = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &rest.to_vec());
 
     assert_eq!((pulls(&asked), pulls(&asked_in_between), pulls(&asked_after)), (0, 0, 0));
     assert_eq!(held(&rm1), 1_000);
@@ -220,11 +220,11 @@ fn gap_is_not_requested_during_a_long_message() {
 fn lost_end_of_a_message_is_requested_later() {
     let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
     (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
-    let mut message = tick(&mut rm0, GOSSIP_EVERY);
+    let mut message = tick(&mut rm0, GOSSIP_INTERVAL);
     message.pop();
-    deliver(&mut rm1, GOSSIP_EVERY, 0, &message);
+    deliver(&mut rm1, GOSSIP_INTERVAL, 0, &message);
 
-    let late = GOSSIP_EVERY + PULL_EVERY;
+    let late = GOSSIP_INTERVAL + PULL_INTERVAL;
     let early = tick(&mut rm1, late - MS);
     let asked = tick(&mut rm1, late);
     let answer = deliver(&mut rm0, late, 1, &asked);
@@ -240,7 +240,7 @@ fn pulls_for_impossible_dependencies_are_limited() {
     let mut rm1 = host(1, 0);
     let mut asked = vec![(LATER, pulls(&query(&mut rm1, LATER, 1, 77)))];
     let mut now = LATER;
-    while now < LATER + GOSSIP_EVERY * 10 {
+    while now < LATER + GOSSIP_INTERVAL * 10 {
         now += MS;
         asked.push((now, pulls(&tick(&mut rm1, now))));
     }

@@ -1,13 +1,13 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
 
-use crate::hosts::{self, GOSSIP_EVERY, MS, address};
+use crate::hosts::{self, GOSSIP_INTERVAL, MS, address};
 use chinwag::{
     AppliedUpdate, Client, ClientError, Order, ReplicaId, RequestId, Route, Service, Since,
     Timestamp,
     host::{Counters, Host, HostConfig, Input},
     net::{Clock, Transport},
     protocol::{
-        FrontEndId, Group, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
+        ClientId, Membership, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
     },
     session::ClientSetup,
     storage::{FileStorage, Identity, MemoryStorage},
@@ -109,7 +109,7 @@ const CLIENT: u16 = 9;
 
 /// Hosts in memory. Datagrams arrive at once, and time passes while a client waits.
 struct Network<S: Service> {
-    group: Group,
+    membership: Membership,
     rules: &'static Rules,
     hosts: Vec<Host<S, MemoryStorage, Counters>>,
     now: Duration,
@@ -124,12 +124,12 @@ struct Network<S: Service> {
 
 impl<S: Service> Network<S> {
     fn new(replicas: u16, rules: &'static Rules) -> Self {
-        Self::of(vec![hosts::founded::<S>(Group::of(replicas)); replicas.into()], rules)
+        Self::of(vec![hosts::founded::<S>(Membership::of(replicas)); replicas.into()], rules)
     }
 
     fn of(storages: Vec<MemoryStorage>, rules: &'static Rules) -> Self {
         let mut network = Self {
-            group: Group::of(storages.len() as u16),
+            membership: Membership::of(storages.len() as u16),
             rules,
             hosts: Vec::new(),
             now: Duration::ZERO,
@@ -143,7 +143,7 @@ impl<S: Service> Network<S> {
     }
 
     fn open(&self, id: u16, storage: MemoryStorage) -> Host<S, MemoryStorage, Counters> {
-        let config = hosts::config(id, self.group);
+        let config = hosts::config(id, self.membership);
         let node = config.node.clone().with_rules(self.rules);
         hosts::open(HostConfig { node, ..config }, storage, self.now)
     }
@@ -178,7 +178,7 @@ impl<S: Service> Network<S> {
 
     fn pass(&mut self, time: Duration) {
         self.now += time;
-        for id in 0..self.group.replicas {
+        for id in 0..self.membership.replicas {
             if self.down != Some(id) {
                 self.handle(id, Input::Tick);
             }
@@ -188,13 +188,13 @@ impl<S: Service> Network<S> {
     fn settle(&mut self) {
         self.is_partitioned = false;
         for _ in 0..30 {
-            self.pass(GOSSIP_EVERY);
+            self.pass(GOSSIP_INTERVAL);
         }
     }
 
     /// Sends an update without the checks of a client, and returns the timestamp or the refusal.
     fn send(&mut self, to: u16, update: Update<S>) -> Result<Timestamp, Refusal> {
-        let codec = hosts::codec(self.group);
+        let codec = hosts::codec(self.membership);
         let sender = Sender::FrontEnd(update.id.front_end);
         let packet = Packet::Message(Message::Update(update));
         self.inbox.clear();
@@ -229,13 +229,13 @@ impl Cluster {
     }
 
     fn client(&self, number: u64) -> Client<Faulty, &Self, &Self> {
-        let group = self.0.borrow().group;
+        let membership = self.0.borrow().membership;
         let setup = ClientSetup {
-            front_end: FrontEndId(number),
+            front_end: ClientId(number),
             incarnation: 0,
-            codec: hosts::codec(group),
+            codec: hosts::codec(membership),
             earlier: Vec::new(),
-            replicas: (0..group.replicas).map(|id| Some(address(id))).collect(),
+            replicas: (0..membership.replicas).map(|id| Some(address(id))).collect(),
             retry_after: Duration::from_millis(200),
             give_up_after: Duration::from_secs(60),
             sending: Default::default(),
@@ -299,7 +299,7 @@ impl Transport for &Cluster {
             network.inbox.pop_front()
         };
         let Some((from, bytes)) = next else {
-            network.pass(wait.min(GOSSIP_EVERY));
+            network.pass(wait.min(GOSSIP_INTERVAL));
             return Ok(None);
         };
         buffer[..bytes.len()].copy_from_slice(&bytes);
@@ -399,7 +399,7 @@ impl Service for Padding {
 fn decision_that_no_message_can_carry_fails() {
     let mut network = Network::<Padding>::new(2, &STANDARD);
     network.settle();
-    let zero = network.group.zero();
+    let zero = network.membership.zero();
     let of =
         |number, length| update(number, zero.clone(), Op::Fence).with_op((length, String::new()));
 
@@ -411,7 +411,7 @@ fn decision_that_no_message_can_carry_fails() {
 #[test]
 fn failed_decision_is_final_after_restarts() {
     let mut network = Network::<Faulty>::new(1, &STANDARD);
-    let failing = update(1, network.group.zero(), Op::AddShare(0));
+    let failing = update(1, network.membership.zero(), Op::AddShare(0));
     assert_eq!(network.send(0, failing.clone()), Err(Refusal::DecisionFailed));
 
     network.restart(0);
@@ -470,26 +470,26 @@ fn panic_is_not_reported_as_a_missing_dependency() {
 }
 
 fn datagram(number: u64, op: Op) -> Vec<u8> {
-    let group = Group::of(1);
-    let packet = Packet::Message(Message::Update(update(number, group.zero(), op)));
-    hosts::codec(group).encode(Sender::FrontEnd(FrontEndId(number)), &packet).unwrap()
+    let membership = Membership::of(1);
+    let packet = Packet::Message(Message::Update(update(number, membership.zero(), op)));
+    hosts::codec(membership).encode(Sender::FrontEnd(ClientId(number)), &packet).unwrap()
 }
 
 #[test]
 fn reload_keeps_other_updates_of_the_batch() {
     let directory = tempfile::tempdir().unwrap();
-    let group = Group::of(1);
+    let membership = Membership::of(1);
     let identity = Identity {
         cluster: "test".into(),
         service: "stock".into(),
-        cluster_id: hosts::codec(group).cluster,
-        group,
+        cluster_id: hosts::codec(membership).cluster,
+        membership,
         replica: ReplicaId(0),
         types: Default::default(),
     };
     let open = |init| {
         let storage = FileStorage::open(directory.path(), &identity, init).unwrap();
-        hosts::open::<Faulty, _>(hosts::config(0, group), storage, Duration::ZERO)
+        hosts::open::<Faulty, _>(hosts::config(0, membership), storage, Duration::ZERO)
     };
     let mut host = open(true);
 
@@ -509,7 +509,7 @@ fn reload_keeps_other_updates_of_the_batch() {
 #[test]
 fn slow_reload_delays_only_its_own_client() {
     let mut network = Network::<Faulty>::new(1, &STANDARD);
-    let zero = network.group.zero();
+    let zero = network.membership.zero();
     let stored = network.send(0, update(9, zero.clone(), Op::Add(4)));
     let mut give = |at, port, number, amount| {
         let (from, bytes) = (address(port), &datagram(number, Op::Add(amount)));
@@ -532,7 +532,7 @@ fn slow_reload_delays_only_its_own_client() {
 #[test]
 fn client_and_replica_refuse_an_invalid_operation() {
     let cluster = Cluster::of(1);
-    let zero = cluster.0.borrow().group.zero();
+    let zero = cluster.0.borrow().membership.zero();
 
     for (op, reason) in [(Op::Add(0), "the amount is zero"), (Op::HasNoOrder, "`order`")] {
         let error = cluster.client(1).update(op).unwrap_err();
@@ -712,7 +712,7 @@ fn check_values<const CORRECTED: bool>(
 fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
     let mut network = Network::<Faulty>::new(3, rules);
     network.is_partitioned = true;
-    let mut sessions = vec![network.group.zero(); 3];
+    let mut sessions = vec![network.membership.zero(); 3];
     let mut acknowledged = Acknowledged::new();
     for (number, step) in (1..).zip(steps) {
         match step {
@@ -732,7 +732,7 @@ fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
             // The second message brings the records that an interrupted step has lost.
             Step::Gossip { from, to } => {
                 for _ in 0..2 {
-                    network.now += 5 * GOSSIP_EVERY;
+                    network.now += 5 * GOSSIP_INTERVAL;
                     let host = &mut network.hosts[usize::from(from)];
                     host.expire(network.now, Timer::Gossip { to: ReplicaId(to) }).unwrap();
                     let sent = host.commit(network.now).unwrap().datagrams;

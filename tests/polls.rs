@@ -5,14 +5,14 @@ use chinwag::{
     Notification, NotificationKind, Service,
     command::AsJson,
     host::{HostConfig, Input, POLLS_MAX},
-    protocol::{Group, Refusal, Sender, ServiceTypes},
+    protocol::{Membership, Refusal, Sender, ServiceTypes},
     services::Counter,
     storage::{Durability, MemoryStorage},
     wire::{POLL_HELD_FOR, Packet, Poll},
 };
 use std::time::Duration;
 
-const GROUP: Group = Group::of(1);
+const GROUP: Membership = Membership::of(1);
 
 fn host(durability: Durability) -> MemoryHost {
     open(HostConfig { durability, ..config(0, GROUP) }, MemoryStorage::default(), Duration::ZERO)

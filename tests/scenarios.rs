@@ -2,7 +2,7 @@
 
 use chinwag::{
     ReplicaId,
-    protocol::{Group, Input, ReplicaManager, Timer},
+    protocol::{Input, Membership, ReplicaManager, Timer},
 };
 use chinwag_models::{
     catalogue,
@@ -287,7 +287,7 @@ fn scenario_with_a_replacement_runs_only_on_the_model() {
 
 #[test]
 fn host_that_differs_from_the_model_is_found() {
-    let node = ReplicaManager::new(ReplicaId(0), Group::of(2));
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
     let empty = || {
         node.start(chinwag::protocol::Replica::empty(2), &mut chinwag::protocol::Effects::default())
     };
@@ -296,7 +296,7 @@ fn host_that_differs_from_the_model_is_found() {
     host.begin(&node).expect("loopback works");
     assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));
 
-    let told = chinwag::protocol::Message::Tell { ts: node.group.zero(), body: Vec::new() };
+    let told = chinwag::protocol::Message::Tell { ts: node.membership.zero(), body: Vec::new() };
     let sends = [(chinwag::protocol::Destination::Replica(ReplicaId(1)), told)];
     let why = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
     assert!(why.starts_with("the host of rm0 sent [], and the model ["), "{why}");

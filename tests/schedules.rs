@@ -7,7 +7,7 @@
 use crate::common;
 use chinwag::{
     ReplicaId,
-    protocol::{Group, Message, ReplicaManager, Request, Routing, Sender},
+    protocol::{Membership, Message, ReplicaManager, Request, Routing, Sender},
 };
 use common::*;
 use proptest::prelude::*;
@@ -47,9 +47,9 @@ enum Happening {
 }
 
 fn setting() -> impl Strategy<Value = Setting> {
-    let group = (2..=4u16, 0..=2u16, 1..=3usize, 1..=2u16);
+    let membership = (2..=4u16, 0..=2u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    (group, ways).prop_map(|((writable, read_only, clients, copies), ways)| {
+    (membership, ways).prop_map(|((writable, read_only, clients, copies), ways)| {
         let (batch, pulls, ring, relays) = ways;
         let relays = relays || ring;
         Setting { writable, read_only, clients, copies, batch, pulls, ring, relays }
@@ -81,26 +81,26 @@ fn happening() -> impl Strategy<Value = Happening> {
 
 fn build(setting: &Setting) -> Cluster {
     let Setting { writable, read_only, .. } = *setting;
-    let group = Group::of(writable).and_read_only(read_only);
-    let mut cluster = Cluster::build(group, |manager: &mut ReplicaManager| {
+    let membership = Membership::of(writable).and_read_only(read_only);
+    let mut cluster = Cluster::build(membership, |manager: &mut ReplicaManager| {
         manager.batch = setting.batch;
         manager.pulls = setting.pulls;
         manager.relays = setting.relays;
         let me = manager.id.0;
         if setting.ring {
-            let read_only = group.members().filter(|peer| !group.is_writable(*peer));
-            manager.partners = match group.is_writable(manager.id) {
+            let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
+            manager.partners = match membership.is_writable(manager.id) {
                 true => std::iter::once(ReplicaId((me + 1) % writable)).chain(read_only).collect(),
                 // This replica must ask for the tables that the ring relays.
                 false => vec![ReplicaId(0)],
             };
         }
-        if setting.relays && !setting.ring && !group.is_writable(manager.id) {
+        if setting.relays && !setting.ring && !membership.is_writable(manager.id) {
             manager.partners = vec![ReplicaId(0)];
         }
     });
     for client in 0..setting.clients {
-        let home = ReplicaId(client as u16 % group.replicas);
+        let home = ReplicaId(client as u16 % membership.replicas);
         cluster.client_with(Routing::Home(home), |party| party.copies = setting.copies);
     }
     cluster
@@ -124,7 +124,7 @@ impl Run {
 
     fn play(&mut self, happening: &Happening) {
         let clients = self.cluster.clients.len();
-        let managers = self.cluster.group.replicas;
+        let managers = self.cluster.membership.replicas;
         let manager = |n: u16| ReplicaId(n % managers);
         match *happening {
             Happening::Update(n) => {
@@ -194,7 +194,7 @@ impl Run {
 
     /// Restarts all replicas, ends all faults, and fires timers.
     fn heal(&mut self) {
-        for manager in self.cluster.group.members() {
+        for manager in self.cluster.membership.members() {
             if self.cluster.managers[manager.index()].state.is_none() {
                 self.cluster.recover(manager);
             }

@@ -2,7 +2,7 @@
 
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
-    protocol::{FrontEndId, Serial},
+    protocol::{ClientId, Serial},
     services::{
         data::{self, Data},
         *,
@@ -16,7 +16,7 @@ use std::{
 };
 
 fn id(front_end: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { front_end: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 fn or_set_operations() -> Vec<OrSetOp> {

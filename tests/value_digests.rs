@@ -5,7 +5,7 @@ use chinwag::{
     AppliedUpdate, Datum, Service, Timestamp,
     encoding::{DEPTH_MAX, Likeness, ValueDigest},
     host::{Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
-    protocol::{FrontEndId, Group, Sender},
+    protocol::{ClientId, Membership, Sender},
     storage::MemoryStorage,
     wire::{NoDigest, Packet},
 };
@@ -229,7 +229,7 @@ impl Service for Watched {
     }
 }
 
-const GROUP: Group = Group::of(1);
+const GROUP: Membership = Membership::of(1);
 
 struct Bench {
     host: Host<Watched, MemoryStorage, Counters>,
@@ -246,7 +246,7 @@ impl Bench {
 
     fn send(&mut self, packet: &Packet<Watched>) -> Packet<Watched> {
         let codec = hosts::codec(GROUP);
-        let bytes = codec.encode(Sender::FrontEnd(FrontEndId(self.updates)), packet).unwrap();
+        let bytes = codec.encode(Sender::FrontEnd(ClientId(self.updates)), packet).unwrap();
         let input = Input::Datagram { from: hosts::address(9), bytes: &bytes };
         let output = self.host.handle(self.now, input).unwrap();
         codec.decode(&output.datagrams[0].1).unwrap().1

@@ -3,8 +3,8 @@
 use crate::hosts;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
-    host::{Counters, Host, HostConfig, HostError, Input, MARK_BYTES, QUERY_PATIENCE},
-    protocol::{FrontEndId, Gossip, LogRecord, Message, Sender, Serial, Update},
+    host::{Counters, Host, HostConfig, HostError, INSTANCE_ID_BYTES, Input, QUERY_TIMEOUT},
+    protocol::{ClientId, Gossip, LogRecord, Message, Sender, Serial, Update},
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
     storage::MemoryStorage,
     wire::{
@@ -131,7 +131,7 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
         let seq = i as u64 + 1;
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
-        let id = RequestId { front_end: FrontEndId(7), serial };
+        let id = RequestId { front_end: ClientId(7), serial };
         let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op };
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
@@ -201,7 +201,7 @@ fn answer_beyond_the_limit_is_reported() {
 /// Hands a datagram of a client's transfer to the host.
 fn upload(host: &mut Host<Store, MemoryStorage, Counters>, transfer: Transfer) {
     let packet = Packet::<Store>::Transfer(Direction::ToReplica, transfer);
-    let bytes = &codec().encode(Sender::FrontEnd(FrontEndId(7)), &packet).unwrap();
+    let bytes = &codec().encode(Sender::FrontEnd(ClientId(7)), &packet).unwrap();
     host.handle(Duration::ZERO, Input::Datagram { from: hosts::address(7), bytes }).unwrap();
 }
 
@@ -242,7 +242,7 @@ fn client_cannot_send_gossip_inside_a_transfer() {
         host.status().log
     };
 
-    assert_eq!(records_after(Sender::FrontEnd(FrontEndId(7)), Message::Update(update)), 1);
+    assert_eq!(records_after(Sender::FrontEnd(ClientId(7)), Message::Update(update)), 1);
     assert_eq!(records_after(Sender::Replica(origin), Message::Gossip(gossip)), 0);
 }
 
@@ -384,7 +384,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();
     // The fingerprint of the types stands between them.
-    let first = good.len() - 13 - 4 - MARK_BYTES;
+    let first = good.len() - 13 - 4 - INSTANCE_ID_BYTES;
     assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
     let read = |flag| {
         let mut bytes = good.clone();
@@ -401,7 +401,7 @@ fn record_with_an_invalid_reference_is_rejected() {
 #[test]
 fn query_with_false_dependencies_expires() {
     let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
-    let id = RequestId { front_end: FrontEndId(1), serial: Serial::default() };
+    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);
     let packet =
         Packet::Message(Message::Query { id, prev, query: StoreQuery::Keys(Page::default()) });
@@ -409,9 +409,9 @@ fn query_with_false_dependencies_expires() {
     host.handle(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
     assert_eq!(host.status().waiting, 1);
 
-    host.handle(QUERY_PATIENCE, Input::Tick).unwrap();
+    host.handle(QUERY_TIMEOUT, Input::Tick).unwrap();
     assert_eq!(host.status().waiting, 1, "it may have come just now");
-    host.handle(QUERY_PATIENCE * 2, Input::Tick).unwrap();
+    host.handle(QUERY_TIMEOUT * 2, Input::Tick).unwrap();
     assert_eq!(host.status().waiting, 0);
 }
 

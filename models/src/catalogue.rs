@@ -286,7 +286,7 @@ pub const CATALOGUE: &[Model] = &[
     corners::FULL_QUERIES,
     corners::TWINS,
     corners::BUSY,
-    corners::PATIENCE,
+    corners::TIMEOUT,
     corners::WIDE,
     corners::FAN,
     corners::ALONE,

@@ -9,7 +9,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId, Timestamp,
-    protocol::{FrontEnd, FrontEndId, Group, Limits, ReplicaManager, Routing, Rules},
+    protocol::{ClientId, FrontEnd, Limits, Membership, ReplicaManager, Routing, Rules},
 };
 
 /// The replicas that clients use.
@@ -166,16 +166,17 @@ pub const PLAIN: Model = Model {
 
 impl Model {
     /// Returns the members of the cluster, including a future replacement replica.
-    pub fn group(&self) -> Group {
+    pub fn membership(&self) -> Membership {
         let (writable, replicas) = (self.writable, self.writable + self.read_only);
-        Group { writable, replicas, ..self.standing() }
+        Membership { writable, replicas, ..self.standing() }
     }
 
     /// Returns the members at the start, after all earlier replacements.
-    fn standing(&self) -> Group {
-        let first = Group::of(self.writable - self.gone.len() as u16 - u16::from(self.replaces));
-        let replaced = |group: Group, old: &u16| {
-            group.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
+    fn standing(&self) -> Membership {
+        let first =
+            Membership::of(self.writable - self.gone.len() as u16 - u16::from(self.replaces));
+        let replaced = |membership: Membership, old: &u16| {
+            membership.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
         };
         self.gone.iter().fold(first, replaced)
     }
@@ -197,7 +198,14 @@ impl Model {
         // The value of a user may contain more than its answers show.
         let lawful = !matches!(self.serves, Serves::NaiveBank | Serves::User(_));
         let replaced = self.old();
-        Setting { group: self.group(), honest: !self.liar, whole, lawful, asked, replaced }
+        Setting {
+            membership: self.membership(),
+            honest: !self.liar,
+            whole,
+            lawful,
+            asked,
+            replaced,
+        }
     }
 
     /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
@@ -211,7 +219,7 @@ impl Model {
 
     /// The parties: replicas first, then clients.
     pub fn parties(&self, rules: &'static Rules, disk: Disk) -> Vec<Party> {
-        let managers = self.group().places().map(|id| Party::Manager(self.manager(id, disk)));
+        let managers = self.membership().places().map(|id| Party::Manager(self.manager(id, disk)));
         let lines = self.lines();
         let clients = lines
             .into_iter()
@@ -222,22 +230,22 @@ impl Model {
 
     /// Returns the members before and after the replacement. Timestamps have the entry of the new replica
     /// from the start, with the value zero. Another test covers the growth of timestamps.
-    fn epochs(&self, old: ReplicaId) -> [Group; 2] {
+    fn epochs(&self, old: ReplicaId) -> [Membership; 2] {
         let standing = self.standing();
         let newcomer = self.writable - 1;
-        let before = Group { absent: standing.absent | 1 << newcomer, ..self.group() };
+        let before = Membership { absent: standing.absent | 1 << newcomer, ..self.membership() };
         [before, standing.replacing(old).expect("it is a member")]
     }
 
     fn manager(&self, id: ReplicaId, disk: Disk) -> Manager {
         if self.gone.contains(&id.0) {
-            return self.member(id, self.group(), disk, Part::Gone);
+            return self.member(id, self.membership(), disk, Part::Gone);
         }
         let Some(old) = self.old() else {
-            return self.member(id, self.group(), disk, Part::None);
+            return self.member(id, self.membership(), disk, Part::None);
         };
         let [before, after] = self.epochs(old);
-        let node = |group| self.member(id, group, disk, Part::None).node;
+        let node = |membership| self.member(id, membership, disk, Part::None).node;
         match id {
             id if id == old => self.member(id, before, disk, Part::Old),
             id if id.0 + 1 == self.writable => self.member(id, after, disk, Part::New),
@@ -245,9 +253,9 @@ impl Model {
         }
     }
 
-    fn member(&self, id: ReplicaId, group: Group, disk: Disk, part: Part) -> Manager {
-        let mut node = ReplicaManager::new(id, group);
-        if self.links == Links::Ring && self.group().is_writable(id) {
+    fn member(&self, id: ReplicaId, membership: Membership, disk: Disk, part: Part) -> Manager {
+        let mut node = ReplicaManager::new(id, membership);
+        if self.links == Links::Ring && self.membership().is_writable(id) {
             node.partners = vec![ReplicaId((id.0 + 1) % self.writable)];
             node.relays = true;
         }
@@ -274,11 +282,11 @@ impl Model {
             Asks::Any | Asks::Route(_) => Routing::Any,
             Asks::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
-        let mut node = FrontEnd::new(FrontEndId(index as u64), 0, self.group(), routing);
+        let mut node = FrontEnd::new(ClientId(index as u64), 0, self.membership(), routing);
         (node.copies, node.limits) = (self.copies, self.limits);
         let lies = self.liar && index + 1 == self.scripts.len();
         let seen = if lies {
-            self.group().zero().with(ReplicaId(0), 1)
+            self.membership().zero().with(ReplicaId(0), 1)
         } else {
             Timestamp::zero(self.writable.into())
         };

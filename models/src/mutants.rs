@@ -185,7 +185,7 @@ pub const BUGS: &[Bug] = bugs! {
     "continues under the old name", "it is the same machine",
         { own_entry: |me, writable| match me.0 { last if last > 1 && last + 1 == writable => Some(ReplicaId(0)), n => (n < writable).then_some(me) } } => dies("replace", "timestamps are unique");
     "does not count the replacement", "it catches up",
-        { blocks_discard: |peer, group| group.is_member(peer) && !group.is_newcomer(peer) } => dies("replace", "a log record is discarded only after every replica has it");
+        { blocks_discard: |peer, membership| membership.is_member(peer) && !membership.is_newcomer(peer) } => dies("replace", "a log record is discarded only after every replica has it");
     "credits the new replica with the old one's data", "it takes its place in the table",
         { knows_at_start: |discarded, held, is_new| if is_new { held.clone() } else { discarded.clone() } } => dies("replace-two", "a log record is discarded only after every replica has it");
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{Group, Message, Rules, Timer},
+    protocol::{Membership, Message, Rules, Timer},
 };
 use player::{ANY_REPLICA, ANY_WRITABLE};
 use stateright::Model as _;
@@ -38,7 +38,7 @@ type Envelopes = Network<Msg>;
 pub struct Plain {
     inner: ActorModel<Player>,
     net: Net,
-    group: Group,
+    membership: Membership,
     setting: Setting,
     /// See [`Model::asks_on`].
     asks_on: bool,
@@ -65,8 +65,8 @@ impl Plain {
             .init_network(network)
             .lossy_network(lossy)
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
-        let (net, group, setting) = (model.net, model.group(), model.setting());
-        Self { inner, net, group, setting, asks_on: model.asks_on() }
+        let (net, membership, setting) = (model.net, model.membership(), model.setting());
+        Self { inner, net, membership, setting, asks_on: model.asks_on() }
     }
 
     /// The state of each party.
@@ -75,7 +75,7 @@ impl Plain {
     }
 
     fn managers(&self) -> usize {
-        self.group.replicas.into()
+        self.membership.replicas.into()
     }
 
     /// Removes two details from the state. The first is the last delivered message, which the duplicating
@@ -97,7 +97,7 @@ impl Plain {
     fn takers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
             ANY_REPLICA => Some(0..self.managers()),
-            ANY_WRITABLE => Some(0..self.group.writable.into()),
+            ANY_WRITABLE => Some(0..self.membership.writable.into()),
             _ => None,
         }
     }
@@ -180,7 +180,9 @@ impl Plain {
     /// message.
     pub fn is_idle(&self, state: &PlainState) -> bool {
         let speaks = |node: usize| match &*state.actor_states[node] {
-            Local::Manager(_) => self.group.members().any(|to| self.has_reason(state, node, to)),
+            Local::Manager(_) => {
+                self.membership.members().any(|to| self.has_reason(state, node, to))
+            }
             Local::Client(client) => self.asks_on && !client.state.in_flight.is_empty(),
         };
         if (0..state.actor_states.len()).any(speaks) {

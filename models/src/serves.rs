@@ -6,7 +6,7 @@ use crate::{
 };
 use chinwag::{
     Order,
-    protocol::FrontEndId,
+    protocol::ClientId,
     services::{NaiveOp, OrSetOp, Post, StoreOp},
 };
 
@@ -59,7 +59,7 @@ pub(crate) fn operation(serves: Serves) -> Operations {
         },
         Serves::Board => |tag| {
             let text = crate::application::name(tag);
-            let first = chinwag::RequestId { front_end: FrontEndId(0), serial: Default::default() };
+            let first = chinwag::RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, act: Act::Post(post) }
         },

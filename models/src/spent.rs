@@ -10,7 +10,7 @@ use chinwag::{
 };
 
 pub(crate) fn hears(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool {
-    node.rules().accepts_epoch(said, node.group.epoch)
+    node.rules().accepts_epoch(said, node.membership.epoch)
 }
 
 /// Returns whether the message can never affect this replica again.
@@ -26,7 +26,7 @@ pub(crate) fn is_spent(
         (Life::Waits { .. }, _) | (_, Message::Tell { .. }) => return false,
         // The replica ignores gossip of an earlier or a later epoch.
         (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
-            return gossip.epoch < party.node_of(local).group.epoch;
+            return gossip.epoch < party.node_of(local).membership.epoch;
         }
         _ => {}
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{FrontEndId, Input, Message, Phase, Rules, Sender, Timer},
+    protocol::{ClientId, Input, Message, Phase, Rules, Sender, Timer},
 };
 
 /// A model's system.
@@ -80,14 +80,14 @@ impl System {
     }
 
     fn managers(&self) -> usize {
-        self.model.group().replicas.into()
+        self.model.membership().replicas.into()
     }
 
     /// Returns the node as its receivers see it.
     pub fn sender(&self, node: usize) -> Sender {
         match node.checked_sub(self.managers()) {
             None => Sender::Replica(ReplicaId(node as u16)),
-            Some(client) => Sender::FrontEnd(FrontEndId(client as u64)),
+            Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
     }
 
@@ -360,7 +360,7 @@ impl System {
     fn gossip_with_reason(&self, node: usize, local: &ManagerLocal) -> Vec<Happens> {
         let Party::Manager(party) = &self.parties[node] else { return Vec::new() };
         let speaker = party.node_of(local);
-        let peers = speaker.group.members().filter(|to| to.index() != node && local.speaks());
+        let peers = speaker.membership.members().filter(|to| to.index() != node && local.speaks());
         peers
             .filter(|to| speaker.has_reason(&local.state, *to))
             .map(|to| Happens::Timer(Timer::Gossip { to }))

@@ -7,14 +7,14 @@ use crate::{
 };
 use chinwag::{
     ReplicaId, Timestamp,
-    protocol::{Group, LogRecord},
+    protocol::{LogRecord, Membership},
 };
 
 /// The constants of the system.
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// The members of the cluster.
-    pub group: Group,
+    pub membership: Membership,
     /// Whether all clients state their dependencies correctly.
     pub honest: bool,
     /// Whether gossip eventually connects all replicas.
@@ -103,7 +103,7 @@ impl<'a> View<'a> {
         let is_unmade =
             |(id, m): &(ReplicaId, &ManagerLocal)| ts.get(*id) > m.state.replica.count_of(*id);
         let mut origins =
-            self.managers.iter().filter(|(id, _)| self.setting.group.is_writable(*id));
+            self.managers.iter().filter(|(id, _)| self.setting.membership.is_writable(*id));
         let is_invented = !self.setting.honest && origins.any(is_unmade);
         is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }

@@ -7,10 +7,10 @@ use crate::{
     config::{self, Config},
     host::SubscribeError,
     net::{
-        Channel, Clock, KeyFile, LOOKUP_POLL, Lookups, Party, Process, SystemClock, Transport,
+        Channel, Clock, KeyFile, LOOKUP_POLL, Lookups, Process, Role, SystemClock, Transport,
         socket::{as_seen_from, canonical, is_transient},
     },
-    protocol::{Event, FrontEndId, Order, ReplicaId, RequestId, Service, Timestamp},
+    protocol::{ClientId, Event, Order, ReplicaId, RequestId, Service, Timestamp},
     session::{CatchUp, ClientError, IdempotencyKey, Route, Session, Ticket},
     wire::{DATAGRAM_BYTES_MAX, Notification, SessionError, SessionToken, Since, Status},
 };
@@ -41,7 +41,7 @@ pub struct AsyncClient<S: Service> {
     config: Option<Box<Config>>,
     poster: Option<Poster<S>>,
     /// The client identifier as the transport knows it: see [`Channel::begin_session`].
-    seed: FrontEndId,
+    seed: ClientId,
 }
 
 /// The updates that the reachable replicas held at one moment, and a replica that had applied them.
@@ -97,7 +97,7 @@ impl<S: Service> AsyncClient<S> {
         give_up_after: Duration,
     ) -> io::Result<Self> {
         if keys.is_none() {
-            keys = config::key_file(config, Party::Client)?;
+            keys = config::key_file(config, Role::Client)?;
         }
         let clock = SystemClock::default();
         let (mut lookups, mut found) = Lookups::of(config);
@@ -116,7 +116,7 @@ impl<S: Service> AsyncClient<S> {
         let mut transport = config::sealed_with(
             config,
             keys,
-            Party::Client,
+            Role::Client,
             Socket { socket: Arc::new(socket), is_ipv6 },
         )?;
         setup.front_end = transport.begin_session(setup.front_end);

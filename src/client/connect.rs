@@ -4,33 +4,33 @@ use crate::{
     client::Client,
     config::{Config, sealed},
     net::{
-        Channel, Clock, Found, LOOKUP_POLL, Lookups, Party, SystemClock, UdpTransport,
+        Channel, Clock, Found, LOOKUP_POLL, Lookups, Role, SystemClock, UdpTransport,
         client_transport,
     },
-    protocol::{FrontEndId, Service, Timestamp},
+    protocol::{ClientId, Service, Timestamp},
     session::ClientSetup,
 };
 use std::{io, path::Path, thread, time::Duration};
 
 /// How long a [`session`] waits for an answer in all.
-pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a random client identifier.
-pub fn random_front_end() -> io::Result<FrontEndId> {
-    getrandom::u64().map(FrontEndId).map_err(io::Error::other)
+pub fn random_client_id() -> io::Result<ClientId> {
+    getrandom::u64().map(ClientId).map_err(io::Error::other)
 }
 
 /// A client over UDP.
 pub type UdpClient<S> = Client<S, Channel<UdpTransport>, SystemClock>;
 
 /// A client identifier, and an incarnation higher than any that was ever used under it.
-pub type Name = (FrontEndId, u32);
+pub type Name = (ClientId, u32);
 
 /// Starts a session with the cluster in this configuration file. The client gives up a request after
-/// [`GIVE_UP_AFTER`].
+/// [`REQUEST_TIMEOUT`].
 pub fn session<S: Service>(config: impl AsRef<Path>) -> io::Result<UdpClient<S>> {
     let config = Config::read(config.as_ref()).map_err(io::Error::other)?;
-    connect(&config, (random_front_end()?, 0), config.group().zero(), GIVE_UP_AFTER)
+    connect(&config, (random_client_id()?, 0), config.membership().zero(), REQUEST_TIMEOUT)
 }
 
 /// Connects as this client, with a session that has seen `seen`.
@@ -49,7 +49,7 @@ pub fn connect<S: Service>(
     let mut setup = client_setup(config, name, &found, give_up_after)?;
     let transport = client_transport(setup.replicas.iter().flatten())?;
     lookups.is_ipv6 = transport.local_addr()?.is_ipv6();
-    let mut transport = sealed(config, Party::Client, transport)?;
+    let mut transport = sealed(config, Role::Client, transport)?;
     setup.front_end = transport.begin_session(setup.front_end);
     let mut client = Client::resume(setup, seen, transport, clock);
     client.build_on_latest(true);

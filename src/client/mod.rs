@@ -6,7 +6,7 @@
 mod connect;
 
 pub(crate) use connect::client_setup;
-pub use connect::{GIVE_UP_AFTER, Name, UdpClient, connect, random_front_end, session};
+pub use connect::{Name, REQUEST_TIMEOUT, UdpClient, connect, random_client_id, session};
 
 #[cfg(feature = "tokio")]
 mod async_client;
@@ -71,9 +71,9 @@ impl<S: Service> Session<S> {
     ///
     /// # Panics
     ///
-    /// If the event is not [`Event::Stamped`].
+    /// If the event is not [`Event::Acknowledged`].
     pub fn outcome(&mut self, end: Event<S>) -> Result<Acknowledged, ClientError> {
-        let Event::Stamped { id, ts, decided } = end else {
+        let Event::Acknowledged { id, ts, decided } = end else {
             panic!("an update ends with its acknowledgement")
         };
         let told = self.declined.take_if(|(of, _)| *of == id).map(|(_, reason)| reason);
@@ -173,7 +173,7 @@ pub(crate) use session_methods;
 impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// Creates a client whose session has seen no updates.
     pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
-        let seen = setup.codec.group.zero();
+        let seen = setup.codec.membership.zero();
         Self::resume(setup, seen, transport, clock)
     }
 

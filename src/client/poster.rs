@@ -7,7 +7,7 @@ use super::Client;
 use crate::{
     client::{self, UdpClient},
     config::{self, Config},
-    net::{self, Clock, Lookups, Party, Process, SystemClock},
+    net::{self, Clock, Lookups, Process, Role, SystemClock},
     protocol::{ClusterSecret, Refusal, ReplicaId, RequestId, Service, Timestamp},
     server::STOP_POLL,
     session::{ClientError, Route, Session, Trust},
@@ -69,8 +69,8 @@ impl<S: Service> Poster<S> {
         let socket = net::client_transport(setup.replicas.iter().flatten())?;
         let (mut lookups, found) = Lookups::of(config);
         lookups.is_ipv6 = socket.local_addr()?.is_ipv6();
-        let mut transport = config::sealed(config, Party::Client, socket)?;
-        setup.front_end = transport.begin_session(client::random_front_end()?);
+        let mut transport = config::sealed(config, Role::Client, socket)?;
+        setup.front_end = transport.begin_session(client::random_client_id()?);
         let mut client = Client::new(setup, transport, SystemClock::default());
         client.continue_lookups(lookups, found);
         client.core.nearest.preferred = session.nearest.preferred;

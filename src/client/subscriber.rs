@@ -181,7 +181,7 @@ impl<S: Service> Session<S> {
         let replica = match self.route {
             Route::Only(only) => Some(only),
             Route::Fastest => {
-                let members = self.setup.codec.group.members();
+                let members = self.setup.codec.membership.members();
                 self.nearest.among(members.filter(|replica| address(*replica).is_some()))
             }
         };

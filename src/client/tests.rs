@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     net::Found,
-    protocol::{FrontEndId, Group, Message, Refusal, Sender},
+    protocol::{ClientId, Membership, Message, Refusal, Sender},
     services::Counter,
     session::{IdempotencyKey, RequestPolicy, Trust},
     wire::{Claim, ClusterId, Codec, Packet},
@@ -19,18 +19,18 @@ fn session(address: Option<SocketAddr>) -> Session<Counter> {
 }
 
 fn session_of(replicas: Vec<Option<SocketAddr>>) -> Session<Counter> {
-    let group = Group::of(replicas.len().try_into().unwrap());
+    let membership = Membership::of(replicas.len().try_into().unwrap());
     let setup = ClientSetup {
-        front_end: FrontEndId(1),
+        front_end: ClientId(1),
         incarnation: 0,
-        codec: Codec::new(ClusterId(7), group),
+        codec: Codec::new(ClusterId(7), membership),
         earlier: Vec::new(),
         replicas,
         retry_after: Duration::from_millis(200),
         give_up_after: Duration::from_secs(10),
         sending: RequestPolicy::default(),
     };
-    Session::new(setup, group.zero())
+    Session::new(setup, membership.zero())
 }
 
 fn ports(core: &mut Session<Counter>) -> Vec<u16> {
@@ -55,7 +55,7 @@ fn session_sleeps_after_no_replica_had_room() {
     let mut core = session(found(Some(1)).address);
     let id = core.update(Duration::ZERO, 1).unwrap();
     let refused = Message::<Counter>::Refused { id, reason: Refusal::LogFull };
-    let codec = Codec::new(ClusterId(7), Group::of(1));
+    let codec = Codec::new(ClusterId(7), Membership::of(1));
     let bytes = codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Message(refused)).unwrap();
     core.handle_datagram(Duration::ZERO, &bytes);
 
@@ -90,7 +90,7 @@ fn request_fails_at_once_without_any_address() {
 
 #[test]
 fn token_contains_the_seen_ordered_updates() {
-    let codec = Codec::new(ClusterId(7), Group::of(2));
+    let codec = Codec::new(ClusterId(7), Membership::of(2));
     for ordered in [0, 3] {
         let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
         let token: SessionToken =
@@ -127,7 +127,7 @@ fn client_of_another_process_sends_nothing() {
 
 #[test]
 fn identifier_keeps_158_bits_of_a_digest() {
-    let id = |number, digest| RequestId::of_key(FrontEndId(1), number, digest);
+    let id = |number, digest| RequestId::of_key(ClientId(1), number, digest);
     let with_bit =
         |bit: usize| id(5, std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8)));
 

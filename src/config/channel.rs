@@ -2,26 +2,26 @@
 
 use crate::{
     config::Config,
-    net::{Channel, KeyFile, Party, Process, Sealer, Transport},
+    net::{Channel, KeyFile, Process, Role, SecureChannel, Transport},
 };
 use std::io;
 
 /// A transport whose datagrams are encrypted with the configuration's keys, if it names any.
 ///
 /// Errors: the key ring cannot be read, or lacks a key that this party needs.
-pub fn sealed<T: Transport>(config: &Config, party: Party, inner: T) -> io::Result<Channel<T>> {
-    sealed_with(config, key_file(config, party)?, party, inner)
+pub fn sealed<T: Transport>(config: &Config, role: Role, inner: T) -> io::Result<Channel<T>> {
+    sealed_with(config, key_file(config, role)?, role, inner)
 }
 
 /// Reads the key ring of a configuration, if it has one.
-pub fn key_file(config: &Config, party: Party) -> io::Result<Option<KeyFile>> {
-    config.key_file.as_deref().map(|path| KeyFile::open(path, party)).transpose()
+pub fn key_file(config: &Config, role: Role) -> io::Result<Option<KeyFile>> {
+    config.key_file.as_deref().map(|path| KeyFile::open(path, role)).transpose()
 }
 
 pub(crate) fn sealed_with<T: Transport>(
     config: &Config,
     keys: Option<KeyFile>,
-    party: Party,
+    role: Role,
     inner: T,
 ) -> io::Result<Channel<T>> {
     let mut channel = match keys {
@@ -29,11 +29,11 @@ pub(crate) fn sealed_with<T: Transport>(
         Some(keys) => {
             let mut random = [0; 40];
             getrandom::fill(&mut random).map_err(io::Error::other)?;
-            let sealer = Sealer::new(party, config.codec().cluster, keys.ring(), random);
+            let sealer = SecureChannel::new(role, config.codec().cluster, keys.ring(), random);
             Channel::new(inner, Some(sealer)).following(keys)
         }
     };
-    if party == Party::Client {
+    if role == Role::Client {
         channel.reserve_for(Process::current());
     }
     Ok(channel)

@@ -15,7 +15,7 @@ pub use interval::INTERVAL_MS_MAX;
 
 use crate::{
     config::interval::interval_problem,
-    protocol::{Group, REPLACEABLE_MAX, ReplicaId, Service},
+    protocol::{Membership, REPLACEABLE_MAX, ReplicaId, Service},
     storage::{DurabilityConfig, Identity},
     wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
 };
@@ -221,7 +221,7 @@ impl Config {
             }
         }
         let most = count.min(WRITABLE_MAX);
-        let writable = self.group().writable;
+        let writable = self.membership().writable;
         if writable == 0 || usize::from(writable) > most {
             return found("writable_replicas", format!("use 1 to {most}, not {writable}"));
         }
@@ -236,16 +236,16 @@ impl Config {
     }
 
     /// Returns the members of the cluster.
-    pub fn group(&self) -> Group {
+    pub fn membership(&self) -> Membership {
         let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
         let writable = self.writable_replicas.unwrap_or(replicas);
-        Group { writable, replicas, ..Group::replaced(&self.replaced) }
+        Membership { writable, replicas, ..Membership::replaced(&self.replaced) }
     }
 
     /// Returns the encoding of the cluster's datagrams.
     pub fn codec(&self) -> Codec {
-        let group = self.group();
-        Codec::new(ClusterId::of(&self.cluster, &self.service, group), group)
+        let membership = self.membership();
+        Codec::new(ClusterId::of(&self.cluster, &self.service, membership), membership)
             .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
     }
 
@@ -256,7 +256,7 @@ impl Config {
             cluster,
             service,
             cluster_id: self.codec().cluster,
-            group: self.group(),
+            membership: self.membership(),
             replica,
             types: Schema::of::<S>(),
         }
@@ -394,7 +394,7 @@ mod tests {
     #[test]
     fn omitted_settings_have_defaults() {
         let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
-        assert_eq!(config.group(), Group::of(2));
+        assert_eq!(config.membership(), Membership::of(2));
         assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);
     }
 }

@@ -6,7 +6,7 @@ impl Config {
     /// An error in `replaced`: the key and the reason.
     pub(crate) fn replacement_problem(&self) -> Option<(String, String)> {
         let found = |problem: &str| Some(("replaced".to_string(), problem.to_string()));
-        let (count, group) = (self.replicas.len(), self.group());
+        let (count, membership) = (self.replicas.len(), self.membership());
         let first = count.saturating_sub(self.replaced.len());
         if self.replaced.is_empty() {
             return None;
@@ -16,7 +16,7 @@ impl Config {
                 "must be shorter than `replicas`; add each new replica to the end of `replicas`",
             );
         }
-        if group.writable != group.replicas {
+        if membership.writable != membership.replicas {
             return found("not in a cluster with read-only replicas");
         }
         for (i, old) in self.replaced.iter().enumerate() {
@@ -27,7 +27,7 @@ impl Config {
                 return found("names a replica twice");
             }
         }
-        if group.members().count() < 2 {
+        if membership.members().count() < 2 {
             return found("leaves no replica from which the new one could copy the data");
         }
         let own = self.replica.as_ref().map(|replica| replica.id)?;

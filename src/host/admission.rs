@@ -15,7 +15,7 @@ use crate::{
 use std::time::Duration;
 
 /// The interval between attempts to write to a full disk.
-pub const SPACE_RETRY_EVERY: Duration = Duration::from_millis(100);
+pub const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// While the disk is full, a checkpoint is tried when the journal reaches the size of the image divided by
 /// this number, because the checkpoint may then free some space.
@@ -92,7 +92,7 @@ impl Space {
                 Err(StorageError::NoSpace { .. }) => true,
                 Err(error) => return Err(error.into()),
             };
-            self.retry_at = now + SPACE_RETRY_EVERY;
+            self.retry_at = now + SPACE_RETRY_INTERVAL;
         }
         if self.is_full {
             (self.was_full, self.full_at) = (true, now);
@@ -122,8 +122,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Such an update can stay blocked forever, and then never leaves the log. All replicas together accept
     /// only half a log of them, so that other updates always have room.
     pub(super) fn has_room_for_blocked(&self) -> bool {
-        let group = self.config.node.group;
-        let writable = group.members().filter(|member| group.is_writable(*member)).count();
+        let membership = self.config.node.membership;
+        let writable =
+            membership.members().filter(|member| membership.is_writable(*member)).count();
         let blocked_max = self.room.records_max() / (2 * writable.max(1) as u64);
         (self.state.replica.pending_count() as u64) < blocked_max.max(1)
     }
@@ -144,8 +145,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Compares the length of the log with its limit. The result decides about updates until the next call.
     pub(super) fn look_at_log(&mut self, now: Duration) {
-        let group = self.config.node.group;
-        let writable = group.members().filter(|member| group.is_writable(*member));
+        let membership = self.config.node.membership;
+        let writable = membership.members().filter(|member| membership.is_writable(*member));
         let (all, heard) = writable.fold((0, 0), |(all, heard), member| {
             (all + 1, heard + u128::from(!self.pacing.is_silent(member, now)))
         });

@@ -3,7 +3,7 @@
 use super::Host;
 use crate::{
     host::{DropReason, HostError, Observer},
-    protocol::{FrontEndId, Service},
+    protocol::{ClientId, Service},
     storage::Storage,
     wire::{Packet, Wanted, payload},
 };
@@ -18,7 +18,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn on_backup_request(
         &mut self,
         now: Duration,
-        (client, from): (FrontEndId, SocketAddr),
+        (client, from): (ClientId, SocketAddr),
         wanted: Wanted,
     ) -> Result<(), HostError> {
         if !self.may_take_updates(now) {

@@ -1,7 +1,7 @@
 //! Writes the journal, and then releases datagrams.
 
 use super::{
-    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_EVERY, Host, admission::Room, digests::Digests,
+    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, admission::Room, digests::Digests,
     panics::guard, subscribers,
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         ReplicaManager, Sender, Service, Timestamp,
     },
     storage::{Storage, StorageError, encode_changes, journal::read_batch, snapshot as image},
-    wire::{Condition, Given, Packet, Topic, payload},
+    wire::{Given, Packet, Readiness, Topic, payload},
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -79,7 +79,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             && now >= self.room.checkpoint_from
             && let Some(image) = self.image(now, image::encode)
         {
-            self.room.checkpoint_from = now + CHECKPOINT_RETRY_EVERY;
+            self.room.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL;
             match self.store_checkpoint(&image) {
                 // Without space for a checkpoint, keep appending to the journal.
                 Err(HostError::Storage(StorageError::NoSpace { .. })) => {}
@@ -96,13 +96,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();
         self.look_at_log(now);
         let Room { for_updates, is_log_full, .. } = &self.room;
-        let condition = Condition::of(self.is_joining, for_updates.is_full, *is_log_full);
+        let condition = Readiness::of(self.is_joining, for_updates.is_full, *is_log_full);
         if self.contacts.must_report(now) {
             self.lost = self.contacts.lost(|peer| self.peers[peer.index()], now);
             self.observer.lost(&self.lost);
         }
         self.observer.committed(&self.state, condition);
-        Ok(Output { datagrams, wake_at: wake_at.unwrap_or(now + self.config.gossip_every) })
+        Ok(Output { datagrams, wake_at: wake_at.unwrap_or(now + self.config.gossip_interval) })
     }
 
     fn journal(
@@ -319,7 +319,7 @@ pub(super) fn replay<S: Service>(
     let rules = node.rules();
     let attempt = |failures| {
         let mut replica = match image {
-            None => Replica::empty(node.group.writable.into()),
+            None => Replica::empty(node.membership.writable.into()),
             Some(image) => image::decode(image)
                 .map_err(|why| HostError::Unreadable { what: "image", why: why.to_string() })?,
         };
@@ -334,7 +334,7 @@ pub(super) fn replay<S: Service>(
             subscribers::add(&mut feed, rules, &processed);
         };
         for batch in batches {
-            commit(&read_batch(node.group, S::VERSION, batch.as_ref())?);
+            commit(&read_batch(node.membership, S::VERSION, batch.as_ref())?);
         }
         commit(further);
         Ok((replica, feed))

@@ -5,13 +5,13 @@ use std::{net::SocketAddr, time::Duration};
 
 /// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
 /// each further leader that orders nothing, up to 32 times.
-pub const LEADER_PATIENCE: Duration = Duration::from_millis(400);
+pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How much longer each following replica waits, so that two of them rarely try at the same time.
 pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 
 /// How often a leader asks again for missing votes.
-pub const VOTE_RETRY_EVERY: Duration = Duration::from_millis(50);
+pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The settings of a host.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct HostConfig {
     /// The encoding of datagrams. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
     /// How often each peer is considered for gossip.
-    pub gossip_every: Duration,
+    pub gossip_interval: Duration,
     /// How long the replica refuses updates after a start, so that peers can report lost data. A replica
     /// without data waits for all peers. Zero disables these questions, and the digests in gossip.
     pub grace: Duration,

@@ -1,24 +1,24 @@
 //! Finds out whether this replica and each of its peers hear each other, and the reason if they do not.
 //!
 //! An idle cluster sends nothing, so silence alone means nothing. A replica therefore asks each peer a
-//! question every [`ASK_EVERY`]. An answer proves that datagrams arrive in both directions. The lost contact
+//! question every [`ASK_INTERVAL`]. An answer proves that datagrams arrive in both directions. The lost contact
 //! of a peer never stops a replica from serving: this module only reports it.
 
 use super::Host;
 use crate::{
     host::Observer,
     net::socket::canonical,
-    protocol::{Group, ReplicaId, Service},
+    protocol::{Membership, ReplicaId, Service},
     storage::Storage,
-    wire::{LostPeer, Obstacle},
+    wire::{LinkError, LostPeer},
 };
 use std::{net::SocketAddr, time::Duration};
 
 /// How often a replica asks a peer that answers.
-pub const ASK_EVERY: Duration = Duration::from_secs(2);
+pub const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often a replica asks a peer that has not answered the last question.
-pub const ASK_AGAIN_EVERY: Duration = Duration::from_millis(500);
+pub const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a datagram proves that messages from its sender arrive. This covers the questions of a peer that
 /// gets no answers, but not the last gossip before a crash.
@@ -32,7 +32,7 @@ pub const LOST_AFTER: Duration = Duration::from_secs(5);
 const UNANSWERED_MIN: u32 = 4;
 
 /// How often the duration of a lost contact is reported to the observer.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 struct Link {
@@ -43,7 +43,7 @@ struct Link {
     /// When a datagram of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
     /// The latest sign of an obstacle.
-    sign: Option<(Duration, Obstacle)>,
+    sign: Option<(Duration, LinkError)>,
     is_lost: bool,
 }
 
@@ -55,18 +55,18 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
-    pub fn new(me: ReplicaId, group: Group, now: Duration) -> Self {
+    pub fn new(me: ReplicaId, membership: Membership, now: Duration) -> Self {
         let link = |peer| Link {
             peer,
             answered_at: now,
-            ask_at: now + ASK_EVERY,
+            ask_at: now + ASK_INTERVAL,
             unanswered: 0,
             heard: None,
             sign: None,
             is_lost: false,
         };
         Self {
-            links: group.members().filter(|peer| *peer != me).map(link).collect(),
+            links: membership.members().filter(|peer| *peer != me).map(link).collect(),
             report_at: None,
         }
     }
@@ -85,12 +85,12 @@ impl Contacts {
     /// The peer answered a question.
     pub fn answered(&mut self, peer: ReplicaId, now: Duration) {
         if let Some(link) = self.link(peer) {
-            (link.answered_at, link.ask_at, link.unanswered) = (now, now + ASK_EVERY, 0);
+            (link.answered_at, link.ask_at, link.unanswered) = (now, now + ASK_INTERVAL, 0);
         }
     }
 
     /// Records an obstacle that blocked a datagram from or to this peer.
-    pub fn met(&mut self, peer: ReplicaId, obstacle: Obstacle, now: Duration) {
+    pub fn met(&mut self, peer: ReplicaId, obstacle: LinkError, now: Duration) {
         if let Some(link) = self.link(peer) {
             link.sign = Some((now, obstacle));
         }
@@ -100,7 +100,7 @@ impl Contacts {
     pub fn ask(&mut self, now: Duration) -> Vec<ReplicaId> {
         let due = self.links.iter_mut().filter(|link| link.ask_at <= now);
         due.map(|link| {
-            link.ask_at = now + ASK_AGAIN_EVERY;
+            link.ask_at = now + ASK_AGAIN_INTERVAL;
             link.unanswered = link.unanswered.saturating_add(1);
             link.peer
         })
@@ -138,7 +138,7 @@ impl Contacts {
         let due = changed || self.report_at.is_some_and(|at| now >= at);
         if due {
             let any_lost = self.links.iter().any(|link| link.is_lost);
-            self.report_at = any_lost.then_some(now + REPORT_EVERY);
+            self.report_at = any_lost.then_some(now + REPORT_INTERVAL);
         }
         due
     }
@@ -149,18 +149,18 @@ impl Link {
         now.saturating_sub(self.answered_at) >= LOST_AFTER && self.unanswered >= UNANSWERED_MIN
     }
 
-    fn obstacle(&self, address: Option<SocketAddr>, now: Duration) -> Obstacle {
+    fn obstacle(&self, address: Option<SocketAddr>, now: Duration) -> LinkError {
         let within = |time, at: Duration| now.saturating_sub(at) < time;
         let sign =
             self.sign.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, obstacle)| obstacle);
         let heard = self.heard.filter(|(at, _)| within(HEARD_FOR, *at)).map(|(_, from)| from);
         match (address.map(canonical), sign, heard) {
             (_, Some(sign), None) => sign,
-            (None, ..) => Obstacle::NoAddress,
-            (Some(address), _, Some(from)) if from != address => Obstacle::OtherAddress(from),
+            (None, ..) => LinkError::NoAddress,
+            (Some(address), _, Some(from)) if from != address => LinkError::OtherAddress(from),
             (_, Some(sign), _) => sign,
-            (_, None, Some(_)) => Obstacle::OneWay,
-            (_, None, None) => Obstacle::Silent,
+            (_, None, Some(_)) => LinkError::OneWay,
+            (_, None, None) => LinkError::Silent,
         }
     }
 }
@@ -169,13 +169,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Begins to ask each peer regularly whether it answers, and to report those that do not.
     pub fn watch_peers(&mut self, now: Duration) {
         let node = &self.config.node;
-        self.contacts = Contacts::new(node.id, node.group, now);
+        self.contacts = Contacts::new(node.id, node.membership, now);
     }
 
     /// Notes the reason why a datagram from or to this address did not arrive. Only addresses of peers count.
-    pub fn note_obstacle(&mut self, now: Duration, address: SocketAddr, obstacle: Obstacle) {
+    pub fn note_obstacle(&mut self, now: Duration, address: SocketAddr, obstacle: LinkError) {
         let is_there = |at: &Option<SocketAddr>| at.map(canonical) == Some(canonical(address));
-        let places = self.config.node.group.places().zip(&self.peers);
+        let places = self.config.node.membership.places().zip(&self.peers);
         let found: Vec<_> = places.filter(|(_, at)| is_there(at)).map(|(place, _)| place).collect();
         found.into_iter().for_each(|peer| self.contacts.met(peer, obstacle, now));
     }
@@ -193,8 +193,8 @@ mod tests {
     }
 
     /// The reason that is given 60 s after the start, when `event` has happened just before.
-    fn reason(configured: Option<SocketAddr>, event: impl FnOnce(&mut Contacts)) -> Vec<Obstacle> {
-        let mut contacts = Contacts::new(ReplicaId(0), Group::of(2), Duration::ZERO);
+    fn reason(configured: Option<SocketAddr>, event: impl FnOnce(&mut Contacts)) -> Vec<LinkError> {
+        let mut contacts = Contacts::new(ReplicaId(0), Membership::of(2), Duration::ZERO);
         (0..60).for_each(|second| drop(contacts.ask(second * SECOND)));
         event(&mut contacts);
         let lost = contacts.lost(|_| configured, 60 * SECOND);
@@ -204,27 +204,27 @@ mod tests {
     #[test]
     fn reason_for_lost_contact_is_named() {
         let (now, at) = (59 * SECOND, Some(address(1)));
-        assert_eq!(reason(at, |_| {}), [Obstacle::Silent]);
-        assert_eq!(reason(None, |_| {}), [Obstacle::NoAddress]);
-        assert_eq!(reason(at, |c| c.heard(PEER, address(1), now)), [Obstacle::OneWay]);
-        let other = Obstacle::OtherAddress(address(2));
+        assert_eq!(reason(at, |_| {}), [LinkError::Silent]);
+        assert_eq!(reason(None, |_| {}), [LinkError::NoAddress]);
+        assert_eq!(reason(at, |c| c.heard(PEER, address(1), now)), [LinkError::OneWay]);
+        let other = LinkError::OtherAddress(address(2));
         assert_eq!(reason(at, |c| c.heard(PEER, address(2), now)), [other]);
-        let unknown = Obstacle::UnknownKey;
+        let unknown = LinkError::UnknownKey;
         assert_eq!(reason(at, |c| c.met(PEER, unknown, now)), [unknown]);
-        assert_eq!(reason(at, |c| c.met(PEER, unknown, SECOND)), [Obstacle::Silent], "long ago");
+        assert_eq!(reason(at, |c| c.met(PEER, unknown, SECOND)), [LinkError::Silent], "long ago");
         assert_eq!(reason(at, |c| c.answered(PEER, now)), []);
     }
 
     #[test]
     fn suspended_replica_asks_before_it_reports() {
-        let mut contacts = Contacts::new(ReplicaId(0), Group::of(2), Duration::ZERO);
+        let mut contacts = Contacts::new(ReplicaId(0), Membership::of(2), Duration::ZERO);
         assert!(!contacts.must_report(70 * SECOND));
         assert_eq!(contacts.ask(70 * SECOND), [PEER]);
     }
 
     #[test]
     fn idle_peer_is_rarely_probed_but_reported_lost() {
-        let mut contacts = Contacts::new(ReplicaId(0), Group::of(2), Duration::ZERO);
+        let mut contacts = Contacts::new(ReplicaId(0), Membership::of(2), Duration::ZERO);
         let mut asked = 0;
         for tick in 0..100 {
             let now = SECOND / 10 * tick;

@@ -4,7 +4,7 @@ use crate::{
     host::HostError,
     protocol::{Replica, ReplicaId, Service, Votes},
     storage::{migration::recover_image, snapshot as image},
-    wire::{COPY_ASK_EVERY, CopyPart, Packet, Pieces},
+    wire::{COPY_ASK_INTERVAL, CopyPart, Packet, Pieces},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -54,7 +54,7 @@ impl<S: Service> Copying<S> {
             return None;
         }
         let mut image = self.pieces.take(now, part)?;
-        self.from = now + COPY_ASK_EVERY;
+        self.from = now + COPY_ASK_INTERVAL;
         let copy = image::pop_types(&mut image)
             .and_then(|types| recover_image(&types.into(), &image, entries));
         // Another member may have a version that this program can read.
@@ -68,21 +68,21 @@ mod tests {
     use super::*;
     use crate::{
         protocol::{
-            FrontEndId, Group, Input, Message, ReplicaManager, RequestId, Sender, Serial, Update,
+            ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
         },
         services::Counter,
         wire::{COPY_PART_BYTES, Given, Wanted},
     };
 
     const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
-    const GROUP: Group = Group::of(3);
+    const GROUP: Membership = Membership::of(3);
 
     /// A replica with this number of updates, whose log needs many pieces.
     fn replica(updates: u64) -> Replica<Counter> {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
         let mut state = node.start(Replica::empty(GROUP.writable.into()), &mut Default::default());
         for number in 1..=updates {
-            let front_end = FrontEndId(number);
+            let front_end = ClientId(number);
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { front_end, serial };
             let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op: 1 };
@@ -98,7 +98,7 @@ mod tests {
         let mut given = Given::new(image::encode_with_types(&whole).unwrap(), Duration::ZERO);
         let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
         let copy = loop {
-            now += COPY_ASK_EVERY;
+            now += COPY_ASK_INTERVAL;
             let asked = copying.ask(now, &MEMBERS);
             let Some((to, Packet::CopyRequest(wanted))) = asked else { continue };
             assert_eq!(to, MEMBERS[0], "it has answered");

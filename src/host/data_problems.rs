@@ -1,6 +1,6 @@
 //! Remembers data that a replica cannot encode or decode, for its log and its status.
 
-use super::CHECKPOINT_RETRY_EVERY;
+use super::CHECKPOINT_RETRY_INTERVAL;
 use crate::{host::HostError, protocol::ReplicaId, wire::DATA_PROBLEM_BYTES_MAX};
 use std::{fmt::Display, time::Duration};
 use tracing::error;
@@ -39,7 +39,7 @@ impl DataProblems {
             error!("this replica has a problem: {text}");
         }
         let wait = Duration::from_secs(stored_bytes as u64 / BYTES_PER_SECOND);
-        self.image = Some((text, now + CHECKPOINT_RETRY_EVERY + wait));
+        self.image = Some((text, now + CHECKPOINT_RETRY_INTERVAL + wait));
     }
 
     pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, why: &dyn Display) {

@@ -9,7 +9,7 @@ use super::{
     joining::known_of,
 };
 use crate::{
-    host::{HostError, Mark},
+    host::{HostError, InstanceId},
     protocol::{ManagerState, Message, Replica, ReplicaId, Sequencing, Service, Timestamp},
     wire::{Conflict, Packet, PeerReport, Promises},
 };
@@ -21,14 +21,14 @@ pub(super) struct Divergence {
     me: ReplicaId,
     /// The peers with another history, each with its process. Only a start from another directory changes a
     /// history.
-    refused: BTreeMap<ReplicaId, (Mark, Conflict)>,
+    refused: BTreeMap<ReplicaId, (InstanceId, Conflict)>,
     promised: BTreeMap<ReplicaId, Promises>,
 }
 
 /// A packet of a peer.
 pub(super) struct Arrival<'a, S: Service> {
     pub peer: ReplicaId,
-    pub process: Mark,
+    pub process: InstanceId,
     pub packet: &'a Packet<S>,
     /// The digests that accompany gossip.
     pub digests: &'a [u64],

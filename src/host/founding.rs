@@ -5,8 +5,8 @@
 //! a cluster never has two.
 
 use crate::{
-    host::ASK_EVERY,
-    protocol::{ClusterSecret, Group, ReplicaId},
+    host::ASK_INTERVAL,
+    protocol::{ClusterSecret, Membership, ReplicaId},
 };
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ pub(super) struct Founding {
 }
 
 impl Founding {
-    pub fn new(me: ReplicaId, group: Group, random: ClusterSecret) -> Self {
-        let own = (group.members().next() == Some(me)).then_some(random);
+    pub fn new(me: ReplicaId, membership: Membership, random: ClusterSecret) -> Self {
+        let own = (membership.members().next() == Some(me)).then_some(random);
         Self { own, of_peer: None, retry_at: Duration::ZERO }
     }
 
@@ -34,7 +34,7 @@ impl Founding {
         if now < self.retry_at {
             return None;
         }
-        self.retry_at = now + ASK_EVERY;
+        self.retry_at = now + ASK_INTERVAL;
         Some(secret)
     }
 }

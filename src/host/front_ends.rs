@@ -1,6 +1,6 @@
 //! Where to send replies: clients have no configured address.
 
-use crate::protocol::FrontEndId;
+use crate::protocol::ClientId;
 use std::{collections::BTreeMap, mem, net::SocketAddr};
 
 /// Maximum number of client addresses to remember. The most recently active half is never evicted. A
@@ -14,13 +14,13 @@ type Place = (SocketAddr, u32);
 #[derive(Debug, Default)]
 pub(crate) struct FrontEnds {
     /// The clients that were active since `before` was last replaced: at most half of all.
-    recent: BTreeMap<FrontEndId, Place>,
+    recent: BTreeMap<ClientId, Place>,
     /// The previous generation of `recent`.
-    before: BTreeMap<FrontEndId, Place>,
+    before: BTreeMap<ClientId, Place>,
 }
 
 impl FrontEnds {
-    pub fn heard(&mut self, front_end: FrontEndId, from: Place) {
+    pub fn heard(&mut self, front_end: ClientId, from: Place) {
         if let Some(address) = self.recent.get_mut(&front_end) {
             *address = from;
             return;
@@ -31,7 +31,7 @@ impl FrontEnds {
         self.recent.insert(front_end, from);
     }
 
-    pub fn place(&self, front_end: FrontEndId) -> Option<Place> {
+    pub fn place(&self, front_end: ClientId) -> Option<Place> {
         self.recent.get(&front_end).or_else(|| self.before.get(&front_end)).copied()
     }
 }
@@ -49,12 +49,12 @@ mod tests {
         let mut front_ends = FrontEnds::default();
         let half = (FRONT_ENDS_MAX / 2) as u64;
         for n in 0..3 * half {
-            front_ends.heard(FrontEndId(n), at(n));
+            front_ends.heard(ClientId(n), at(n));
             // An active client is never evicted, and its latest address counts.
-            front_ends.heard(FrontEndId(u64::MAX), at(n));
-            assert_eq!(front_ends.place(FrontEndId(u64::MAX)), Some(at(n)));
+            front_ends.heard(ClientId(u64::MAX), at(n));
+            assert_eq!(front_ends.place(ClientId(u64::MAX)), Some(at(n)));
         }
-        let remembered = |n: &u64| front_ends.place(FrontEndId(*n)).is_some();
+        let remembered = |n: &u64| front_ends.place(ClientId(*n)).is_some();
         let count = (0..3 * half).filter(remembered).count();
         assert!((2 * half + 1..3 * half).all(|n| remembered(&n)), "of the last half, all");
         assert!(count < FRONT_ENDS_MAX, "{count}");

@@ -4,7 +4,7 @@
 //! the request.
 
 use crate::{
-    host::QUERY_PATIENCE,
+    host::QUERY_TIMEOUT,
     protocol::{ManagerState, ReplicaId, RequestId, Service, Timestamp},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -38,7 +38,7 @@ impl HeldReplies {
             if ready {
                 released.push((*id, ts.clone()));
             }
-            !ready && now < *since + QUERY_PATIENCE
+            !ready && now < *since + QUERY_TIMEOUT
         });
         released
     }

@@ -7,8 +7,8 @@
 use super::{Host, divergence::Arrival};
 use crate::{
     host::{
-        ASK_EVERY, DropReason, Heard, HostError, Mark, Observer, PeerCheck, PeerIdentities,
-        joining::known_of,
+        ASK_INTERVAL, DropReason, Heard, HostError, InstanceId, Observer, PeerCheck,
+        PeerIdentities, joining::known_of,
     },
     protocol::{Message, ReplicaId, Sender, Service},
     storage::{Storage, StorageError},
@@ -45,7 +45,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let directories = self.storage.directories();
         let directory = directories.get(self.config.node.id.index()).copied().unwrap_or_default();
         if directory != 0 {
-            self.config.codec.mark = Mark { directory, run };
+            self.config.codec.mark = InstanceId { directory, run };
             let peers = PeerIdentities::new(&directories, self.peers.len());
             self.identities.peers = Some(peers);
         }
@@ -60,7 +60,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         packet: &Packet<S>,
     ) -> Result<Option<DropReason>, HostError> {
         let Some(peers) = &mut self.identities.peers else { return Ok(None) };
-        let mark = Mark::of(bytes);
+        let mark = InstanceId::of(bytes);
         if let (Packet::Rejected { why, other }, true) = (packet, peers.may_be(peer, mark)) {
             return self.on_rejected(now, peer, from, (*why, *other)).map(Some);
         }
@@ -81,7 +81,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let tell = configured.is_some()
             && !matches!(packet, Packet::Rejected { .. })
             && !matches!(verdict, PeerCheck::Accepted | PeerCheck::FirstContact)
-            && peers.may_tell(now, peer, ASK_EVERY);
+            && peers.may_tell(now, peer, ASK_INTERVAL);
         match verdict {
             PeerCheck::Accepted => Ok(None),
             PeerCheck::FirstContact => match self.storage.pin(peer, mark.directory) {
@@ -121,7 +121,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return Ok(None);
         }
         let digests = &self.config.codec.evidence_in(bytes).digests;
-        let arrival = Arrival { peer, process: Mark::of(bytes), packet, digests };
+        let arrival = Arrival { peer, process: InstanceId::of(bytes), packet, digests };
         let conflict = self.divergence.check(&self.state.replica, &self.digests, &arrival)?;
         let Some(conflict) = conflict else { return Ok(None) };
         // With this report, the peer finds the difference too.
@@ -184,8 +184,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn is_replaced_by_copy(&self) -> bool {
         let refuses =
             |peer| self.identities.conflicts.contains_key(&(peer, Conflict::RefusedProcess));
-        let (me, group) = (self.config.node.id, self.config.node.group);
-        group.members().filter(|peer| *peer != me).all(refuses)
+        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        membership.members().filter(|peer| *peer != me).all(refuses)
     }
 
     /// A peer does not accept this replica.

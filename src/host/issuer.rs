@@ -26,13 +26,13 @@ impl Issuer {
         earlier: &[Codec],
     ) -> Result<From, SessionError> {
         let (ts, from) = match since {
-            Since::Now => return Ok(From::Session(codec.group.zero())),
+            Since::Now => return Ok(From::Session(codec.membership.zero())),
             Since::Session(token) => {
                 let claims = token.claims(codec, earlier)?;
                 for claim in &claims {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
                 }
-                let ts = Claim::merged(&claims, codec.group.writable.into());
+                let ts = Claim::merged(&claims, codec.membership.writable.into());
                 (ts.clone(), From::Session(ts))
             }
             Since::Position(position) => {

@@ -8,11 +8,11 @@
 //! updates: for a short time if it has data, and until all peers have answered if it has none.
 //! The wait only saves updates that would be lost. `divergence.rs` finds an old copy at any later time too.
 
-use crate::protocol::{Group, ManagerState, ReplicaId, Service, Timestamp};
+use crate::protocol::{ManagerState, Membership, ReplicaId, Service, Timestamp};
 use std::time::Duration;
 
 /// How long to wait for an answer before asking again.
-pub const ASK_EVERY: Duration = Duration::from_millis(100);
+pub const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a new data directory that a peer refuses waits for the other peers' answers.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
@@ -36,12 +36,12 @@ impl Joining {
     /// With a grace period of zero, the replica does not ask its peers.
     pub fn new<S: Service>(
         me: ReplicaId,
-        group: Group,
+        membership: Membership,
         state: &ManagerState<S>,
         grace: Duration,
         now: Duration,
     ) -> Self {
-        let peers = group.members().filter(|peer| *peer != me);
+        let peers = membership.members().filter(|peer| *peer != me);
         let silent: Vec<_> = if grace.is_zero() { Vec::new() } else { peers.collect() };
         let remembers_nothing = state.replica.replica_ts().entries().all(|(_, count)| count == 0);
         Self {
@@ -58,7 +58,7 @@ impl Joining {
 
     /// A peer checks whether another process serves as this replica: no updates before it has decided.
     pub fn checked(&mut self, now: Duration) {
-        self.takes_updates_from = self.takes_updates_from.max(now + 5 * ASK_EVERY);
+        self.takes_updates_from = self.takes_updates_from.max(now + 5 * ASK_INTERVAL);
     }
 
     /// Notes that a peer has recorded another data directory for this replica. Returns whether this replica
@@ -87,7 +87,7 @@ impl Joining {
         if now < self.ask_at {
             return Vec::new();
         }
-        self.ask_at = now + ASK_EVERY;
+        self.ask_at = now + ASK_INTERVAL;
         if self.lacks_secret { self.peers.clone() } else { self.silent.clone() }
     }
 

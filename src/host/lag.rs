@@ -1,7 +1,7 @@
 //! How far other replicas are behind, as far as this replica knows. Their missing updates keep the log
 //! long.
 
-use crate::protocol::{Group, ManagerState, ReplicaId, Service, Timestamp};
+use crate::protocol::{ManagerState, Membership, ReplicaId, Service, Timestamp};
 
 /// Returns the replicas that keep the log long. These are the ones that lack at least half as many updates
 /// as the replica that lacks most.
@@ -15,14 +15,14 @@ pub fn kept_for(lags: &[u64]) -> Vec<ReplicaId> {
 /// and for replaced replicas.
 pub(crate) fn lags<S: Service>(
     me: ReplicaId,
-    group: Group,
+    membership: Membership,
     state: &ManagerState<S>,
 ) -> impl Iterator<Item = u64> + '_ {
     let held = state.replica.replica_ts();
     let lag = move |row: &Timestamp| {
         held.entries().map(|(origin, count)| count.saturating_sub(row.get(origin))).sum()
     };
-    let counts = move |place: ReplicaId| place != me && group.is_member(place);
+    let counts = move |place: ReplicaId| place != me && membership.is_member(place);
     let rows = (0..).map(ReplicaId).zip(&state.known_by_peer);
     rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })
 }

@@ -10,7 +10,7 @@ mod observer;
 mod penalties;
 mod shares;
 
-pub use contacts::ASK_EVERY;
+pub use contacts::ASK_INTERVAL;
 pub(crate) use contacts::Contacts;
 pub(crate) use copy::Copying;
 pub(crate) use front_ends::FrontEnds;
@@ -28,12 +28,12 @@ use crate::wire::payload;
 use crate::{
     config::MissingDependencies,
     protocol::{
-        Destination, Effects, Event, FrontEndId, Input as NodeInput, ManagerState, Message,
-        Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
+        ClientId, Destination, Effects, Event, Input as NodeInput, ManagerState, Message, Refusal,
+        ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
     },
     storage::Storage,
     wire::{
-        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, Given, LostPeer, Obstacle, Packet,
+        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, Given, LinkError, LostPeer, Packet,
         Transfers, Unreadable, VERSION_AT, versions::service_version,
     },
 };
@@ -75,11 +75,11 @@ mod subscribers;
 mod timers;
 mod transfers;
 mod waiting_requests;
-pub use admission::SPACE_RETRY_EVERY;
+pub use admission::SPACE_RETRY_INTERVAL;
 pub(crate) use commit::{recorded_by, recover};
 pub use comparisons::VALUE_DIGEST_REST_FACTOR;
 
-pub use config::{HostConfig, Input, LEADER_PATIENCE, LEADER_STAGGER, Output, VOTE_RETRY_EVERY};
+pub use config::{HostConfig, Input, LEADER_STAGGER, LEADER_TIMEOUT, Output, VOTE_RETRY_INTERVAL};
 
 pub use contacts::LOST_AFTER;
 pub use error::HostError;
@@ -89,13 +89,13 @@ pub use identity::CONFLICT_SHOWN_FOR;
 
 pub use lag::kept_for;
 
-pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_EVERY};
+pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL};
 pub(crate) use panics::guard;
-pub use peer_identity::{CHECK_FOR, MARK_BYTES, Mark};
+pub use peer_identity::{CHECK_FOR, INSTANCE_ID_BYTES, InstanceId};
 pub use plausibility::WAITING_UPDATES_MAX;
 pub use polls::POLLS_MAX;
 use pulls::News;
-pub use pulls::{PULL_EVERY, PULLS_MAX};
+pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 pub use subscribers::FEED_BYTES_MAX;
 
 /// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
@@ -103,13 +103,13 @@ pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
 
 /// How long a query or an ordered update is blocked at least before it is dropped as if it had been lost. A
 /// client that still wants the reply repeats it.
-pub const QUERY_PATIENCE: Duration = Duration::from_secs(30);
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
 
 /// After a checkpoint found no space, how long to wait before another one is tried.
-pub const CHECKPOINT_RETRY_EVERY: Duration = Duration::from_secs(5);
+pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A replica with its storage and timers.
 #[derive(Debug)]
@@ -150,7 +150,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// The image that a new replica gets.
     given: Option<Given>,
     /// The image that a client gets as a backup, and which client.
-    backup: Option<(FrontEndId, Given)>,
+    backup: Option<(ClientId, Given)>,
     /// After a restore, the peers that have not agreed on the start yet.
     restoring: Option<restoring::Restoring>,
     /// The encodings before each replacement, to inform replicas that still use them.
@@ -230,7 +230,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 {
                     self.on_unreadable(now, from, &packet);
                 }
-                if let Some(obstacle) = Obstacle::of_decoding(error) {
+                if let Some(obstacle) = LinkError::of_decoding(error) {
                     self.note_obstacle(now, from, obstacle);
                 }
                 return self.drop(DropReason::Undecodable(error));
@@ -245,7 +245,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Sender::Replica(peer) = sender {
             if let Some(why) = self.doubt(now, peer, (from, bytes), &packet)? {
                 match why {
-                    DropReason::Conflict(_) => self.contacts.met(peer, Obstacle::Refused, now),
+                    DropReason::Conflict(_) => self.contacts.met(peer, LinkError::Refused, now),
                     _ => self.contacts.heard(peer, from, now),
                 }
                 return self.drop(why);

@@ -1,12 +1,12 @@
-//! The interface for logs and metrics. [`Watch`](crate::telemetry::Watch) implements it.
+//! The interface for logs and metrics. [`Telemetry`](crate::telemetry::Telemetry) implements it.
 
 use crate::{
     protocol::{
-        Change, Destination, Event, Group, Input, ManagerState, Message, ReplicaId, RequestId,
+        Change, Destination, Event, Input, ManagerState, Membership, Message, ReplicaId, RequestId,
         Sender, Service, Timer,
     },
     storage::Saved,
-    wire::{Condition, Conflict, DecodeError, LostPeer},
+    wire::{Conflict, DecodeError, LostPeer, Readiness},
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -53,8 +53,8 @@ pub trait Observer<S: Service> {
     }
 
     /// The host starts as a member of this group.
-    fn started(&mut self, group: Group) {
-        let _ = group;
+    fn started(&mut self, membership: Membership) {
+        let _ = membership;
     }
 
     /// These are all peers without contact. Called when that changes, and every second while there are any.
@@ -74,7 +74,7 @@ pub trait Observer<S: Service> {
     }
 
     /// All inputs are committed. These are the new state and condition.
-    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
         let _ = (state, condition);
     }
 
@@ -169,9 +169,9 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.left(kind, bytes);
     }
 
-    fn started(&mut self, group: Group) {
-        self.0.started(group);
-        self.1.started(group);
+    fn started(&mut self, membership: Membership) {
+        self.0.started(membership);
+        self.1.started(membership);
     }
 
     fn lost(&mut self, peers: &[LostPeer]) {
@@ -189,7 +189,7 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.held_back(id);
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
         self.0.committed(state, condition);
         self.1.committed(state, condition);
     }

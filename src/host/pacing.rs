@@ -22,7 +22,7 @@ use std::{sync::Arc, time::Duration};
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// How often a silent peer gets gossip, unless the gossip interval is longer.
-pub const TELL_SILENT_EVERY: Duration = Duration::from_secs(1);
+pub const TELL_SILENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of records in each message to a silent peer.
 pub const SILENT_RECORDS_MAX: usize = 16;
@@ -60,7 +60,7 @@ struct Sent {
 }
 
 impl Pacing {
-    pub fn new(me: ReplicaId, replicas: u16, zero: &Timestamp, gossip_every: Duration) -> Self {
+    pub fn new(me: ReplicaId, replicas: u16, zero: &Timestamp, gossip_interval: Duration) -> Self {
         let sent = Sent {
             upto: zero.clone(),
             before: zero.clone(),
@@ -72,7 +72,7 @@ impl Pacing {
             told: Duration::ZERO,
             last: None,
         };
-        let (period, silent_after) = (gossip_every * 3 / 2, SILENT_AFTER + gossip_every * 4);
+        let (period, silent_after) = (gossip_interval * 3 / 2, SILENT_AFTER + gossip_interval * 4);
         Self { me, period, silent_after, peers: vec![sent; replicas.into()] }
     }
 
@@ -131,7 +131,7 @@ impl Pacing {
     /// Returns whether the peer is silent and has got gossip recently.
     pub fn rests(&self, peer: ReplicaId, now: Duration) -> bool {
         let told = self.peers[peer.index()].told;
-        self.is_silent(peer, now) && now < told + TELL_SILENT_EVERY
+        self.is_silent(peer, now) && now < told + TELL_SILENT_INTERVAL
     }
 
     /// Returns the records that the peer has, according to its latest message.

@@ -117,7 +117,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn take_replica(&mut self) -> crate::protocol::Replica<S> {
-        let empty = crate::protocol::Replica::empty(self.config.node.group.writable.into());
+        let empty = crate::protocol::Replica::empty(self.config.node.membership.writable.into());
         std::mem::replace(&mut self.state.replica, empty)
     }
 

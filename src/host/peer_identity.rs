@@ -5,13 +5,13 @@
 //! to detect an empty directory in the place of the real one. These questions therefore record no directory.
 //!
 //! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
-//! machine. Therefore each datagram between replicas ends with a [`Mark`], which tells copies apart.
+//! machine. Therefore each datagram between replicas ends with a [`InstanceId`], which tells copies apart.
 
 use crate::{net::socket::canonical, protocol::ReplicaId, wire::Conflict};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-/// Bytes of a [`Mark`] at the end of a datagram.
-pub const MARK_BYTES: usize = 6;
+/// Bytes of a [`InstanceId`] at the end of a datagram.
+pub const INSTANCE_ID_BYTES: usize = 6;
 
 /// How long a peer's last known process may take to answer before another one is accepted in its place.
 pub const CHECK_FOR: Duration = Duration::from_secs(1);
@@ -21,15 +21,15 @@ const REFUSED_MAX: usize = 16;
 
 /// The sender of a datagram between replicas. Zeros: the replica has no data directory, as in simulations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Mark {
+pub struct InstanceId {
     /// A random number of the data directory, drawn when it was made. A copy has the same.
     pub directory: u32,
     /// A random number of the process. The chance that two processes have the same one is 1 in 65,536.
     pub run: u16,
 }
 
-impl Mark {
-    pub(crate) fn bytes(self) -> [u8; MARK_BYTES] {
+impl InstanceId {
+    pub(crate) fn bytes(self) -> [u8; INSTANCE_ID_BYTES] {
         let ([a, b, c, d], [e, f]) = (self.directory.to_le_bytes(), self.run.to_le_bytes());
         [a, b, c, d, e, f]
     }
@@ -44,7 +44,7 @@ impl Mark {
 /// A datagram that names a peer as its sender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Heard {
-    pub mark: Mark,
+    pub mark: InstanceId,
     pub from: SocketAddr,
     /// The peer's address by the configuration.
     pub configured: Option<SocketAddr>,
@@ -69,16 +69,16 @@ pub(crate) enum PeerCheck {
 struct Peer {
     /// The number of its data directory; zero before it took part.
     directory: u32,
-    current: Option<(Mark, SocketAddr)>,
+    current: Option<(InstanceId, SocketAddr)>,
     rival: Option<Rival>,
-    refused: VecDeque<Mark>,
+    refused: VecDeque<InstanceId>,
     told_at: Option<Duration>,
 }
 
 /// A process that may be a restart of the current one, or a copy beside it.
 #[derive(Clone, Copy, Debug)]
 struct Rival {
-    mark: Mark,
+    mark: InstanceId,
     address: SocketAddr,
     since: Duration,
     heard_at: Duration,
@@ -100,7 +100,7 @@ impl PeerIdentities {
     pub fn is_current(
         &mut self,
         peer: ReplicaId,
-        mark: Mark,
+        mark: InstanceId,
         from: SocketAddr,
         takes_part: bool,
     ) -> bool {
@@ -111,7 +111,7 @@ impl PeerIdentities {
     }
 
     /// Whether a process of the recorded data directory may have written this.
-    pub fn may_be(&self, peer: ReplicaId, mark: Mark) -> bool {
+    pub fn may_be(&self, peer: ReplicaId, mark: InstanceId) -> bool {
         [0, mark.directory].contains(&self.0[peer.index()].directory)
     }
 
@@ -186,7 +186,7 @@ mod tests {
 
     fn heard(directory: u32, run: u16, port: u16) -> Heard {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let (mark, configured) = (Mark { directory, run }, Some(at(1)));
+        let (mark, configured) = (InstanceId { directory, run }, Some(at(1)));
         Heard { mark, from: at(port), configured, holds_nothing: false, takes_part: true }
     }
 

@@ -1,7 +1,7 @@
 //! Refuses valid messages: implausible claims, updates with missing dependencies, and updates that do not
 //! fit into the log.
 
-use super::{Host, QUERY_PATIENCE};
+use super::{Host, QUERY_TIMEOUT};
 use crate::{
     config::MissingDependencies,
     host::{DropReason, HostError, Observer, StepInput},
@@ -31,7 +31,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             _ => return None,
         };
         let issued = self.state.replica.count_of(me);
-        let too_much = self.config.node.group.is_writable(me) && claimed.get(me) > issued;
+        let too_much = self.config.node.membership.is_writable(me) && claimed.get(me) > issued;
         too_much.then_some(DropReason::Impossible)
     }
 
@@ -84,7 +84,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let (replica, me) = (&self.state.replica, self.config.node.id);
         // The protocol refuses these by itself, and says why.
-        let read_only = !self.config.node.group.is_writable(me);
+        let read_only = !self.config.node.membership.is_writable(me);
         if read_only || update.prev.get(me) > replica.count_of(me) {
             return None;
         }
@@ -148,6 +148,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.tell_of(StepInput::GaveUp(&dropped), &Effects::default());
         }
         self.held_back = blocked;
-        self.look_at = now + QUERY_PATIENCE;
+        self.look_at = now + QUERY_TIMEOUT;
     }
 }

@@ -8,10 +8,10 @@ use super::{
 use crate::{
     encoding,
     host::{DropReason, HostError, Observer, Shares},
-    protocol::{FrontEndId, Refusal, RequestId, Sender, Service, ServiceTypes, Timestamp},
+    protocol::{ClientId, Refusal, RequestId, Sender, Service, ServiceTypes, Timestamp},
     storage::Storage,
     wire::{
-        DATAGRAM_BYTES_MAX, DecodeError, From, Notification, NotificationKind, POLL_HELD_FOR,
+        Cursor, DATAGRAM_BYTES_MAX, DecodeError, Notification, NotificationKind, POLL_HELD_FOR,
         Packet, Poll, PollError, PollResult, Reader, Topic, payload,
     },
 };
@@ -33,15 +33,15 @@ const REPLY_OVERHEAD: usize = 88;
 const ADDRESS_FACTOR: usize = 7;
 
 /// How often the replica looks for polls that it has held long enough.
-const EXPIRE_EVERY: Duration = Duration::from_millis(20);
+const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls<S: Service> {
-    held: BTreeMap<FrontEndId, Held<S>>,
+    held: BTreeMap<ClientId, Held<S>>,
     /// The number of held polls, by IP address and port.
     shares: Shares<IpAddr, u16>,
     /// The polls that may be due, in the order in which they are checked. Exactly these have `is_queued`.
-    queue: VecDeque<FrontEndId>,
+    queue: VecDeque<ClientId>,
     /// Every poll that is not queued was checked at this value timestamp.
     checked: Option<Timestamp>,
     expire_at: Duration,
@@ -53,7 +53,7 @@ struct Held<S: Service> {
     id: RequestId,
     address: SocketAddr,
     query: S::Query,
-    from: From,
+    from: Cursor,
     until: Duration,
     is_queued: bool,
 }
@@ -89,7 +89,7 @@ impl<S: Service> Polls<S> {
             let reply = match clerk.due(&held.query, &held.from) {
                 Due::Wait if now < held.until => continue,
                 Due::Nothing(place) if now < held.until => {
-                    held.from = From::Place(place);
+                    held.from = Cursor::Place(place);
                     continue;
                 }
                 // This replica is behind the subscriber, which turns to another one if it gets no reply.
@@ -110,7 +110,7 @@ impl<S: Service> Polls<S> {
         if !has_changed && now < self.expire_at {
             return;
         }
-        (self.checked, self.expire_at) = (Some(reached.clone()), now + EXPIRE_EVERY);
+        (self.checked, self.expire_at) = (Some(reached.clone()), now + EXPIRE_INTERVAL);
         for (client, held) in &mut self.held {
             if !held.is_queued && (has_changed || now >= held.until) {
                 held.is_queued = true;
@@ -146,7 +146,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             refuse(Refusal::OtherVersion { client: poll.types, replica });
             return self.drop(DropReason::Undecodable(DecodeError::ServiceVersion));
         }
-        let mut reader = Reader::new(&poll.query, self.config.codec.group);
+        let mut reader = Reader::new(&poll.query, self.config.codec.membership);
         reader.limit_nesting();
         let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
             refuse(Refusal::Encoding);

@@ -9,14 +9,14 @@
 use super::Host;
 use crate::{
     host::Observer,
-    protocol::{Destination, Group, Message, ReplicaId, Sender, Service, Timestamp},
+    protocol::{Destination, Membership, Message, ReplicaId, Sender, Service, Timestamp},
     storage::Storage,
 };
 use std::time::Duration;
 
 /// The initial time to wait for the answer to a pull, or for the rest of a message. It doubles with each
 /// attempt.
-pub const PULL_EVERY: Duration = Duration::from_millis(5);
+pub const PULL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum number of requests without success. After that, gossip brings the updates.
 pub const PULLS_MAX: u32 = 6;
@@ -51,7 +51,8 @@ impl Asking {
     /// Returns the earliest time for the next pull: at once if updates have arrived since the last one.
     fn earliest(&self, held: u64) -> Duration {
         let unanswered = self.asked.filter(|_| !self.has_answered(held));
-        let again = unanswered.map(|(at, _)| at + PULL_EVERY * (1 << self.times.saturating_sub(1)));
+        let again =
+            unanswered.map(|(at, _)| at + PULL_INTERVAL * (1 << self.times.saturating_sub(1)));
         again.unwrap_or_default().max(self.rest_until.unwrap_or_default())
     }
 
@@ -66,8 +67,8 @@ impl Asking {
 }
 
 impl Missing {
-    pub fn new(group: Group) -> Self {
-        Self { peers: vec![Asking::default(); group.replicas.into()] }
+    pub fn new(membership: Membership) -> Self {
+        Self { peers: vec![Asking::default(); membership.replicas.into()] }
     }
 
     /// Notes the number of its own updates that a peer reports in a complete message.
@@ -84,7 +85,7 @@ impl Missing {
     /// Notes that a fragment has arrived and that more will follow.
     fn arrives(&mut self, peer: ReplicaId, now: Duration) {
         let asking = &mut self.peers[peer.index()];
-        (asking.rest_until, asking.times) = (Some(now + PULL_EVERY), 0);
+        (asking.rest_until, asking.times) = (Some(now + PULL_INTERVAL), 0);
     }
 
     /// Notes the dependencies of a request.
@@ -189,13 +190,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns the replicas that can be asked, without this one, because a request can overestimate its
     /// updates, too.
     fn asked(&self) -> impl Iterator<Item = ReplicaId> + use<S, D, O> {
-        let (me, group) = (self.config.node.id, self.config.node.group);
-        group.members().filter(move |peer| *peer != me)
+        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        membership.members().filter(move |peer| *peer != me)
     }
 
     /// Returns how many of the peer's own updates this replica has: zero for a read-only peer.
     fn held_of(&self, peer: ReplicaId) -> u64 {
-        let takes_updates = self.config.node.group.is_writable(peer);
+        let takes_updates = self.config.node.membership.is_writable(peer);
         if takes_updates { self.state.replica.replica_ts().get(peer) } else { 0 }
     }
 }

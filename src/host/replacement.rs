@@ -30,18 +30,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn copies(&self) -> bool {
         let node = &self.config.node;
         let nothing = self.state.replica.replica_ts().entries().all(|(_, count)| count == 0);
-        node.group.is_newcomer(node.id) && nothing && !self.config.grace.is_zero()
+        node.membership.is_newcomer(node.id) && nothing && !self.config.grace.is_zero()
     }
 
     pub(super) fn members(&self) -> Vec<ReplicaId> {
         let node = &self.config.node;
-        node.group.members().filter(|peer| *peer != node.id).collect()
+        node.membership.members().filter(|peer| *peer != node.id).collect()
     }
 
     /// Tells a replacement replica which promises this replica has made in the vote on ordered updates.
     /// A replica that holds updates has its copy already, and the promises can contain a long proposal.
     pub(super) fn tell_votes(&mut self, peer: ReplicaId, held: &Timestamp) {
-        if self.config.node.group.is_newcomer(peer) && held.entries().all(|(_, count)| count == 0) {
+        if self.config.node.membership.is_newcomer(peer)
+            && held.entries().all(|(_, count)| count == 0)
+        {
             let Votes { view, accepted, barrier } = self.state.replica.votes().clone();
             let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
             self.packets.push((peer, Packet::Message(joined)));
@@ -109,8 +111,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: ReplicaId,
         wanted: Wanted,
     ) -> Result<(), HostError> {
-        let group = self.config.node.group;
-        if !group.is_newcomer(from) || self.has_no_copy() {
+        let membership = self.config.node.membership;
+        if !membership.is_newcomer(from) || self.has_no_copy() {
             return self.drop(DropReason::Useless);
         }
         if !self.given.as_ref().is_some_and(|given| given.is_kept(now)) {
@@ -128,7 +130,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: ReplicaId,
         part: &CopyPart,
     ) -> Result<(), HostError> {
-        let (members, entries) = (self.members(), self.config.node.group.writable);
+        let (members, entries) = (self.members(), self.config.node.membership.writable);
         let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
         let mut replica = match copying.take(now, from, &members, part, entries) {
             None => return Ok(()),
@@ -163,11 +165,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
     /// cluster, notifies the sender of the replacement.
     pub(super) fn tell_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
-        let (me, group) = (self.config.node.id, self.config.node.group);
+        let (me, membership) = (self.config.node.id, self.config.node.membership);
         let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {
-            Ok((Sender::Replica(old), _)) if !group.is_member(old) => {
+            Ok((Sender::Replica(old), _)) if !membership.is_member(old) => {
                 // Only a replica of that earlier group is a valid sender in its encoding.
-                let known = me.0 < codec.group.replicas;
+                let known = me.0 < codec.membership.replicas;
                 known.then(|| codec.encode::<S>(self.me(), &Packet::Replaced).ok()).flatten()
             }
             _ => None,

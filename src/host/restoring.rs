@@ -7,7 +7,7 @@
 
 use super::{Host, digests::Digests};
 use crate::{
-    host::{ASK_EVERY, DropReason, HostError, Observer},
+    host::{ASK_INTERVAL, DropReason, HostError, Observer},
     protocol::{ReplicaId, Restore, Service},
     storage::{Storage, StorageError},
     wire::{Packet, Proposal},
@@ -47,7 +47,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         else {
             return;
         };
-        restoring.ask_at = now + ASK_EVERY;
+        restoring.ask_at = now + ASK_INTERVAL;
         let question = |peer: &ReplicaId| (*peer, Packet::Restored(Proposal { asks: true, ..own }));
         self.packets.extend(restoring.silent.iter().map(question));
     }

@@ -1,8 +1,8 @@
 //! The start of a host: recovery, and the questions to its peers.
 
 use super::{
-    Host, QUERY_PATIENCE, admission::Room, commit::replay, digests::Digests,
-    divergence::Divergence, founding::Founding, pacing,
+    Host, QUERY_TIMEOUT, admission::Room, commit::replay, digests::Digests, divergence::Divergence,
+    founding::Founding, pacing,
 };
 use crate::{
     config::MissingDependencies,
@@ -41,12 +41,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let digests = Digests::of(&replica);
         let mut fx = Effects::default();
         let state = config.node.start(replica, &mut fx);
-        let members = usize::from(config.node.group.replicas);
-        let zero = config.node.group.zero();
-        let (me, count, every) = (config.node.id, config.node.group.replicas, config.gossip_every);
+        let members = usize::from(config.node.membership.replicas);
+        let zero = config.node.membership.zero();
+        let (me, count, every) =
+            (config.node.id, config.node.membership.replicas, config.gossip_interval);
         let pacing = pacing::Pacing::new(me, count, &zero, every);
-        let joining = Joining::new(config.node.id, config.node.group, &state, config.grace, now);
-        let missing = super::pulls::Missing::new(config.node.group);
+        let joining =
+            Joining::new(config.node.id, config.node.membership, &state, config.grace, now);
+        let missing = super::pulls::Missing::new(config.node.membership);
         let mut host = Self {
             config,
             state,
@@ -87,7 +89,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             sync_at: None,
             room: Room::new(now),
             held_back: BTreeSet::new(),
-            look_at: now + QUERY_PATIENCE,
+            look_at: now + QUERY_TIMEOUT,
             spare: Effects::default(),
             dropped: 0,
             updates: 0,
@@ -97,8 +99,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             journal_bytes,
             image_bytes,
         };
-        let group = host.config.node.group;
-        host.observer.started(group);
+        let membership = host.config.node.membership;
+        host.observer.started(membership);
         for failure in host.state.replica.failures().to_vec() {
             host.note_panic(failure.panic);
         }
@@ -124,7 +126,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub fn propose_secret(&mut self, random: ClusterSecret) {
         if self.config.codec.secret.is_none() {
             self.founding =
-                Some(Founding::new(self.config.node.id, self.config.node.group, random));
+                Some(Founding::new(self.config.node.id, self.config.node.membership, random));
             self.joining.set_lacks_secret(true);
         }
     }
@@ -148,7 +150,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.subscribers.set_issuer(&self.state.replica);
         // Otherwise the peers would wait until their next question.
         for peer in self.members() {
-            self.report_to(peer, &self.config.node.group.zero());
+            self.report_to(peer, &self.config.node.membership.zero());
         }
         Ok(())
     }
@@ -158,9 +160,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.has_no_copy() {
             return;
         }
-        let (me, group) = (self.config.node.id, self.config.node.group);
+        let (me, membership) = (self.config.node.id, self.config.node.membership);
         let pull = Message::Pull { replica_ts: self.state.replica.replica_ts().clone() };
-        let peers = group.members().filter(|peer| *peer != me);
+        let peers = membership.members().filter(|peer| *peer != me);
         self.queued.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));
     }
 

@@ -73,7 +73,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             recovering: self.is_joining,
             updates: self.updates,
             queries: self.queries,
-            lag: lags(self.config.node.id, self.config.node.group, &self.state)
+            lag: lags(self.config.node.id, self.config.node.membership, &self.state)
                 .take(LAGS_MAX.into())
                 .map(|lag| u32::try_from(lag).unwrap_or(u32::MAX))
                 .collect(),

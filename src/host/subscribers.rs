@@ -34,7 +34,7 @@ pub(super) struct Subscribers<S: Service> {
     desk: Option<Arc<Desk<S>>>,
     /// Subscribers by the encoding of their query, which needs no order itself. They have got all earlier
     /// notifications, so they get the next ones together.
-    groups: BTreeMap<Vec<u8>, Group<S>>,
+    groups: BTreeMap<Vec<u8>, QueryGroup<S>>,
     /// Every group gets all news up to here before any group gets later ones.
     round: Timestamp,
     /// Subscribers that wait for their first notification, in the order in which they are served.
@@ -45,7 +45,7 @@ pub(super) struct Subscribers<S: Service> {
     panics: Vec<ServicePanic>,
 }
 
-struct Group<S: Service> {
+struct QueryGroup<S: Service> {
     query: S::Query,
     place: Place,
     /// [`Subscribers::applied`] at the last notification.
@@ -160,8 +160,12 @@ impl<S: Service> Subscribers<S> {
             };
             // A query that cannot be encoded cannot have arrived either.
             let key = crate::encoding::encode::<S, _>(&other.query).unwrap_or_default();
-            let new =
-                || Group { query: other.query, place, told_at: *applied, mailboxes: Vec::new() };
+            let new = || QueryGroup {
+                query: other.query,
+                place,
+                told_at: *applied,
+                mailboxes: Vec::new(),
+            };
             let group = groups.entry(key).or_insert_with(new);
             // Otherwise, the new member would get updates that it has already.
             if !group.place.ts.covers(feed.reached()) {
@@ -188,7 +192,7 @@ impl<S: Service> Subscribers<S> {
     }
 }
 
-impl<S: Service> Group<S> {
+impl<S: Service> QueryGroup<S> {
     /// Sends all due notifications, and forgets the subscribers without room for them.
     fn tell(&mut self, clerk: &mut Clerk<'_, S>, desk: &Desk<S>, applied: u64) {
         let from = From::Place(self.place.clone());
@@ -241,7 +245,7 @@ mod tests {
     use crate::{
         host::{MAILBOX_MAX, Subscription, Subscriptions},
         net::UdpTransport,
-        protocol::{FrontEndId, LogRecord, ReplicaId, RequestId, Serial, Update, rules::STANDARD},
+        protocol::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Update, rules::STANDARD},
         services::{Store, StoreOp, StoreQuery},
         wire::{ClusterId, Since},
     };
@@ -255,11 +259,11 @@ mod tests {
 
     impl Replica {
         fn new() -> Self {
-            let codec = Codec::new(ClusterId(7), crate::protocol::Group::of(1));
+            let codec = Codec::new(ClusterId(7), crate::protocol::Membership::of(1));
             let waker = UdpTransport::bind("127.0.0.1:0").unwrap().waker().unwrap();
             let desk = Arc::new(Desk::new(codec, Vec::new(), waker));
             let mut subscribers =
-                Subscribers::new(Feed::starting_at(&STANDARD, &codec.group.zero()));
+                Subscribers::new(Feed::starting_at(&STANDARD, &codec.membership.zero()));
             subscribers.serve(Arc::clone(&desk));
             Self { subscribers, desk: Subscriptions(desk), codec }
         }
@@ -281,9 +285,10 @@ mod tests {
         fn put(&mut self, key: usize, bytes: usize) {
             let number = self.subscribers.applied + 1;
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: FrontEndId(0), serial };
+            let id = RequestId { front_end: ClientId(0), serial };
             let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
-            let update = Update { id, acknowledged: serial, prev: self.codec.group.zero(), op };
+            let update =
+                Update { id, acknowledged: serial, prev: self.codec.membership.zero(), op };
             let record =
                 Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
             self.subscribers.note(vec![ProcessedRecord { record, is_first: true }]);

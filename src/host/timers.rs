@@ -2,7 +2,7 @@
 
 use super::Host;
 use crate::{
-    host::{HostError, LEADER_PATIENCE, LEADER_STAGGER, Observer, VOTE_RETRY_EVERY},
+    host::{HostError, LEADER_STAGGER, LEADER_TIMEOUT, Observer, VOTE_RETRY_INTERVAL},
     protocol::{Input as NodeInput, Phase, Replica, Service, Timer},
     storage::Storage,
 };
@@ -49,7 +49,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Timer::Order | Timer::Retry { .. } => !self.reserve_for_step(now, 0)?,
             };
             match is_silent || rests {
-                true => drop(self.timers.insert(timer, now + self.config.gossip_every)),
+                true => drop(self.timers.insert(timer, now + self.config.gossip_interval)),
                 false => self.step(now, None, NodeInput::Timer(timer))?,
             }
         }
@@ -67,11 +67,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn duration(&self, timer: Timer) -> Duration {
         match (timer, &self.state.sequencer.phase) {
             (Timer::Order, Phase::Follower) => {
-                let patience = LEADER_PATIENCE + LEADER_STAGGER * u32::from(self.config.node.id.0);
+                let patience = LEADER_TIMEOUT + LEADER_STAGGER * u32::from(self.config.node.id.0);
                 patience * self.leader_back_off.factor()
             }
-            (Timer::Order, _) => VOTE_RETRY_EVERY,
-            _ => self.config.gossip_every,
+            (Timer::Order, _) => VOTE_RETRY_INTERVAL,
+            _ => self.config.gossip_interval,
         }
     }
 }

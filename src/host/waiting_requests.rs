@@ -21,7 +21,7 @@ const REQUEST_BYTES_MIN: usize = WAITING_BYTES_MAX / WAITING_QUERIES_MAX;
 const ADDRESS_FACTOR: usize = 3;
 
 /// The interval between searches for ended requests during a series of refusals.
-const SWEEP_EVERY: Duration = Duration::from_millis(10);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The origins and sizes of the requests that may still wait.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl WaitingRequests {
         if now < self.sweep_from {
             return;
         }
-        self.sweep_from = now + SWEEP_EVERY;
+        self.sweep_from = now + SWEEP_INTERVAL;
         let waits = |id: &RequestId| {
             state.waiting.contains_key(id) || state.sequencer.requests.contains_key(id)
         };

@@ -7,7 +7,7 @@ use crate::http::{
     connections::Connection,
     credentials::Credentials,
     problem::Problem,
-    sessions::ANSWER_WITHIN,
+    sessions::ANSWER_TIMEOUT,
 };
 use axum::{
     Router,
@@ -64,7 +64,7 @@ impl Admission {
         let mut lease = None;
         if bytes > BODY_BYTES_FREE {
             lease =
-                timeout(ANSWER_WITHIN, self.memory.take(&client, BODY_COPIES * bytes)).await.ok();
+                timeout(ANSWER_TIMEOUT, self.memory.take(&client, BODY_COPIES * bytes)).await.ok();
             if lease.is_none() {
                 return no_memory();
             }

@@ -26,8 +26,8 @@ mod strict;
 mod watch;
 
 pub use credentials::Settings;
-pub use server::{CONNECTIONS_MAX, HANDSHAKE_WITHIN, HEAD_WITHIN, serve};
-pub use sessions::{ANSWER_WITHIN, SESSIONS_MAX};
+pub use server::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HEAD_TIMEOUT, serve};
+pub use sessions::{ANSWER_TIMEOUT, SESSIONS_MAX};
 
 // All tests of this package are one program, because each program compiles the generic code again.
 #[cfg(test)]

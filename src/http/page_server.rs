@@ -44,7 +44,7 @@ pub const HEADERS_MAX: usize = 64;
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// How long a client can take to send its request, and again to receive the response.
-pub const TRANSFER_WITHIN: Duration = Duration::from_secs(5);
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -176,7 +176,7 @@ async fn converse<F: Future<Output = Response>>(
     respond: impl Fn(Request) -> F,
 ) -> io::Result<()> {
     let between = (canonical(stream.peer_addr()?), canonical(stream.local_addr()?));
-    let soon = || Instant::now() + TRANSFER_WITHIN;
+    let soon = || Instant::now() + TRANSFER_TIMEOUT;
     // `None` while the client waits for the server.
     let deadline = Cell::new(Some(soon()));
     let service = service_fn(|request: hyper::Request<Incoming>| async {
@@ -204,7 +204,7 @@ async fn converse<F: Future<Output = Response>>(
             }
         }
     }
-    timeout(TRANSFER_WITHIN, drain(&stream)).await?
+    timeout(TRANSFER_TIMEOUT, drain(&stream)).await?
 }
 
 fn with_headers(response: Response) -> hyper::http::Result<hyper::Response<String>> {

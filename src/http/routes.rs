@@ -33,10 +33,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// How long a client can take to send the body of a request.
-pub const BODY_WITHIN: Duration = Duration::from_secs(10);
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the server waits for the status of the replicas.
-pub const STATUS_WITHIN: Duration = Duration::from_millis(500);
+pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The header of queries that reflect every ordered update that was acknowledged before.
 const FRESH: &str = "Chinwag-Fresh";
@@ -253,7 +253,7 @@ async fn entries<S: Syntax>(
 async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
-    let statuses = session.statuses(STATUS_WITHIN).await;
+    let statuses = session.statuses(STATUS_TIMEOUT).await;
     if let Err(error @ crate::wire::SessionError::NotIssued) = session.check_tokens() {
         return Err(error.into());
     }
@@ -276,14 +276,14 @@ fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
 }
 
 async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
-    match timeout(BODY_WITHIN, collect(body, bytes_max)).await {
+    match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
         Ok(Some(bytes)) => Ok(bytes),
         Ok(None) => {
             let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
         }
         Err(_) => {
-            let why = format!("the body did not arrive within {BODY_WITHIN:?}");
+            let why = format!("the body did not arrive within {BODY_TIMEOUT:?}");
             Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
         }
     }

@@ -37,13 +37,13 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 const DESCRIPTORS_RESERVED: usize = SESSIONS_MAX + 384;
 
 /// How long a client can take to send the head of its next request. Then the connection ends.
-pub const HEAD_WITHIN: Duration = Duration::from_secs(30);
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a client can take for the TLS handshake.
-pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a client can accept no bytes of a response. Then the connection ends.
-const SEND_WITHIN: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
 const HEAD_BYTES_MAX: usize = 256 << 10;
@@ -170,11 +170,11 @@ impl Server {
 
     async fn converse(&self, stream: TcpStream, connection: Arc<Connection>) {
         let socket =
-            Socket::new(stream, Arc::clone(&connection), Arc::clone(&self.memory), SEND_WITHIN);
+            Socket::new(stream, Arc::clone(&connection), Arc::clone(&self.memory), SEND_TIMEOUT);
         match self.credentials.tls() {
             None => self.answer(socket, &connection).await,
             Some(tls) => {
-                if let Ok(Ok(mut stream)) = timeout(HANDSHAKE_WITHIN, tls.accept(socket)).await {
+                if let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await {
                     stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
                     self.answer(stream, &connection).await;
                 }
@@ -184,7 +184,7 @@ impl Server {
 
     async fn answer(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
+        server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
         // Without `writev`, hyper would copy each response into a buffer that has no lease.
         server.max_buf_size(HEAD_BYTES_MAX).writev(true);
         let service = service_fn(|request| async {

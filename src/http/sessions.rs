@@ -38,7 +38,7 @@ pub const SESSIONS_MAX: usize = 512;
 const MEMORY_VALUES: usize = 128;
 
 /// How long a request waits for the cluster, and before that for its turn.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After an update has made the service panic, its client waits for this multiple of the request's duration.
 const PENALTY_FACTOR: u32 = 10;
@@ -86,7 +86,7 @@ impl<S: Service> Sessions<S> {
             MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
         );
         Self {
-            served: Mutex::new(config.group().zero()),
+            served: Mutex::new(config.membership().zero()),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             config,
             credentials,
@@ -138,7 +138,7 @@ impl<S: Service> Sessions<S> {
         client: &Client,
         update: impl Future<Output = T>,
     ) -> Result<T, Problem> {
-        let end = Instant::now() + ANSWER_WITHIN;
+        let end = Instant::now() + ANSWER_TIMEOUT;
         let mut update = pin!(update);
         let mut has_begun = false;
         loop {
@@ -221,14 +221,14 @@ impl<S: Service> Sessions<S> {
     }
 
     async fn connect(&self) -> std::io::Result<Own<S>> {
-        let front_end = client::random_front_end()?;
-        let (zero, config) = (self.config.group().zero(), &self.config);
+        let front_end = client::random_client_id()?;
+        let (zero, config) = (self.config.membership().zero(), &self.config);
         let mut client = AsyncClient::connect_with_keys(
             config,
             self.credentials.keys(),
             (front_end, 0),
             zero,
-            ANSWER_WITHIN,
+            ANSWER_TIMEOUT,
         )
         .await?;
         if let Some(replica) = &config.replica {
@@ -240,7 +240,7 @@ impl<S: Service> Sessions<S> {
 }
 
 async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
-    timeout(ANSWER_WITHIN, turns.take(rights.client(), 1)).await.map_err(|_| {
+    timeout(ANSWER_TIMEOUT, turns.take(rights.client(), 1)).await.map_err(|_| {
         let why = "this client has too many requests in progress here. Try again later";
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
     })

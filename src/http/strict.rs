@@ -3,7 +3,7 @@
 //! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
 //! none. So a new route is strict without code of its own.
 
-use crate::http::{problem::Problem, routes::BODY_WITHIN, seen::SESSION};
+use crate::http::{problem::Problem, routes::BODY_TIMEOUT, seen::SESSION};
 use axum::{
     body::{HttpBody, to_bytes},
     extract::Request,
@@ -74,7 +74,7 @@ pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Re
         check_encoding(request.headers())?;
     } else if !request.body().is_end_stream() {
         let empty = to_bytes(mem::take(request.body_mut()), 0);
-        if !matches!(timeout(BODY_WITHIN, empty).await, Ok(Ok(_))) {
+        if !matches!(timeout(BODY_TIMEOUT, empty).await, Ok(Ok(_))) {
             return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
         }
     }

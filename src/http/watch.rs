@@ -36,10 +36,10 @@ use std::{
 use tokio::time::timeout;
 
 /// A response without events gets a comment at this interval, so that proxies keep it open.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How long an event waits for memory. Then the response ends.
-const MEMORY_WITHIN: Duration = Duration::from_secs(40);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The headers of the response. Without the last one, nginx holds the events back.
 const HEADERS: [(&str, &str); 3] = [
@@ -172,9 +172,15 @@ enum Source<S: Syntax> {
 async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
     let config = api.config();
     let keys = api.credentials().keys();
-    let name = (client::random_front_end()?, 0);
-    AsyncClient::connect_with_keys(config, keys, name, config.group().zero(), client::GIVE_UP_AFTER)
-        .await
+    let name = (client::random_client_id()?, 0);
+    AsyncClient::connect_with_keys(
+        config,
+        keys,
+        name,
+        config.membership().zero(),
+        client::REQUEST_TIMEOUT,
+    )
+    .await
 }
 
 /// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
@@ -248,7 +254,7 @@ impl<S: Syntax> Watcher<S> {
     async fn next(&mut self) -> Result<Bytes, End> {
         let mut reserved: Option<Lease> = None;
         loop {
-            let Ok(next) = timeout(KEEP_ALIVE_EVERY, self.receive()).await else {
+            let Ok(next) = timeout(KEEP_ALIVE_INTERVAL, self.receive()).await else {
                 return Ok(Bytes::from_static(b":\n\n"));
             };
             let (mut event, after) = next?;
@@ -309,7 +315,7 @@ impl<S: Syntax> Watcher<S> {
 
     async fn wait_for_memory(&mut self, bytes: usize) -> Result<Lease, String> {
         let lease =
-            timeout(MEMORY_WITHIN, self.api.memory().take(self.rights.client(), bytes)).await;
+            timeout(MEMORY_TIMEOUT, self.api.memory().take(self.rights.client(), bytes)).await;
         lease.map_err(|_| {
             format!("an event of {bytes} bytes exceeds this client's share of the memory")
         })

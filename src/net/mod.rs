@@ -3,7 +3,8 @@
 mod ports;
 
 pub use crypto::{
-    Channel, Key, KeyFile, KeyRing, KeyUse, NamedKey, Opened, Party, SENDERS_MAX, SealError, Sealer,
+    Channel, Key, KeyFile, KeyRing, KeyUse, NamedKey, Opened, Role, SENDERS_MAX, SealError,
+    SecureChannel,
 };
 pub use ports::{client_transport, free_addresses};
 pub(crate) use process::Process;

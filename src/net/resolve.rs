@@ -16,18 +16,18 @@ use std::{
 };
 
 /// How often a replica looks the names of its peers up.
-pub const RESOLVE_EVERY: Duration = Duration::from_secs(5);
+pub const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often a client looks names up while a replica does not answer.
-pub const RESOLVE_SILENT_EVERY: Duration = Duration::from_secs(1);
+pub const RESOLVE_SILENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a client checks whether a lookup has ended.
 pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
 
 /// How long a new client waits for the addresses of further names once it has one address.
-pub const FURTHER_NAMES_WITHIN: Duration = Duration::from_secs(1);
+pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Looks names up, now and every [`RESOLVE_EVERY`], and reports the addresses. Reports literal addresses
+/// Looks names up, now and every [`RESOLVE_INTERVAL`], and reports the addresses. Reports literal addresses
 /// once.
 ///
 /// An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.
@@ -50,7 +50,7 @@ pub fn resolve(
                 {
                     return;
                 }
-                thread::sleep(RESOLVE_EVERY);
+                thread::sleep(RESOLVE_INTERVAL);
             }
         });
     }
@@ -91,9 +91,9 @@ pub(crate) struct Lookups {
 impl Lookups {
     /// Begins to look up the names of all members.
     pub fn of(config: &Config) -> (Self, Vec<Found>) {
-        let group = config.group();
-        let places = group.places().zip(config.replicas.iter().cloned());
-        let members = places.filter(|(replica, _)| group.is_member(*replica));
+        let membership = config.membership();
+        let places = membership.places().zip(config.replicas.iter().cloned());
+        let members = places.filter(|(replica, _)| membership.is_member(*replica));
         let (literal, names): (Vec<_>, Vec<_>) =
             members.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
         let found = literal.into_iter().map(|(replica, name)| {
@@ -119,12 +119,12 @@ impl Lookups {
     }
 
     /// Looks up each name that is not being looked up, but not more often than every
-    /// [`RESOLVE_SILENT_EVERY`].
+    /// [`RESOLVE_SILENT_INTERVAL`].
     pub fn begin(&mut self, now: Duration) {
         if now < self.next_at {
             return;
         }
-        self.next_at = now + RESOLVE_SILENT_EVERY;
+        self.next_at = now + RESOLVE_SILENT_INTERVAL;
         for (replica, name) in std::mem::take(&mut self.names) {
             let (sender, is_ipv6, looked_up) = (self.channel.0.clone(), self.is_ipv6, name.clone());
             let started = thread::Builder::new().name("lookup".into()).spawn(move || {
@@ -156,7 +156,7 @@ impl Lookups {
     /// Must a new client wait for more results, after this time and with the results `found` so far?
     pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
-        self.running > 0 && !(has_one && waited >= FURTHER_NAMES_WITHIN)
+        self.running > 0 && !(has_one && waited >= FURTHER_NAMES_TIMEOUT)
     }
 
     /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.

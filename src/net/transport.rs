@@ -1,7 +1,7 @@
 //! The interface to the network and the clock. [`udp`](crate::server::event_loop) implements it with sockets, and the
 //! simulator with virtual time.
 
-use crate::wire::Obstacle;
+use crate::wire::LinkError;
 use std::{io, net::SocketAddr, time::Duration};
 
 /// Sends and receives datagrams, unreliably.
@@ -21,7 +21,7 @@ pub trait Transport {
     ) -> io::Result<Option<(usize, SocketAddr)>>;
 
     /// Returns the next sender whose datagrams the transport drops, and the reason.
-    fn obstacle(&mut self) -> Option<(SocketAddr, Obstacle)> {
+    fn obstacle(&mut self) -> Option<(SocketAddr, LinkError)> {
         None
     }
 

@@ -1,7 +1,7 @@
 //! Effects of a handler: changes to store, messages to send, timers and events.
 
 use super::{
-    Change, FrontEndId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
+    Change, ClientId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
     ServicePanic, Timestamp,
 };
 use crate::protocol::Hashable;
@@ -18,7 +18,7 @@ pub enum Destination {
     /// Any replica that accepts updates.
     AnyWritable,
     /// One client.
-    FrontEnd(FrontEndId),
+    FrontEnd(ClientId),
 }
 
 /// The sender of a message.
@@ -27,7 +27,7 @@ pub enum Sender {
     /// A replica.
     Replica(ReplicaId),
     /// A client.
-    FrontEnd(FrontEndId),
+    FrontEnd(ClientId),
 }
 
 /// A timer of a node. The protocol knows no durations, so the runtime sets them.
@@ -53,7 +53,7 @@ pub enum Timer {
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum Event<S: Service> {
     /// At least one replica has recorded an update.
-    Stamped {
+    Acknowledged {
         /// The update.
         id: RequestId,
         /// The timestamp that the replica gave the update.

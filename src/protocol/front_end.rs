@@ -3,8 +3,8 @@
 //! The paper calls this part the front end.
 
 use super::{
-    Destination, Effects, Event, FrontEndId, Group, Limits, Message, Refusal, ReplicaId, Request,
-    RequestId, Rules, Serial, Service, Timer, Timestamp, Update, rules,
+    ClientId, Destination, Effects, Event, Limits, Membership, Message, Refusal, ReplicaId,
+    Request, RequestId, Rules, Serial, Service, Timer, Timestamp, Update, rules,
 };
 use crate::protocol::Hashable;
 use derive_where::derive_where;
@@ -26,11 +26,11 @@ pub enum Routing {
 #[derive(Clone, Debug)]
 pub struct FrontEnd {
     /// The identifier of the client.
-    pub id: FrontEndId,
+    pub id: ClientId,
     /// Increased each time the client starts without its old state.
     pub incarnation: u128,
     /// The members of the cluster.
-    pub group: Group,
+    pub membership: Membership,
     /// How the client selects replicas.
     pub routing: Routing,
     /// Number of replicas to which each update is sent at once, with the same identifier.
@@ -70,9 +70,9 @@ pub struct InFlight<S: Service> {
 
 impl FrontEnd {
     /// Creates a client that sends each request to one replica.
-    pub fn new(id: FrontEndId, incarnation: u128, group: Group, routing: Routing) -> Self {
+    pub fn new(id: ClientId, incarnation: u128, membership: Membership, routing: Routing) -> Self {
         let (copies, limits, rules) = (1, Limits::STANDARD, &rules::STANDARD);
-        Self { id, incarnation, group, routing, copies, limits, rules }
+        Self { id, incarnation, membership, routing, copies, limits, rules }
     }
 
     /// Returns the same client with other rules, to seed a bug.
@@ -173,7 +173,7 @@ impl FrontEnd {
         copy: u16,
     ) -> Destination {
         match (self.routing, message) {
-            (Routing::Home(_), _) => Destination::Replica(self.group.after(contact, copy)),
+            (Routing::Home(_), _) => Destination::Replica(self.membership.after(contact, copy)),
             (Routing::Any, Message::Update(_)) => Destination::AnyWritable,
             (Routing::Any, _) => Destination::AnyReplica,
         }
@@ -199,7 +199,7 @@ impl FrontEnd {
         if !state.in_flight.contains_key(&number) {
             return;
         }
-        state.contact = self.group.after(state.contact, 1);
+        state.contact = self.membership.after(state.contact, 1);
         let under = self.rules.repeat_as(number, state.next);
         state.next = state.next.max(under + 1);
         self.transmit(state, number, under, copies, fx);
@@ -219,7 +219,7 @@ impl FrontEnd {
         }
         self.rules.observe(&mut state.ts, &ts);
         if self.settle(state, id, fx).is_some() {
-            fx.events.push(Event::Stamped { id, ts, decided });
+            fx.events.push(Event::Acknowledged { id, ts, decided });
             self.send_next(state, fx);
         }
     }

@@ -8,8 +8,8 @@
 //! | `Tell` | client | client |
 
 use super::{
-    FrontEndId, LogRecord, Replica, RequestId, Sequencing, Serial, Service, ServiceTypes,
-    Timestamp, Update,
+    ClientId, LogRecord, Replica, RequestId, Sequencing, Serial, Service, ServiceTypes, Timestamp,
+    Update,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
@@ -256,7 +256,7 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
 }
 
 /// For each client, the number below which all requests are finished: see [`Update::acknowledged`].
-pub type Watermarks = BTreeMap<FrontEndId, Serial>;
+pub type Watermarks = BTreeMap<ClientId, Serial>;
 
 /// `gossip [2,0] +1 {rm0:2}`; a fragment that is not the last has `..` after its timestamp.
 impl<S: Service> fmt::Debug for Gossip<S> {

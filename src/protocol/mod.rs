@@ -21,8 +21,8 @@ use pending::Pending;
 mod effects;
 mod feed;
 mod front_end;
-mod group;
 mod limits;
+mod membership;
 mod message;
 mod node;
 mod panics;
@@ -40,10 +40,10 @@ mod timestamp;
 pub use effects::{Destination, Effects, Event, Sender, Timer};
 pub use feed::{Feed, Unseen};
 pub use front_end::{FrontEnd, FrontEndState, InFlight, Routing};
-pub use group::{Group, REPLACEABLE_MAX};
 pub use limits::{
     GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
 };
+pub use membership::{Membership, REPLACEABLE_MAX};
 pub use message::{Gossip, Message, Refusal, Watermarks};
 pub use model::model;
 pub use node::{Input, Node, NodeState};
@@ -55,7 +55,7 @@ pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use record::{LogRecord, ProcessedRecord, RecordKey, Update};
 pub use replica::{Change, ClusterSecret, RESTORES_MAX, Replica, Restore};
 pub use replica_manager::{ManagerState, ReplicaManager, WaitingQuery};
-pub use request_id::{FrontEndId, RequestId, Serial};
+pub use request_id::{ClientId, RequestId, Serial};
 pub use rules::Rules;
 pub use sequencer::{
     BARRIER_TRIES_MAX, Ballot, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX, Proposal, Sequencing,

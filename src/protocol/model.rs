@@ -1,6 +1,6 @@
 //! Builds a [`Model`]: a small cluster for the model checker, described in terms of a service.
 
-use crate::protocol::{FrontEndId, Model, Request, RequestId, Serial, Service};
+use crate::protocol::{ClientId, Model, Request, RequestId, Serial, Service};
 use std::{fmt, sync::Arc};
 
 /// Begins the description of a small cluster for the model checker.
@@ -93,6 +93,6 @@ impl RequestId {
     /// reads, the item has the identifier `RequestId::in_model(0, 0)`.
     pub fn in_model(client: u64, request: u64) -> Self {
         let serial = Serial { incarnation: 0, number: request };
-        Self { front_end: FrontEndId(client), serial }
+        Self { front_end: ClientId(client), serial }
     }
 }

@@ -48,12 +48,12 @@ impl Node {
     ) -> NodeState<S> {
         match self {
             Node::Manager(manager) => {
-                let entries = usize::from(manager.group.writable);
+                let entries = usize::from(manager.membership.writable);
                 let replica = saved.unwrap_or_else(|| Replica::empty(entries));
                 NodeState::Manager(manager.start(replica, fx))
             }
             Node::FrontEnd(front_end) => {
-                let nothing = Timestamp::zero(front_end.group.writable.into());
+                let nothing = Timestamp::zero(front_end.membership.writable.into());
                 NodeState::FrontEnd(front_end.start(nothing))
             }
         }

@@ -1,6 +1,6 @@
 //! An index of the blocked log records and their missing dependencies, so that no handler scans the log.
 
-use super::{FrontEndId, RecordKey, ReplicaId, RequestId, Serial, Timestamp};
+use super::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -101,7 +101,7 @@ impl Pending {
     }
 
     /// Returns the identifiers of the blocked records of one client.
-    pub fn of_front_end(&self, front_end: FrontEndId) -> impl Iterator<Item = RequestId> + '_ {
+    pub fn of_front_end(&self, front_end: ClientId) -> impl Iterator<Item = RequestId> + '_ {
         let first = RequestId { front_end, serial: Serial::default() };
         let ours = self.ids.range((first, FIRST)..).map(|(id, _)| *id);
         ours.take_while(move |id| id.front_end == front_end)

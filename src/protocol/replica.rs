@@ -12,7 +12,7 @@ pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
-    AppliedUpdate, FrontEndId, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
+    AppliedUpdate, ClientId, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
     ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Timestamp, View, Votes, Watermarks,
     pending::Pending,
     rules::{Forgetting, Known},
@@ -402,7 +402,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
-    pub fn waiting_of(&self, front_end: FrontEndId) -> impl Iterator<Item = RequestId> + '_ {
+    pub fn waiting_of(&self, front_end: ClientId) -> impl Iterator<Item = RequestId> + '_ {
         self.pending.of_front_end(front_end)
     }
 
@@ -412,7 +412,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the number below which all requests of a client are finished.
-    pub fn finished(&self, front_end: FrontEndId) -> Serial {
+    pub fn finished(&self, front_end: ClientId) -> Serial {
         self.finished.get(&front_end).copied().unwrap_or_default()
     }
 

@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt, ops::RangeInclusive, str::FromStr};
 
 /// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct FrontEndId(pub u64);
+pub struct ClientId(pub u64);
 
 /// The number of a request among all requests of its client.
 ///
@@ -75,7 +75,7 @@ impl Serialize for Serial {
 }
 
 /// `fe0`.
-impl fmt::Debug for FrontEndId {
+impl fmt::Debug for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if *self == Self::LEADER { f.write_str("leader") } else { write!(f, "fe{}", self.0) }
     }
@@ -97,7 +97,7 @@ impl fmt::Debug for Serial {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     /// The client.
-    pub front_end: FrontEndId,
+    pub front_end: ClientId,
     /// The number of the request.
     pub serial: Serial,
 }
@@ -111,7 +111,7 @@ impl RequestId {
     /// An identifier must never stand for two different updates, so it keeps 158 bits of `digest`, which must
     /// cover the operation and the dependencies. A client that sends one update after the other counts them
     /// in `number`, and so lets replicas forget the ones before.
-    pub fn of_key(front_end: FrontEndId, number: u64, digest: [u8; 32]) -> Self {
+    pub fn of_key(front_end: ClientId, number: u64, digest: [u8; 32]) -> Self {
         let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
         let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
         let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST.count_ones();
@@ -167,7 +167,7 @@ impl FromStr for RequestId {
             incarnation: incarnation.parse().map_err(|_| NoRequestId)?,
             number: number.parse().map_err(|_| NoRequestId)?,
         };
-        Ok(Self { front_end: FrontEndId(front_end), serial })
+        Ok(Self { front_end: ClientId(front_end), serial })
     }
 }
 

@@ -6,7 +6,7 @@
 //! `docs/protocol.md` compares the entries with the published description, and `docs/corner-cases.md`
 //! describes the situations for which they exist.
 
-use super::{Ballot, Group, RecordKey, ReplicaId, Serial, Timestamp, View};
+use super::{Ballot, Membership, RecordKey, ReplicaId, Serial, Timestamp, View};
 
 /// Knowledge of a replica about the identifier of an arriving update.
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +237,7 @@ rules! {
     // ---- collection ----
 
     /// A record stays in the log until every member has it.
-    fn blocks_discard(peer: ReplicaId, group: Group) -> bool { group.is_member(peer) }
+    fn blocks_discard(peer: ReplicaId, membership: Membership) -> bool { membership.is_member(peer) }
 
     /// At the start, a member is known to have the discarded records. A replacement replica is known to have
     /// none.

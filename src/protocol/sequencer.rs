@@ -17,7 +17,7 @@
 //! `replica_manager/sequencer.rs` has the handlers.
 
 use super::{
-    FrontEndId, LogRecord, ReplicaId, Service, Timestamp, Update,
+    ClientId, LogRecord, ReplicaId, Service, Timestamp, Update,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
@@ -44,7 +44,7 @@ pub struct View {
     pub leader: ReplicaId,
 }
 
-impl FrontEndId {
+impl ClientId {
     /// The sender of the empty updates that a leader makes itself.
     pub const LEADER: Self = Self(u64::MAX);
 }

@@ -1,6 +1,6 @@
 //! The application: the trait that a program implements to replicate its data, and the types in its methods.
 
-use super::{FrontEndId, RequestId, Timestamp};
+use super::{ClientId, RequestId, Timestamp};
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -313,7 +313,7 @@ pub enum Request<S: Service> {
     /// Sends a message to another client, together with everything that this client has seen.
     Tell {
         /// The receiver.
-        to: FrontEndId,
+        to: ClientId,
         /// The content.
         body: Vec<u8>,
     },

@@ -3,12 +3,12 @@
 use crate::{
     config::{Config, ReplicaConfig, sealed},
     host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    net::{Channel, Clock, Party, Transport, UdpTransport, lookup},
+    net::{Channel, Clock, Role, Transport, UdpTransport, lookup},
     protocol::{ReplicaId, ReplicaManager, Service},
-    server::{MEMORY_LOOK_EVERY, Memory},
+    server::{MEMORY_LOOK_INTERVAL, Memory},
     storage::{Storage, StorageError},
     telemetry::Warnings,
-    wire::{DATAGRAM_BYTES_MAX, Obstacle},
+    wire::{DATAGRAM_BYTES_MAX, LinkError},
 };
 use std::{
     io::{self, ErrorKind},
@@ -39,14 +39,14 @@ pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a replica stopped serving.
 #[derive(Debug)]
-pub enum ServeError {
+pub enum ServerError {
     /// The replica cannot continue.
     Host(HostError),
     /// The socket failed, or the configuration is unusable.
     Socket(io::Error),
 }
 
-impl std::fmt::Display for ServeError {
+impl std::fmt::Display for ServerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Host(error) => error.fmt(f),
@@ -55,15 +55,15 @@ impl std::fmt::Display for ServeError {
     }
 }
 
-impl std::error::Error for ServeError {}
+impl std::error::Error for ServerError {}
 
-impl From<io::Error> for ServeError {
+impl From<io::Error> for ServerError {
     fn from(error: io::Error) -> Self {
         Self::Socket(error)
     }
 }
 
-impl From<HostError> for ServeError {
+impl From<HostError> for ServerError {
     fn from(error: HostError) -> Self {
         Self::Host(error)
     }
@@ -80,11 +80,11 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
 ) -> Result<Host<S, D, O>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let node = manager(config, replica);
-    let gossip_every = Duration::from_millis(replica.gossip_interval_ms);
+    let gossip_interval = Duration::from_millis(replica.gossip_interval_ms);
     let grace = if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE };
     let (durability, ack_replicas) = replica.durability.of();
     let codec = config.codec();
-    let host = HostConfig { node, codec, gossip_every, grace, durability, ack_replicas };
+    let host = HostConfig { node, codec, gossip_interval, grace, durability, ack_replicas };
     let mut host = Host::open(host, storage, observer, clock.now())?;
     let mut random = [0; 26];
     getrandom::fill(&mut random).map_err(|error| StorageError::Io {
@@ -106,7 +106,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
 
 /// The replica that a configuration describes.
 pub fn manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
-    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.group());
+    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
     node.batch = replica.gossip_batch;
     if replica.durability.ack_replicas > 1 {
         // A reply waits for reports from peers, so they get the update at once.
@@ -124,7 +124,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     clock: &impl Clock,
     addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
-) -> Result<(), ServeError> {
+) -> Result<(), ServerError> {
     let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
     let (mut wake_at, mut failures, mut warnings) = (clock.now(), 0, Warnings::default());
     let (mut memory, mut look_at) = (Memory::of_this_process(), clock.now());
@@ -137,7 +137,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             let (length, from) = match received {
                 Ok(Some(received)) => received,
                 Ok(None) => break,
-                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServeError::Socket(error))?,
+                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Socket(error))?,
                 Err(error) => {
                     host.note(DropReason::NotReceived);
                     if let Some(count) = warnings.count("receive", clock.now()) {
@@ -163,7 +163,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
         }
         if clock.now() >= look_at {
             host.set_log_records_fit(memory.log_records_max(&host.state().replica));
-            look_at = clock.now() + MEMORY_LOOK_EVERY;
+            look_at = clock.now() + MEMORY_LOOK_INTERVAL;
         }
         host.take(clock.now(), Input::Tick)?;
         let output = host.commit(clock.now())?;
@@ -174,7 +174,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
                 if let Some(count) = warnings.count("send", clock.now()) {
                     warn!(count, "cannot send to {to}: {error}");
                 }
-                host.note_obstacle(clock.now(), *to, Obstacle::Unreachable);
+                host.note_obstacle(clock.now(), *to, LinkError::Unreachable);
             }
         }
         wake_at = output.wake_at;
@@ -203,6 +203,6 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
     }
     let transport = UdpTransport::bind(address)
         .map_err(|error| problem(error.kind(), format!("{address}: {error}")))?;
-    sealed(config, Party::Replica, transport)
+    sealed(config, Role::Replica, transport)
         .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))
 }

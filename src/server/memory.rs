@@ -10,7 +10,7 @@ use crate::{
 use std::{fs, path::Path, time::Duration};
 
 /// How often the use of memory is read.
-pub const MEMORY_LOOK_EVERY: Duration = Duration::from_millis(250);
+pub const MEMORY_LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A log with fewer short records is never the reason why memory is short.
 pub const LOG_RECORDS_MIN: u64 = 10_000;
@@ -104,9 +104,10 @@ fn control_group() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let root = Path::new("/sys/fs/cgroup");
-    let limit =
-        |group: &Path| fs::read_to_string(group.join("memory.max")).ok()?.trim().parse().ok();
-    let inside = |group: &&Path| group.starts_with(root);
+    let limit = |membership: &Path| {
+        fs::read_to_string(membership.join("memory.max")).ok()?.trim().parse().ok()
+    };
+    let inside = |membership: &&Path| membership.starts_with(root);
     root.join(own).ancestors().take_while(inside).filter_map(limit).min()
 }
 

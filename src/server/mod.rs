@@ -5,9 +5,9 @@ mod memory;
 pub mod replacement;
 
 pub use event_loop::{
-    RECEIVE_FAILURES_MAX, START_GRACE, STOP_POLL, ServeError, listen, manager, open, serve,
+    RECEIVE_FAILURES_MAX, START_GRACE, STOP_POLL, ServerError, listen, manager, open, serve,
 };
-pub use memory::MEMORY_LOOK_EVERY;
+pub use memory::MEMORY_LOOK_INTERVAL;
 pub(crate) use memory::Memory;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     net::{self, Channel, SealError, SystemClock, UdpTransport},
     protocol::{ReplicaId, Service},
     storage::FileStorage,
-    telemetry::{Health, Metrics, Recorder, TimedStorage, TraceHeader, Watch, pages::Pages},
+    telemetry::{Health, Metrics, Recorder, Telemetry, TimedStorage, TraceHeader, pages::Pages},
 };
 use std::{
     io,
@@ -31,7 +31,7 @@ use tracing::{debug, info, warn};
 type Host<S> = crate::host::Host<
     S,
     TimedStorage<FileStorage, SystemClock>,
-    (Watch<SystemClock>, Option<Recorder>),
+    (Telemetry<SystemClock>, Option<Recorder>),
 >;
 
 /// A replica that serves inside this process.
@@ -55,7 +55,7 @@ pub struct Server<S: Service> {
 
 /// How a [`Server`] starts and stops.
 #[derive(Clone, Debug, Default)]
-pub struct Start {
+pub struct ServerOptions {
     /// Create the data directory. Only for the first start of a replica: one that has lost its data must
     /// not serve.
     pub init: bool,
@@ -69,16 +69,16 @@ pub struct Start {
 
 impl<S: Service> Server<S> {
     /// Opens the replica that a configuration file describes. Its data directory must exist.
-    pub fn open(config: impl AsRef<Path>) -> Result<Self, ServeError> {
-        Self::read(config.as_ref(), Start::default())
+    pub fn open(config: impl AsRef<Path>) -> Result<Self, ServerError> {
+        Self::read(config.as_ref(), ServerOptions::default())
     }
 
     /// Creates the replica that a configuration file describes. Its data directory must not exist yet.
-    pub fn create(config: impl AsRef<Path>) -> Result<Self, ServeError> {
-        Self::read(config.as_ref(), Start { init: true, ..Start::default() })
+    pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
+        Self::read(config.as_ref(), ServerOptions { init: true, ..ServerOptions::default() })
     }
 
-    fn read(path: &Path, start: Start) -> Result<Self, ServeError> {
+    fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
         let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
         if config.service != S::name() {
             let (found, expected) = (&config.service, S::name());
@@ -96,7 +96,7 @@ impl<S: Service> Server<S> {
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
-    pub fn start(config: Config, start: Start) -> Result<Self, ServeError> {
+    pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
             return Err(invalid(why.into()));
@@ -121,7 +121,7 @@ impl<S: Service> Server<S> {
         transport.count_in(metrics.clone());
         metrics.watch_socket(transport.inner().local_addr()?);
         let storage = TimedStorage::new(storage, clock, &metrics);
-        let mut watch = Watch::new(id, clock, metrics.clone(), Arc::clone(&health));
+        let mut watch = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         watch.tell(start.tell);
         let pages = Pages { metrics, health, clock };
         #[cfg(feature = "http")]
@@ -156,7 +156,7 @@ impl<S: Service> Server<S> {
     }
 
     /// Serves until the replica is asked to stop.
-    pub fn run(self) -> Result<(), ServeError> {
+    pub fn run(self) -> Result<(), ServerError> {
         let Self { config, mut host, mut transport, clock, pages: _, subscriptions: _, stop } =
             self;
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
@@ -184,8 +184,8 @@ impl<S: Service> Server<S> {
     }
 }
 
-fn invalid(why: String) -> ServeError {
-    ServeError::Socket(io::Error::new(io::ErrorKind::InvalidInput, why))
+fn invalid(why: String) -> ServerError {
+    ServerError::Socket(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<Option<Recorder>> {

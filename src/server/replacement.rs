@@ -54,7 +54,7 @@ pub fn record_in<S: Service, D: Disk>(
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
     let held = recover_from::<S>(storage.types(), node, saved.image.as_deref(), &saved.batches)?;
-    let wide = held.widened(next.group.writable.into());
+    let wide = held.widened(next.membership.writable.into());
     let image = image::encode(&wide)?;
     Ok(storage.become_of(next, &image)?)
 }

@@ -3,7 +3,7 @@
 use crate::{
     protocol::{Input, Message, Refusal, RequestId, Sender, Service},
     session::{Route, Session},
-    wire::{Condition, Direction, Packet, Status, Unreadable},
+    wire::{Direction, Packet, Readiness, Status, Unreadable},
 };
 use std::time::Duration;
 
@@ -112,14 +112,14 @@ impl<S: Service> Session<S> {
 
     fn everyone_refused(&self, id: RequestId) -> bool {
         let refused = self.attempts.get(&id.serial.number).map_or(0, |a| a.refused);
-        refused > u32::from(self.setup.codec.group.replicas) || self.route != Route::Fastest
+        refused > u32::from(self.setup.codec.membership.replicas) || self.route != Route::Fastest
     }
 
     fn note_status(&mut self, now: Duration, sender: Sender, round: u32, status: Status) {
         let Sender::Replica(replica) = sender else { return };
         let took = self.probes.answered(replica, now).filter(|_| !self.is_idle);
         // Avoid a replica that accepts no updates now, even if it responds quickly.
-        if let (Some(took), Condition::Ready) = (took, status.condition()) {
+        if let (Some(took), Readiness::Ready) = (took, status.condition()) {
             self.nearest.measured(replica, took);
         }
         self.offer(now, replica, &status);

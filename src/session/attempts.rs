@@ -2,7 +2,7 @@
 
 use crate::{
     encoding::DataError,
-    protocol::{Group, Refusal, ReplicaId},
+    protocol::{Membership, Refusal, ReplicaId},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -89,8 +89,8 @@ impl Attempts {
     ///
     /// A refused copy is not recorded later, because an encrypted datagram is accepted only once, and
     /// unencrypted ones are limited to loopback.
-    pub fn may_be_recorded(&self, group: Group) -> bool {
-        let mut asked = self.asked.iter().filter(|(replica, _)| group.is_writable(**replica));
+    pub fn may_be_recorded(&self, membership: Membership) -> bool {
+        let mut asked = self.asked.iter().filter(|(replica, _)| membership.is_writable(**replica));
         asked.any(|(_, asked)| asked.refused < asked.times)
     }
 
@@ -102,19 +102,23 @@ impl Attempts {
     }
 
     /// Returns whether the request fails because of the service, so that no repetition can succeed.
-    pub fn fails_in_service(&self, group: Group) -> bool {
+    pub fn fails_in_service(&self, membership: Membership) -> bool {
         let has_refused = |replica| self.asked.get(&replica).is_some_and(|asked| asked.refused > 0);
         match self.reason {
             Some(Refusal::Encoding) => true,
             Some(reason) if reason.is_of_service() => true,
-            Some(Refusal::DependencyFailed) => {
-                group.members().filter(|replica| group.is_writable(*replica)).all(has_refused)
-            }
+            Some(Refusal::DependencyFailed) => membership
+                .members()
+                .filter(|replica| membership.is_writable(*replica))
+                .all(has_refused),
             // One replica with changed types must not stop the clients of the others.
             Some(Refusal::OtherVersion { client, replica })
                 if client.version == replica.version =>
             {
-                group.members().filter(|replica| group.is_writable(*replica)).all(has_refused)
+                membership
+                    .members()
+                    .filter(|replica| membership.is_writable(*replica))
+                    .all(has_refused)
             }
             _ => self.unreadable.is_some(),
         }

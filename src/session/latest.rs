@@ -12,7 +12,7 @@ use crate::{
 use std::time::Duration;
 
 /// How often a session asks again while no replica has applied all updates that the cluster has logged.
-const ASK_AGAIN_EVERY: Duration = Duration::from_millis(10);
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The preparation of one request, between the caller's call and the first datagram of the request.
 #[derive(Debug)]
@@ -92,8 +92,11 @@ impl<S: Service> Session<S> {
         }
         self.must_look_up |= is_late;
         if now >= start.ask_at {
-            let again =
-                if start.target.is_some() { ASK_AGAIN_EVERY } else { self.setup.retry_after / 2 };
+            let again = if start.target.is_some() {
+                ASK_AGAIN_INTERVAL
+            } else {
+                self.setup.retry_after / 2
+            };
             start.ask_at = now + again;
             for replica in all {
                 if start.target.is_some() || self.is_awaited(replica) {
@@ -108,8 +111,8 @@ impl<S: Service> Session<S> {
     ///
     /// A service without a fence needs none if all replicas have just reported that no ordered update exists.
     pub(crate) fn fence(&self) -> Result<Option<S::Op>, ClientError> {
-        let group = self.setup.codec.group;
-        let mut voters = group.members().filter(|replica| group.is_writable(*replica));
+        let membership = self.setup.codec.membership;
+        let mut voters = membership.members().filter(|replica| membership.is_writable(*replica));
         let has_no_order = |replica: ReplicaId| {
             self.statuses[replica.index()]
                 .as_ref()
@@ -139,11 +142,11 @@ impl<S: Service> Session<S> {
         order: Option<Order>,
         is_late: bool,
     ) -> Option<(ReplicaId, Timestamp)> {
-        let group = self.setup.codec.group;
+        let membership = self.setup.codec.membership;
         let (is_update, is_ordered) = (order.is_some(), order.is_some_and(|o| o != Order::Causal));
         let may_serve = |replica: &ReplicaId| match self.route {
             Route::Only(only) => *replica == only,
-            Route::Fastest => !is_update || group.is_writable(*replica),
+            Route::Fastest => !is_update || membership.is_writable(*replica),
         };
         let answer = |replica: ReplicaId| {
             let status = self.statuses[replica.index()].as_ref()?;
@@ -160,7 +163,7 @@ impl<S: Service> Session<S> {
             let is_enough = is_able && (is_late || reached.covers(target));
             is_enough.then_some((replica, rank))
         };
-        let found: Vec<_> = group.members().filter(may_serve).filter_map(answer).collect();
+        let found: Vec<_> = membership.members().filter(may_serve).filter_map(answer).collect();
         let best = found.iter().map(|(_, rank)| *rank).max()?;
         let all = found.iter().filter(|(_, rank)| *rank == best).map(|(replica, _)| *replica);
         let replica = self.nearest.among(all)?;

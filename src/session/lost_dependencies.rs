@@ -19,7 +19,7 @@ impl<S: Service> Session<S> {
         attempts.look_at = now + waited.max(self.setup.retry_after);
         let builds_on = self.state.in_flight.get(&number).is_some_and(|f| f.prev.weight() > 0);
         if builds_on {
-            self.setup.codec.group.members().for_each(|replica| self.ask_status(replica));
+            self.setup.codec.membership.members().for_each(|replica| self.ask_status(replica));
         }
     }
 
@@ -33,7 +33,7 @@ impl<S: Service> Session<S> {
             return None;
         }
         let prev = &self.state.in_flight.get(&number)?.prev;
-        let said = self.setup.codec.group.members().zip(&self.statuses);
+        let said = self.setup.codec.membership.members().zip(&self.statuses);
         let said = said.filter_map(|(replica, status)| Some((replica, status.as_ref()?)));
         let (answered, held): (Vec<_>, Vec<_>) =
             said.map(|(replica, status)| (replica, &status.replica_ts)).unzip();

@@ -27,7 +27,7 @@ pub(crate) use polling::Subscriber;
 pub(crate) use probes::Probes;
 #[cfg(feature = "tokio")]
 pub use restart::IdempotencyKey;
-pub use sending::PROBE_EVERY;
+pub use sending::PROBE_INTERVAL;
 pub use setup::{COPIES_MAX, ClientSetup, Hedge, RequestPolicy, Route};
 pub(crate) use trust::Trust;
 pub(crate) use waiting::Ticket;
@@ -56,22 +56,22 @@ pub const BACK_OFF_MAX: u32 = 16;
 /// [`Session::wake_at`].
 ///
 /// ```
-/// use chinwag::{Event, FrontEndId, Group, services::Counter};
+/// use chinwag::{Event, ClientId, Membership, services::Counter};
 /// use chinwag::{session::{ClientSetup, RequestPolicy, Session}, wire::{ClusterId, Codec}};
 /// use std::time::Duration;
 ///
-/// let group = Group::of(3);
+/// let membership = Membership::of(3);
 /// let setup = ClientSetup {
-///     front_end: FrontEndId(1),
+///     front_end: ClientId(1),
 ///     incarnation: 0,
-///     codec: Codec::new(ClusterId(7), group),
+///     codec: Codec::new(ClusterId(7), membership),
 ///     earlier: Vec::new(),
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
 ///     sending: RequestPolicy::default(),
 /// };
-/// let mut session = Session::<Counter>::new(setup, group.zero());
+/// let mut session = Session::<Counter>::new(setup, membership.zero());
 /// let id = session.update(Duration::ZERO, 5).unwrap();
 /// assert_eq!(session.take_datagrams().len(), 1);
 ///
@@ -80,7 +80,7 @@ pub const BACK_OFF_MAX: u32 = 16;
 /// session.handle_time(now);
 /// assert_eq!(session.take_datagrams().len(), 1);
 ///
-/// let is_result = |event: &Event<_>| matches!(event, Event::Stamped { id: of, .. } if *of == id);
+/// let is_result = |event: &Event<_>| matches!(event, Event::Acknowledged { id: of, .. } if *of == id);
 /// assert!(!session.take_events().iter().any(is_result));
 /// ```
 pub struct Session<S: Service> {
@@ -130,9 +130,9 @@ impl<S: Service> Session<S> {
     /// [`Session::merge_token`].
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
         setup.codec = setup.codec.of_service::<S>();
-        let group = setup.codec.group;
+        let membership = setup.codec.membership;
         let mut front_end =
-            FrontEnd::new(setup.front_end, setup.incarnation.into(), group, Routing::Any);
+            FrontEnd::new(setup.front_end, setup.incarnation.into(), membership, Routing::Any);
         front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
         Self {
             state: front_end.start(seen),
@@ -141,7 +141,7 @@ impl<S: Service> Session<S> {
             trust: Trust::default(),
             timers: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            nearest: Nearest::new(group.replicas, setup.front_end),
+            nearest: Nearest::new(membership.replicas, setup.front_end),
             builds_on_latest: false,
             must_look_up: false,
             nameless: BTreeMap::new(),
@@ -164,7 +164,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Begins an update. [`Event::Stamped`] has the same identifier, and says that a replica has stored it.
+    /// Begins an update. [`Event::Acknowledged`] has the same identifier, and says that a replica has stored it.
     ///
     /// An update waits for the result of all earlier requests before it is sent. Errors: the update is too
     /// large, and has no effect.
@@ -264,8 +264,8 @@ impl<S: Service> Session<S> {
         }
         check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
         // The largest possible numbers give a size limit that never changes.
-        let group = self.setup.codec.group;
-        let prev = std::iter::repeat_n(COUNT_MAX, group.writable.into()).collect();
+        let membership = self.setup.codec.membership;
+        let prev = std::iter::repeat_n(COUNT_MAX, membership.writable.into()).collect();
         let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
         let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
         self.setup.codec.admit(&update).map_err(ClientError::TooLarge)

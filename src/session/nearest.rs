@@ -1,6 +1,6 @@
 //! Which replica to ask: the one that answers fastest, while it answers.
 
-use crate::protocol::{FrontEndId, ReplicaId};
+use crate::protocol::{ClientId, ReplicaId};
 use std::time::Duration;
 
 /// The assumed response time of a silent replica, at least and at most.
@@ -39,7 +39,7 @@ pub(crate) struct Nearest {
 
 impl Nearest {
     /// Starts without any measurements.
-    pub fn new(replicas: u16, front_end: FrontEndId) -> Self {
+    pub fn new(replicas: u16, front_end: ClientId) -> Self {
         let first = usize::try_from(front_end.0 % u64::from(replicas)).expect("it has 16 bits");
         Self {
             known: vec![Estimate::default(); replicas.into()],
@@ -140,7 +140,7 @@ mod tests {
 
     /// rm0 is in use, and nearer.
     fn known() -> Nearest {
-        let mut nearest = Nearest::new(2, FrontEndId(0));
+        let mut nearest = Nearest::new(2, ClientId(0));
         nearest.measured(BOTH[1], 50 * MS);
         nearest.answered(BOTH[0], Some(4 * MS));
         assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[0]));

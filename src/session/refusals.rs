@@ -7,7 +7,7 @@
 use crate::{
     protocol::{Refusal, ReplicaId, Sender, Service},
     session::Session,
-    wire::{Condition, Status},
+    wire::{Readiness, Status},
 };
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl<S: Service> Session<S> {
     pub(crate) fn look_for_room(&mut self, now: Duration, number: u64) -> bool {
         let retry_after = self.setup.retry_after;
         let Some(attempts) = self.attempts.get_mut(&number) else { return false };
-        if attempts.may_be_recorded(self.setup.codec.group) {
+        if attempts.may_be_recorded(self.setup.codec.membership) {
             return false;
         }
         (attempts.room_by, attempts.no_room) = (Some(now + retry_after), false);
@@ -43,8 +43,8 @@ impl<S: Service> Session<S> {
 
     /// Sends the updates that wait for room to this replica, if its status says that it takes updates.
     pub(crate) fn offer(&mut self, now: Duration, replica: ReplicaId, status: &Status) {
-        let takes_updates =
-            self.setup.codec.group.is_writable(replica) && status.condition() == Condition::Ready;
+        let takes_updates = self.setup.codec.membership.is_writable(replica)
+            && status.condition() == Readiness::Ready;
         let waits = self.attempts.iter_mut().filter(|(_, attempts)| {
             takes_updates && attempts.room_by.is_some() && !attempts.asked.contains_key(&replica)
         });

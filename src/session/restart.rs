@@ -1,7 +1,7 @@
 //! Lets one client serve many sessions, one after the other, and names the updates with an idempotency key.
 
 use crate::{
-    protocol::{FrontEndId, RequestId, Service, Timestamp},
+    protocol::{ClientId, RequestId, Service, Timestamp},
     session::{Session, Trust},
 };
 use sha2::{Digest, Sha256};
@@ -35,7 +35,7 @@ impl IdempotencyKey {
             digest.update(count.to_be_bytes());
         }
         let client = u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes"));
-        RequestId::of_key(FrontEndId(client), self.number, digest.finalize().into())
+        RequestId::of_key(ClientId(client), self.number, digest.finalize().into())
     }
 }
 
@@ -49,7 +49,7 @@ impl<S: Service> Session<S> {
         self.subscriber = None;
         self.first_choice = None;
         self.trust = Trust::of(self.trust.secret());
-        self.state.ts = self.setup.codec.group.zero();
+        self.state.ts = self.setup.codec.membership.zero();
         self.rename(next);
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// How often an active session measures the response times of other replicas. A session with a single
 /// request does not measure.
-pub const PROBE_EVERY: Duration = Duration::from_secs(5);
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of replicas that a session probes at once. The others follow in later rounds.
 pub const PROBES_AT_ONCE: u16 = 8;
@@ -42,10 +42,10 @@ impl<S: Service> Session<S> {
     }
 
     fn choose(&self, to: Destination, but: &[ReplicaId]) -> Option<ReplicaId> {
-        let group = self.setup.codec.group;
+        let membership = self.setup.codec.membership;
         let count = match to {
-            Destination::AnyWritable => group.writable,
-            _ => group.replicas,
+            Destination::AnyWritable => membership.writable,
+            _ => membership.replicas,
         };
         let allowed = |replica: &ReplicaId| !but.contains(replica);
         match (to, self.route) {
@@ -88,7 +88,7 @@ impl<S: Service> Session<S> {
     pub(crate) fn release_held(&mut self, now: Duration, fastest: ReplicaId) {
         let is_free = self.route == Route::Fastest
             && self.nearest.preferred.is_none()
-            && self.setup.codec.group.is_writable(fastest);
+            && self.setup.codec.membership.is_writable(fastest);
         let mut due = Vec::new();
         for (number, held) in self.attempts.iter_mut().filter(|(_, a)| a.asked.is_empty()) {
             held.reason = self.trust.is_refuted().then_some(Refusal::UnknownSession);
@@ -112,7 +112,7 @@ impl<S: Service> Session<S> {
         let may_ask = self.route == Route::Fastest || self.route == Route::Only(replica);
         let numbers: Vec<_> = self.attempts.keys().copied().filter(|_| may_ask).collect();
         for number in numbers {
-            if self.is_query(number) || self.setup.codec.group.is_writable(replica) {
+            if self.is_query(number) || self.setup.codec.membership.is_writable(replica) {
                 self.send_to(now, number, replica);
             }
         }
@@ -156,14 +156,14 @@ impl<S: Service> Session<S> {
 
     /// Returns when to probe other replicas next.
     pub(crate) fn probe_at(&self) -> Option<Duration> {
-        let wanted = self.route == Route::Fastest && self.setup.codec.group.replicas > 1;
+        let wanted = self.route == Route::Fastest && self.setup.codec.membership.replicas > 1;
         let in_use = self.probes.requests > 1 && !self.state.in_flight.is_empty();
         (wanted && in_use).then_some(self.probes.at)
     }
 
     pub(crate) fn probe(&mut self, now: Duration) {
-        let count = self.setup.codec.group.replicas;
-        self.probes.at = now + PROBE_EVERY;
+        let count = self.setup.codec.membership.replicas;
+        self.probes.at = now + PROBE_INTERVAL;
         for _ in 0..PROBES_AT_ONCE.min(count) {
             let replica = ReplicaId(self.probes.next % count);
             self.probes.next = replica.0 + 1;

@@ -1,7 +1,7 @@
 //! The settings of a client.
 
 use crate::{
-    protocol::{FrontEndId, ReplicaId},
+    protocol::{ClientId, ReplicaId},
     wire::Codec,
 };
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub const COPIES_MAX: u16 = 8;
 #[derive(Clone, Debug)]
 pub struct ClientSetup {
     /// The client identifier: random, or that of a stored session.
-    pub front_end: FrontEndId,
+    pub front_end: ClientId,
     /// The incarnation. It must exceed all earlier ones of this client identifier.
     pub incarnation: u32,
     /// The encoding of the cluster's datagrams.

@@ -88,12 +88,12 @@ impl<S: Service> Session<S> {
         let is_final =
             [Some(Refusal::Restored), Some(Refusal::UnknownSession), Some(Refusal::KeyReused)];
         let lost = attempts.is_some_and(|a| is_final.contains(&a.reason));
-        let group = self.setup.codec.group;
-        if attempts.is_some_and(|a| a.fails_in_service(group)) {
+        let membership = self.setup.codec.membership;
+        if attempts.is_some_and(|a| a.fails_in_service(membership)) {
             return true;
         }
         let no_room = attempts
-            .is_some_and(|a| (a.no_room || a.is_room_late(now)) && !a.may_be_recorded(group));
+            .is_some_and(|a| (a.no_room || a.is_room_late(now)) && !a.may_be_recorded(membership));
         let only = matches!(self.route, Route::Only(_));
         self.too_large.is_some() || lost || no_room || refused && only
     }
@@ -116,7 +116,7 @@ impl<S: Service> Session<S> {
     }
 
     fn failed_update(&mut self, number: u64) -> ClientError {
-        let group = self.setup.codec.group;
+        let membership = self.setup.codec.membership;
         let attempts = self.attempts.get_mut(&number);
         let refused = attempts.as_ref().and_then(|a| a.reason);
         let is_final =
@@ -126,7 +126,7 @@ impl<S: Service> Session<S> {
             self.forget(number);
             return ClientError::Refused(reason);
         }
-        if let Some(attempts) = attempts.filter(|a| a.may_be_recorded(group)) {
+        if let Some(attempts) = attempts.filter(|a| a.may_be_recorded(membership)) {
             attempts.abandoned = true;
             let missing = self.missing(number);
             // Repetitions would fail forever, and block all later requests of the session.
@@ -197,7 +197,7 @@ impl<S: Service> Session<S> {
 
     /// All replicas.
     pub(crate) fn everyone(&self) -> Vec<ReplicaId> {
-        self.setup.codec.group.members().collect()
+        self.setup.codec.membership.members().collect()
     }
 
     /// Returns whether the status of any of these replicas is missing.
@@ -225,7 +225,7 @@ impl<S: Service> Session<S> {
 /// The request that ended with this event.
 fn request_of<S: Service>(event: &Event<S>) -> Option<RequestId> {
     match event {
-        Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
+        Event::Acknowledged { id, .. } | Event::Answered { id, .. } => Some(*id),
         Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
     }
 }

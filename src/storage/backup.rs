@@ -134,7 +134,7 @@ impl Backup {
         mut image: Vec<u8>,
     ) -> Result<Self, BackupError> {
         let types = image::pop_types(&mut image)?;
-        let replica = recover_image::<S>(&types.into(), &image, config.group().writable)?;
+        let replica = recover_image::<S>(&types.into(), &image, config.membership().writable)?;
         if types.version != S::VERSION {
             image = image::encode(&replica)?;
         }
@@ -154,7 +154,7 @@ impl Backup {
             service_version: S::VERSION,
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
-            writable: identity.group.writable,
+            writable: identity.membership.writable,
             replica: identity.replica.0,
             holds: replica.replica_ts().clone(),
             bytes: image.len() as u64,
@@ -261,8 +261,8 @@ impl Backup {
         let saved = self.replica::<S>()?;
         let identity = config.identity::<S>(ReplicaId(replica.id));
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
-        let rules = ReplicaManager::new(identity.replica, identity.group);
-        let entries = identity.group.writable.into();
+        let rules = ReplicaManager::new(identity.replica, identity.membership);
+        let entries = identity.membership.writable.into();
         let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
         let new = crate::host::guard(restore)?;
         let new = new.map_err(|interruption| HostError::ServiceFailed(interruption.panic))?;

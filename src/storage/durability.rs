@@ -22,7 +22,7 @@ pub enum Durability {
 /// A durability level without its interval, as the configuration names it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum DurabilityLevel {
     /// See [`Durability::Fsync`].
     #[default]
     Fsync,
@@ -34,11 +34,11 @@ pub enum Level {
 
 impl Durability {
     /// Returns the level without its interval.
-    pub fn level(self) -> Level {
+    pub fn level(self) -> DurabilityLevel {
         match self {
-            Self::Fsync => Level::Fsync,
-            Self::Interval(_) => Level::Interval,
-            Self::Os => Level::Os,
+            Self::Fsync => DurabilityLevel::Fsync,
+            Self::Interval(_) => DurabilityLevel::Interval,
+            Self::Os => DurabilityLevel::Os,
         }
     }
 
@@ -52,7 +52,7 @@ impl Durability {
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for DurabilityLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Fsync => "fsync",
@@ -67,8 +67,8 @@ impl fmt::Display for Level {
 #[serde(deny_unknown_fields, default)]
 pub struct DurabilityConfig {
     /// How durable an acknowledged update is.
-    pub level: Level,
-    /// The maximum time until an update is synced, if the level is [`Level::Interval`]: milliseconds, 1 to
+    pub level: DurabilityLevel,
+    /// The maximum time until an update is synced, if the level is [`DurabilityLevel::Interval`]: milliseconds, 1 to
     /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
     pub interval_ms: u64,
     /// How many replicas must hold an update before it is acknowledged.
@@ -77,7 +77,7 @@ pub struct DurabilityConfig {
 
 impl Default for DurabilityConfig {
     fn default() -> Self {
-        Self { level: Level::Fsync, interval_ms: 1_000, ack_replicas: 1 }
+        Self { level: DurabilityLevel::Fsync, interval_ms: 1_000, ack_replicas: 1 }
     }
 }
 
@@ -85,9 +85,11 @@ impl DurabilityConfig {
     /// The level, and how many replicas must hold an update.
     pub fn of(&self) -> (Durability, u16) {
         let durability = match self.level {
-            Level::Fsync => Durability::Fsync,
-            Level::Interval => Durability::Interval(Duration::from_millis(self.interval_ms)),
-            Level::Os => Durability::Os,
+            DurabilityLevel::Fsync => Durability::Fsync,
+            DurabilityLevel::Interval => {
+                Durability::Interval(Duration::from_millis(self.interval_ms))
+            }
+            DurabilityLevel::Os => Durability::Os,
         };
         (durability, self.ack_replicas)
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     encoding::toml_writer::{list_of_lines, to_toml},
-    protocol::{Group, ReplicaId},
+    protocol::{Membership, ReplicaId},
     storage::{FORMAT_VERSION, StorageError},
     wire::{ClusterId, Schema},
 };
@@ -24,7 +24,7 @@ pub struct Identity {
     /// The cluster's identity, which covers its size as well.
     pub cluster_id: ClusterId,
     /// The cluster's size.
-    pub group: Group,
+    pub membership: Membership,
     /// The number of the replica.
     pub replica: ReplicaId,
     /// The types of the data.
@@ -64,20 +64,20 @@ pub(crate) struct Numbers {
 impl Identity {
     /// The text of the file, for a directory of this number.
     pub(crate) fn text(&self, numbers: &Numbers) -> String {
-        let Self { cluster, service, cluster_id, group, replica, types } = self.clone();
+        let Self { cluster, service, cluster_id, membership, replica, types } = self.clone();
         let written = Written {
             format: FORMAT_VERSION,
             cluster,
             service,
             cluster_id: cluster_id.to_string(),
-            writable: group.writable,
-            replicas: group.replicas,
+            writable: membership.writable,
+            replicas: membership.replicas,
             replica: replica.0,
             service_version: types.types().version,
             schema: types.to_string().lines().map(String::from).collect(),
-            replaced: group
+            replaced: membership
                 .places()
-                .filter(|place| !group.is_member(*place))
+                .filter(|place| !membership.is_member(*place))
                 .map(|p| p.0)
                 .collect(),
             directory: format!("{:016x}", numbers.own),
@@ -105,10 +105,10 @@ impl Identity {
             cluster: written.cluster,
             service: written.service,
             cluster_id: ClusterId(cluster_id),
-            group: Group {
+            membership: Membership {
                 writable: written.writable,
                 replicas: written.replicas,
-                ..Group::replaced(&written.replaced)
+                ..Membership::replaced(&written.replaced)
             },
             replica: ReplicaId(written.replica),
             types: Schema::new(written.service_version, &schema),
@@ -118,8 +118,8 @@ impl Identity {
 
     /// Returns a short description for messages.
     pub fn describe(&self) -> String {
-        let Self { cluster, service, cluster_id, group, replica, types } = self;
-        let Group { writable, replicas, .. } = *group;
+        let Self { cluster, service, cluster_id, membership, replica, types } = self;
+        let Membership { writable, replicas, .. } = *membership;
         format!(
             "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
              {writable} writable, service {service} {}",

@@ -101,8 +101,8 @@ impl Inspection {
 
     /// Returns the replica that a start would recover.
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, HostError> {
-        let Identity { replica, group, ref types, .. } = self.identity;
-        let node = ReplicaManager::new(replica, group);
+        let Identity { replica, membership, ref types, .. } = self.identity;
+        let node = ReplicaManager::new(replica, membership);
         let image = self.image.as_ref().map(|(_, image)| image.as_slice());
         let batches: Vec<_> = self.batches.iter().map(|batch| batch.bytes.clone()).collect();
         recover_from(types, &node, image.filter(|image| !image.is_empty()), &batches)
@@ -110,9 +110,9 @@ impl Inspection {
 
     /// The changes of one batch.
     pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, HostError> {
-        let Identity { group, types, .. } = &self.identity;
+        let Identity { membership, types, .. } = &self.identity;
         conversion::<S>(types)?;
-        read_batch(*group, types.types().version, &batch.bytes)
+        read_batch(*membership, types.types().version, &batch.bytes)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     host::HostError,
-    protocol::{Change, Group, Service, ServiceTypes},
+    protocol::{Change, Membership, Service, ServiceTypes},
     wire::{DecodeError, EncodeError, Reader, Writer, sequencing},
 };
 
@@ -43,19 +43,19 @@ fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
 
 /// Reads a batch back.
 pub fn decode_changes<S: Service>(
-    group: Group,
+    membership: Membership,
     bytes: &[u8],
 ) -> Result<Vec<Change<S>>, DecodeError> {
-    read(&mut Reader::new(bytes, group))
+    read(&mut Reader::new(bytes, membership))
 }
 
 /// Reads a batch that this version of the service has written. The error names the place in the data.
 pub(crate) fn read_batch<S: Service>(
-    group: Group,
+    membership: Membership,
     version: u32,
     bytes: &[u8],
 ) -> Result<Vec<Change<S>>, HostError> {
-    let mut reader = Reader::new(bytes, group);
+    let mut reader = Reader::new(bytes, membership);
     reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
     read(&mut reader).map_err(|error| {
         let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());

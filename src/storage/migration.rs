@@ -5,7 +5,8 @@ use crate::{
     encoding::{self, DataError},
     host::{HostError, recover},
     protocol::{
-        Group, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service, ServicePanic,
+        Membership, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service,
+        ServicePanic,
     },
     wire::{Earlier, Recover, Schema, earlier::earlier},
 };
@@ -111,7 +112,7 @@ pub(crate) fn recover_image<S: Service>(
     image: &[u8],
     writable: u16,
 ) -> Result<Replica<S>, HostError> {
-    let node = ReplicaManager::new(ReplicaId(0), Group::of(writable));
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(writable));
     let replica = recover_from::<S>(stored, &node, Some(image), &[])?;
     if !replica.is_sound(writable.into()) {
         let why = "its log and timestamps do not fit the cluster".into();

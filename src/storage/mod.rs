@@ -22,7 +22,7 @@ pub(crate) mod journal_file;
 mod reserve;
 
 pub use disk::{DirectoryDisk, Disk, create_private_directory, replace_file};
-pub use durability::{Durability, DurabilityConfig, Level};
+pub use durability::{Durability, DurabilityConfig, DurabilityLevel};
 pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, is_empty};
 pub(crate) use file_storage::{IDENTITY, IMAGE, JOURNAL};

@@ -5,7 +5,7 @@
 use crate::{
     host::lag::lags,
     protocol::{
-        Group, LogRecord, ManagerState, ReplicaId, RequestId, Service, Timestamp,
+        LogRecord, ManagerState, Membership, ReplicaId, RequestId, Service, Timestamp,
         rules::first_beyond,
     },
 };
@@ -28,7 +28,7 @@ pub const ROWS_MAX: usize = 40;
 pub const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// The minimum interval between snapshots.
-pub const SHOW_EVERY: Duration = Duration::from_millis(200);
+pub const SHOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The style sheet that the live view, the data page and the explorer share.
 pub const STYLE: &str = include_str!("live/page.css");
@@ -66,7 +66,7 @@ impl Live {
             return;
         }
         let Ok(mut latest) = self.latest.try_lock() else { return };
-        if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= SHOW_EVERY) {
+        if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= SHOW_INTERVAL) {
             *latest = Some((now, make()));
         }
     }
@@ -88,15 +88,15 @@ pub(crate) struct Exchange {
 /// Describes a running replica: its [`portrait`], the age of its blocked queries, and its gossip with each
 /// peer. `held` has the time at which each query was blocked.
 pub(crate) fn running<S: Service>(
-    (me, group): (ReplicaId, Group),
+    (me, membership): (ReplicaId, Membership),
     state: &ManagerState<S>,
     gossip: &BTreeMap<ReplicaId, Exchange>,
     held: &BTreeMap<RequestId, Duration>,
     now: Duration,
 ) -> Value {
     let ago = |at: &Duration| millis(now.saturating_sub(*at));
-    let peers = (0..).map(ReplicaId).zip(lags(me, group, state));
-    let peers = peers.filter(|(peer, _)| *peer != me && group.is_member(*peer));
+    let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
+    let peers = peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer));
     let peers = peers.map(|(peer, lag)| {
         let Exchange { sent, received, heard_at } = gossip.get(&peer).copied().unwrap_or_default();
         let heard = heard_at.as_ref().map(ago);

@@ -3,8 +3,8 @@
 use crate::{
     host::lag::lags,
     net::SystemDrops,
-    protocol::{Group, ManagerState, ReplicaId, Service},
-    wire::{Condition, LostPeer},
+    protocol::{ManagerState, Membership, ReplicaId, Service},
+    wire::{LostPeer, Readiness},
 };
 use prometheus_client::{
     encoding::text,
@@ -226,8 +226,8 @@ impl Metrics {
     }
 
     /// Sets how long the peers of this group have been silent.
-    pub(crate) fn silent(&self, (me, group): (ReplicaId, Group), lost: &[LostPeer]) {
-        for peer in group.members().filter(|peer| *peer != me) {
+    pub(crate) fn silent(&self, (me, membership): (ReplicaId, Membership), lost: &[LostPeer]) {
+        for peer in membership.members().filter(|peer| *peer != me) {
             let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
             let label = [("peer", format!("{peer:?}"))];
             self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
@@ -237,9 +237,9 @@ impl Metrics {
     /// Updates the metrics that follow from the state.
     pub(crate) fn look<S: Service>(
         &self,
-        (me, group): (ReplicaId, Group),
+        (me, membership): (ReplicaId, Membership),
         state: &ManagerState<S>,
-        condition: Condition,
+        condition: Readiness,
     ) {
         let (gauges, replica) = (&self.gauges, &state.replica);
         gauges.waiting.set(whole(state.waiting.len() as u64));
@@ -247,13 +247,13 @@ impl Metrics {
         gauges.failed.set(whole(replica.failed_records().count() as u64));
         gauges.pending.set(whole(replica.pending_count() as u64));
         gauges.executed.set(whole(replica.executed().len() as u64));
-        for each in Condition::ALL {
+        for each in Readiness::ALL {
             let gauge = gauges.condition.get_or_create_owned(&[("state", word(each.word()))]);
             gauge.set((each == condition).into());
         }
         let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
-        let peers = (0..).map(ReplicaId).zip(lags(me, group, state));
-        for (peer, lag) in peers.filter(|(peer, _)| *peer != me && group.is_member(*peer)) {
+        let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
+        for (peer, lag) in peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer)) {
             gauges.lag.get_or_create_owned(&label("peer", peer)).set(whole(lag));
         }
         for (origin, count) in replica.replica_ts().entries() {

@@ -2,7 +2,7 @@
 
 mod timed_storage;
 
-pub use observer::{HEALTHY_WITHIN, Health, LOOK_EVERY, Watch};
+pub use observer::{HEALTHY_WITHIN, Health, LOOK_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 
 pub mod live;
@@ -18,4 +18,4 @@ pub use metrics::{Metrics, OPENMETRICS};
 
 pub use recorder::{Recorder, trace_file_name};
 pub use trace::{Digest, TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceState, TraceStep};
-pub use warnings::{WARN_EVERY, Warnings};
+pub use warnings::{WARN_INTERVAL, Warnings};

@@ -8,15 +8,15 @@ use crate::{
     },
     net::Clock,
     protocol::{
-        Change, Destination, Event, Group, ManagerState, Message, ReplicaId, RequestId, Sender,
-        Service,
+        Change, Destination, Event, ManagerState, Membership, Message, ReplicaId, RequestId,
+        Sender, Service,
     },
     storage::Saved,
     telemetry::{
-        Metrics, WARN_EVERY, Warnings,
+        Metrics, WARN_INTERVAL, Warnings,
         live::{self, Exchange, Live},
     },
-    wire::{Condition, Conflict, LostPeer, Obstacle},
+    wire::{Conflict, LinkError, LostPeer, Readiness},
 };
 use std::{
     collections::BTreeMap,
@@ -30,14 +30,14 @@ use std::{
 use tracing::{debug, error, info, warn};
 
 /// How often metrics are sampled from the state.
-pub const LOOK_EVERY: Duration = Duration::from_millis(50);
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
 /// [`STOP_POLL`](crate::server::STOP_POLL).
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
 
 /// How often the log repeats that a peer has no contact.
-pub const REMIND_EVERY: Duration = Duration::from_secs(600);
+pub const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The condition of a replica, for other threads, and a snapshot for the live view.
 #[derive(Debug, Default)]
@@ -51,8 +51,8 @@ pub struct Health {
 
 impl Health {
     /// Returns the condition of the replica at its last commit.
-    pub fn condition(&self) -> Condition {
-        Condition::ALL[self.condition.load(Relaxed)]
+    pub fn condition(&self) -> Readiness {
+        Readiness::ALL[self.condition.load(Relaxed)]
     }
 
     /// The peers without contact. They do not keep the replica from serving.
@@ -70,8 +70,8 @@ impl Health {
         at > 0 && now.saturating_sub(Duration::from_millis(at)) < HEALTHY_WITHIN
     }
 
-    fn committed(&self, now: Duration, condition: Condition) {
-        let place = Condition::ALL.iter().position(|each| *each == condition);
+    fn committed(&self, now: Duration, condition: Readiness) {
+        let place = Readiness::ALL.iter().position(|each| *each == condition);
         self.condition.store(place.expect("it is one of all"), Relaxed);
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         self.committed_at.store(now_ms.max(1), Relaxed);
@@ -80,16 +80,16 @@ impl Health {
 
 /// An observer that writes the log, and updates the metrics and the [`Health`] of a replica.
 #[derive(Debug)]
-pub struct Watch<C> {
+pub struct Telemetry<C> {
     me: ReplicaId,
-    group: Group,
+    membership: Membership,
     clock: C,
     metrics: Metrics,
     health: Arc<Health>,
     warnings: Warnings,
     /// The peers without contact, and when the log last said so.
-    lost: BTreeMap<ReplicaId, (Obstacle, Duration)>,
-    condition: Option<Condition>,
+    lost: BTreeMap<ReplicaId, (LinkError, Duration)>,
+    condition: Option<Readiness>,
     /// The time at which each query was blocked. The host can drop a query without reporting it here.
     held: BTreeMap<RequestId, Duration>,
     look_at: Duration,
@@ -98,7 +98,7 @@ pub struct Watch<C> {
     tell: Option<fn(&str)>,
 }
 
-impl<C: Clock> Watch<C> {
+impl<C: Clock> Telemetry<C> {
     /// Sets a function that gets the condition of the replica in words whenever it changes.
     pub fn tell(&mut self, tell: Option<fn(&str)>) {
         self.tell = tell;
@@ -109,7 +109,7 @@ impl<C: Clock> Watch<C> {
         Self {
             tell: None,
             me,
-            group: Group::of(me.0 + 1),
+            membership: Membership::of(me.0 + 1),
             lost: BTreeMap::new(),
             clock,
             metrics,
@@ -122,11 +122,11 @@ impl<C: Clock> Watch<C> {
         }
     }
 
-    fn changed<S: Service>(&mut self, state: &ManagerState<S>, condition: Condition) {
+    fn changed<S: Service>(&mut self, state: &ManagerState<S>, condition: Readiness) {
         let me = self.me;
         match condition {
-            Condition::LogFull => {
-                let lags: Vec<_> = lags(me, self.group, state).collect();
+            Readiness::LogFull => {
+                let lags: Vec<_> = lags(me, self.membership, state).collect();
                 let absent: Vec<_> = kept_for(&lags).iter().map(|r| format!("{r:?}")).collect();
                 let absent = absent.join(" and ");
                 let records = state.replica.log().len();
@@ -136,8 +136,8 @@ impl<C: Clock> Watch<C> {
                      `chinwag replace`"
                 );
             }
-            Condition::Full => warn!("{me:?}: {condition}"),
-            Condition::Recovering | Condition::Ready => info!("{me:?}: {condition}"),
+            Readiness::Full => warn!("{me:?}: {condition}"),
+            Readiness::Recovering | Readiness::Ready => info!("{me:?}: {condition}"),
         }
         self.condition = Some(condition);
         if let Some(tell) = self.tell {
@@ -145,21 +145,21 @@ impl<C: Clock> Watch<C> {
         }
     }
 
-    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, condition: Condition) {
-        self.look_at = now + LOOK_EVERY;
+    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, condition: Readiness) {
+        self.look_at = now + LOOK_INTERVAL;
         self.held.retain(|id, _| state.waiting.contains_key(id));
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
-        self.metrics.look((self.me, self.group), state, condition);
+        self.metrics.look((self.me, self.membership), state, condition);
         let live = &self.health.live;
         live.show(now, || {
-            live::running((self.me, self.group), state, &self.gossip, &self.held, now)
+            live::running((self.me, self.membership), state, &self.gossip, &self.held, now)
         });
     }
 }
 
-impl<S: Service, C: Clock> Observer<S> for Watch<C> {
+impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     fn recovered(&mut self, saved: &Saved) {
         let (me, torn) = (self.me, saved.torn_bytes);
         self.metrics.torn_bytes.inc_by(torn);
@@ -168,19 +168,20 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
         }
     }
 
-    fn started(&mut self, group: Group) {
-        self.group = group;
-        self.metrics.silent((self.me, group), &[]);
+    fn started(&mut self, membership: Membership) {
+        self.membership = membership;
+        self.metrics.silent((self.me, membership), &[]);
     }
 
     fn lost(&mut self, peers: &[LostPeer]) {
         let (me, now) = (self.me, self.clock.now());
-        self.metrics.silent((me, self.group), peers);
+        self.metrics.silent((me, self.membership), peers);
         self.health.set_lost(peers);
         for lost in peers {
             let said = self.lost.get(&lost.peer);
             let is_news = |(obstacle, at): &(_, Duration)| {
-                *obstacle != lost.obstacle && now >= *at + WARN_EVERY || now >= *at + REMIND_EVERY
+                *obstacle != lost.obstacle && now >= *at + WARN_INTERVAL
+                    || now >= *at + REMIND_INTERVAL
             };
             if said.is_none_or(is_news) {
                 warn!("{me:?}: {lost}");
@@ -280,7 +281,7 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
         }
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, condition: Condition) {
+    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
         let now = self.clock.now();
         self.health.committed(now, condition);
         let changed = self.condition != Some(condition);
@@ -312,7 +313,7 @@ impl<S: Service, C: Clock> Observer<S> for Watch<C> {
                     );
                 }
             }
-            Event::Stamped { .. } | Event::Answered { .. } | Event::Told { .. } => {}
+            Event::Acknowledged { .. } | Event::Answered { .. } | Event::Told { .. } => {}
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     net::{Clock, SystemClock},
     telemetry::{Health, Metrics, OPENMETRICS},
-    wire::Condition,
+    wire::Readiness,
 };
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Pages {
             "/readyz" => match self.health.condition() {
                 // A replica without contact to a peer, or with a full log, stays ready: all others are in
                 // this condition at the same time, and without any ready replica nobody could read either.
-                condition @ (Condition::Ready | Condition::LogFull) => {
+                condition @ (Readiness::Ready | Readiness::LogFull) => {
                     let lost = self.health.lost_peers();
                     let lost = lost.iter().map(|lost| format!("\n{lost}"));
                     Response::text(200, &format!("{condition}{}", lost.collect::<String>()))

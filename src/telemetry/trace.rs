@@ -4,7 +4,7 @@
 //! state after each step, so that every step can be computed again.
 
 use crate::protocol::{
-    Change, Destination, Group, ManagerState, Message, ReplicaId, ReplicaManager, RequestId,
+    Change, Destination, ManagerState, Membership, Message, ReplicaId, ReplicaManager, RequestId,
     Sender, Service, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -78,8 +78,8 @@ impl TraceHeader {
             cluster: cluster.0,
             service: service.0.into(),
             service_version: service.1,
-            writable: node.group.writable,
-            replicas: node.group.replicas,
+            writable: node.membership.writable,
+            replicas: node.membership.replicas,
             node: node.id.0,
             boot: 0,
             partners: node.partners.clone(),
@@ -90,13 +90,13 @@ impl TraceHeader {
     }
 
     /// Returns the members of the cluster.
-    pub fn group(&self) -> Group {
-        Group::of(self.writable).and_read_only(self.replicas - self.writable)
+    pub fn membership(&self) -> Membership {
+        Membership::of(self.writable).and_read_only(self.replicas - self.writable)
     }
 
     /// Returns the replica that this header describes.
     pub fn manager(&self) -> ReplicaManager {
-        let mut node = ReplicaManager::new(ReplicaId(self.node), self.group());
+        let mut node = ReplicaManager::new(ReplicaId(self.node), self.membership());
         node.partners.clone_from(&self.partners);
         (node.batch, node.pulls, node.relays) = (self.batch, self.pulls, self.relays);
         node

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 /// The minimum interval between two equal warnings.
-pub const WARN_EVERY: Duration = Duration::from_secs(10);
+pub const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time of the last warning of each kind. The number of kinds is fixed.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Warnings {
             return Some(1);
         };
         *silent += 1;
-        if now < *warned + WARN_EVERY {
+        if now < *warned + WARN_INTERVAL {
             return None;
         }
         let count = *silent;

@@ -2,14 +2,14 @@
 //! handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
 //!
 //! ```
-//! use chinwag::{Group, Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
+//! use chinwag::{Membership, Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
 //! use chinwag::services::Counter;
 //! use stateright::{Checker, Expectation, Model, actor::{ActorModel, Network}};
 //!
 //! // Two replicas, and a client that adds 2 and asks.
 //! let clients = vec![vec![Request::Update(2), Request::Query(())]];
 //! let model = ActorModel::new((), ())
-//!     .actors(Parties::<Counter>::of(Group::of(2), clients))
+//!     .actors(Parties::<Counter>::of(Membership::of(2), clients))
 //!     // Messages arrive in any order, any number of times, or never.
 //!     .init_network(Network::new_unordered_duplicating([]))
 //!     .property(Expectation::Always, "replicas agree", |_: &Actors<Counter>, state| {
@@ -37,8 +37,8 @@
 //! [`Network::new_unordered_duplicating`]: stateright::actor::Network::new_unordered_duplicating
 
 use crate::protocol::{
-    Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Hashable, Input,
-    ManagerState, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
+    ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Hashable, Input, ManagerState,
+    Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
     Service, Timer, Timestamp,
 };
 use derive_where::derive_where;
@@ -97,10 +97,11 @@ pub struct Parties<S>(std::marker::PhantomData<S>);
 impl<S: Hashable> Parties<S> {
     /// Returns the replicas of a group, then a client for each list of requests. The clients can use any
     /// replica and never time out. Change the result if you need other settings.
-    pub fn of(group: Group, clients: Vec<Vec<Request<S>>>) -> Vec<Party<S>> {
-        let managers = group.members().map(|id| Party::Manager(ReplicaManager::new(id, group)));
+    pub fn of(membership: Membership, clients: Vec<Vec<Request<S>>>) -> Vec<Party<S>> {
+        let managers =
+            membership.members().map(|id| Party::Manager(ReplicaManager::new(id, membership)));
         let clients = clients.into_iter().enumerate().map(|(n, requests)| {
-            let front_end = FrontEnd::new(FrontEndId(n as u64), 0, group, Routing::Any);
+            let front_end = FrontEnd::new(ClientId(n as u64), 0, membership, Routing::Any);
             Party::Client { front_end, requests, retries: 0 }
         });
         managers.chain(clients).collect()
@@ -196,18 +197,18 @@ pub fn equal_timestamps_equal_answers<S: Hashable>(
 }
 
 impl<S: Hashable> Party<S> {
-    fn group(&self) -> Group {
+    fn membership(&self) -> Membership {
         match self {
-            Party::Manager(manager) => manager.group,
-            Party::Client { front_end, .. } => front_end.group,
+            Party::Manager(manager) => manager.membership,
+            Party::Client { front_end, .. } => front_end.membership,
         }
     }
 
     fn sender(&self, id: Id) -> Sender {
-        let (id, managers) = (usize::from(id), usize::from(self.group().replicas));
+        let (id, managers) = (usize::from(id), usize::from(self.membership().replicas));
         match id.checked_sub(managers) {
             None => Sender::Replica(ReplicaId(id as u16)),
-            Some(client) => Sender::FrontEnd(FrontEndId(client as u64)),
+            Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
     }
 
@@ -232,7 +233,7 @@ impl<S: Hashable> Party<S> {
                 front_end.handle(state, input, &mut fx);
                 answers.extend(fx.events.drain(..).filter_map(|event| match event {
                     Event::Answered { id, answer, ts } => Some(Answered { id, answer, ts }),
-                    Event::Stamped { .. }
+                    Event::Acknowledged { .. }
                     | Event::Told { .. }
                     | Event::StateLost { .. }
                     | Event::Panicked(_) => None,
@@ -248,7 +249,7 @@ impl<S: Hashable> Party<S> {
     }
 
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
-        let Group { replicas, writable, .. } = self.group();
+        let Membership { replicas, writable, .. } = self.membership();
         for (copy, (to, message)) in fx.sends.into_iter().enumerate() {
             let message = Sortable(message);
             match to {
@@ -288,12 +289,12 @@ impl<S: Hashable> Actor for Party<S> {
             Party::Manager(manager) => {
                 let disk = match saved {
                     Some(Saved::Replica(replica)) => replica.clone(),
-                    _ => Replica::empty(manager.group.writable.into()),
+                    _ => Replica::empty(manager.membership.writable.into()),
                 };
                 PartyState::Manager { state: manager.start(disk.clone(), &mut fx), disk }
             }
             Party::Client { front_end, requests, retries } => {
-                let mut state = front_end.start(front_end.group.zero());
+                let mut state = front_end.start(front_end.membership.zero());
                 if saved.is_none() {
                     o.save(Saved::Started);
                     for request in requests {

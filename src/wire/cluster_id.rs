@@ -1,6 +1,6 @@
 //! The identifier of a cluster, derived from its name, service and size.
 
-use crate::protocol::Group;
+use crate::protocol::Membership;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -22,11 +22,11 @@ impl ClusterId {
     /// configuration are ignored.
     ///
     /// Addresses are left out: they may change, and may look different from different hosts.
-    pub fn of(name: &str, service: &str, group: Group) -> Self {
-        let Group { writable, replicas, .. } = group;
+    pub fn of(name: &str, service: &str, membership: Membership) -> Self {
+        let Membership { writable, replicas, .. } = membership;
         let mut text = format!("{name}\0{service}\0{writable}\0{replicas}");
-        if group.epoch > 0 {
-            text += &format!("\0{}\0{}", group.absent, group.epoch);
+        if membership.epoch > 0 {
+            text += &format!("\0{}\0{}", membership.absent, membership.epoch);
         }
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, mix))

@@ -10,7 +10,7 @@ pub(crate) use crate::wire::{DecodeError, EncodeError};
 use crate::{
     encoding::{self, Append, DataError, Origin},
     protocol::{
-        Datum, FrontEndId, Group, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service,
+        ClientId, Datum, LogRecord, Membership, RecordKey, ReplicaId, RequestId, Serial, Service,
         ServiceTypes, Timestamp, Update,
     },
     wire::{Earlier, earlier::earlier},
@@ -175,7 +175,7 @@ impl Writer {
 #[derive(Clone)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
-    group: Group,
+    membership: Membership,
     /// The types that the bytes have; the service's own, if not given.
     types: Option<ServiceTypes>,
     /// Whether the types have the version of the service, but another schema.
@@ -188,10 +188,10 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(rest: &'a [u8], group: Group) -> Self {
+    pub fn new(rest: &'a [u8], membership: Membership) -> Self {
         Self {
             rest,
-            group,
+            membership,
             types: None,
             is_changed: false,
             ordered: false,
@@ -212,8 +212,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The members of the cluster.
-    pub fn group(&self) -> Group {
-        self.group
+    pub fn membership(&self) -> Membership {
+        self.membership
     }
 
     /// From here on, each timestamp has the number of ordered updates, or none has.
@@ -323,8 +323,8 @@ impl<'a> Reader<'a> {
     }
 
     pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
-        let mut ts = self.group.zero();
-        for origin in 0..self.group.writable {
+        let mut ts = self.membership.zero();
+        for origin in 0..self.membership.writable {
             ts.set(ReplicaId(origin), self.count()?);
         }
         if self.ordered {
@@ -338,10 +338,10 @@ impl<'a> Reader<'a> {
     }
 
     pub fn request_id(&mut self) -> Result<RequestId, DecodeError> {
-        Ok(RequestId { front_end: FrontEndId(self.take()?), serial: self.serial()? })
+        Ok(RequestId { front_end: ClientId(self.take()?), serial: self.serial()? })
     }
 
-    pub fn update<S: Service>(&mut self, front_end: FrontEndId) -> Result<Update<S>, DecodeError> {
+    pub fn update<S: Service>(&mut self, front_end: ClientId) -> Result<Update<S>, DecodeError> {
         let id = RequestId { front_end, serial: self.serial()? };
         let acknowledged = self.serial()?;
         if acknowledged > id.serial {
@@ -352,7 +352,7 @@ impl<'a> Reader<'a> {
 
     pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
         let (origin, seq) = (ReplicaId(self.take()?), self.count()?);
-        let front_end = FrontEndId(self.take()?);
+        let front_end = ClientId(self.take()?);
         let update = self.update(front_end)?;
         self.made(origin, seq, update)
     }
@@ -365,7 +365,7 @@ impl<'a> Reader<'a> {
         update: Update<S>,
     ) -> Result<LogRecord<S>, DecodeError> {
         // A record that depends on itself would be blocked forever.
-        let is_known = self.group.is_writable(origin) || origin == ReplicaId::SEQUENCER;
+        let is_known = self.membership.is_writable(origin) || origin == ReplicaId::SEQUENCER;
         if !is_known || seq <= update.prev.get(origin) {
             return Err(DecodeError::Record);
         }

@@ -3,7 +3,7 @@
 //! A record begins with one byte. Its low half is the origin, and its high half lists the omitted fields.
 
 use crate::{
-    protocol::{FrontEndId, LogRecord, RecordKey, ReplicaId, RequestId, Service, Update},
+    protocol::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Service, Update},
     wire::{COUNT_MAX, DecodeError, Reader, WRITABLE_MAX, Writer},
 };
 use std::sync::Arc;
@@ -104,7 +104,7 @@ fn read_record<S: Service>(
         },
     };
     let front_end = match first & SAME_FRONT_END {
-        0 => FrontEndId(reader.take()?),
+        0 => ClientId(reader.take()?),
         _ => before_it?.update.id.front_end,
     };
     let serial = reader.serial()?;

@@ -4,13 +4,13 @@
 //! `evidence.rs` has the optional fields before the payload. Each piece of the payload
 //! is `postcard`; see `codec.rs`. Kinds are never renumbered. `versions.rs` explains the version. On the
 //! network, datagrams are encrypted; see `net/seal/`. Datagrams to replicas end with the fingerprint of the
-//! sender's types, and those between replicas also with a [`Mark`](crate::host::Mark).
+//! sender's types, and those between replicas also with a [`InstanceId`](crate::host::InstanceId).
 
 use crate::{
     encoding::DataError,
-    host::MARK_BYTES,
+    host::INSTANCE_ID_BYTES,
     protocol::{
-        FrontEndId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
+        ClientId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
         ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
     },
     wire::{
@@ -134,7 +134,7 @@ impl Codec {
         let flags = evidence.flags() | if ordered { HAS_ORDER } else { 0 };
         match sender {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
-            Sender::FrontEnd(FrontEndId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
+            Sender::FrontEnd(ClientId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
         };
         evidence.write(out);
     }
@@ -229,13 +229,19 @@ impl Codec {
     }
 
     fn timestamp_bytes_max(&self) -> usize {
-        10 * (usize::from(self.group.writable) + 1)
+        10 * (usize::from(self.membership.writable) + 1)
     }
 
     /// Header, flags, digests, lengths, timestamp and table of a gossip message at their longest.
     fn gossip_overhead(&self, rows: usize) -> usize {
-        let header = 12 + 11 + Evidence::digest_bytes_max(self.group.writable);
-        header + 2 + 5 + 3 + TYPES_BYTES + MARK_BYTES + self.timestamp_bytes_max() * (1 + rows)
+        let header = 12 + 11 + Evidence::digest_bytes_max(self.membership.writable);
+        header
+            + 2
+            + 5
+            + 3
+            + TYPES_BYTES
+            + INSTANCE_ID_BYTES
+            + self.timestamp_bytes_max() * (1 + rows)
     }
 
     /// Reads one datagram. Never panics, and allocates in proportion to the length of the input.
@@ -270,7 +276,7 @@ impl Codec {
         &self,
         bytes: &'a [u8],
     ) -> Result<(Sender, u8, Reader<'a>), DecodeError> {
-        let mut reader = Reader::new(bytes, self.group);
+        let mut reader = Reader::new(bytes, self.membership);
         if reader.array()? != MAGIC {
             return Err(DecodeError::Magic);
         }
@@ -282,7 +288,7 @@ impl Codec {
         let (sender, _) = self.sender(&mut reader)?;
         let direction = direction(kind);
         if direction == Some(Direction::BetweenReplicas) {
-            let _: [u8; MARK_BYTES] = reader.last()?;
+            let _: [u8; INSTANCE_ID_BYTES] = reader.last()?;
         }
         let fingerprint = match direction {
             Some(Direction::BetweenReplicas | Direction::ToReplica) => {
@@ -311,10 +317,10 @@ impl Codec {
         let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
             0 => {
                 let id: u16 = reader.take()?;
-                let known = id < self.group.replicas;
+                let known = id < self.membership.replicas;
                 known.then_some(Sender::Replica(ReplicaId(id))).ok_or(DecodeError::Sender)
             }
-            FROM_CLIENT => Ok(Sender::FrontEnd(FrontEndId(reader.take()?))),
+            FROM_CLIENT => Ok(Sender::FrontEnd(ClientId(reader.take()?))),
             _ => Err(DecodeError::Sender),
         };
         Ok((sender?, Evidence::read(reader, flags)?))
@@ -331,7 +337,10 @@ impl Codec {
     }
 
     fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {
-        self.sender(&mut Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default(), self.group))
+        self.sender(&mut Reader::new(
+            bytes.get(HEADER_BYTES..).unwrap_or_default(),
+            self.membership,
+        ))
     }
 }
 

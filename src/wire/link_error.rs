@@ -14,7 +14,7 @@ pub const LOST_PEERS_MAX: u16 = 8;
 /// Why a replica has no contact with a peer, as far as the replica can see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Obstacle {
+pub enum LinkError {
     /// Nothing arrives from the peer.
     Silent,
     /// The name of the peer has no address.
@@ -50,7 +50,7 @@ pub enum Obstacle {
     },
 }
 
-impl Obstacle {
+impl LinkError {
     /// Returns the reason for lost contact that follows from a datagram with an invalid seal.
     pub(crate) fn of_seal(error: SealError) -> Option<Self> {
         match error {
@@ -75,7 +75,7 @@ impl Obstacle {
 }
 
 /// The reason and the remedy.
-impl fmt::Display for Obstacle {
+impl fmt::Display for LinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Silent => {
@@ -143,7 +143,7 @@ pub struct LostPeer {
     /// Seconds since its last answer, or since the start of this replica if it has never answered.
     pub seconds: u32,
     /// The reason.
-    pub obstacle: Obstacle,
+    pub obstacle: LinkError,
 }
 
 /// `no contact with rm2 for 12 s: ..`.

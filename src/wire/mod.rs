@@ -15,15 +15,15 @@ pub(crate) use codec::{Reader, Writer};
 pub use conflict::{Conflict, Rejection};
 pub(crate) use earlier::{Earlier, Recover};
 pub(crate) use evidence::Evidence;
-pub use link_error::{LOST_PEERS_MAX, LostPeer, Obstacle};
+pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
 pub(crate) use notification::PROGRESS_EVERY_MIN;
 pub use notification::{Notification, NotificationKind, SeenUpdate, Since};
 pub(crate) use pieces::{Given, Name, Pieces};
-pub(crate) use poll::{From, PollError, PollResult};
+pub(crate) use poll::{Cursor, PollError, PollResult};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
 pub(crate) use position::{Place, digest};
-pub use readiness::Condition;
+pub use readiness::Readiness;
 pub(crate) use signature::Signature;
 pub(crate) use token::Claim;
 pub use token::{SessionError, SessionFile, SessionToken};
@@ -63,7 +63,7 @@ pub use packet::{
 };
 pub(crate) use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
 pub use pieces::{
-    COPY_ASK_EVERY, COPY_ASK_EVERY_MAX, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
+    COPY_ASK_EVERY_MAX, COPY_ASK_INTERVAL, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
     COPY_PART_BYTES, COPY_TRIES_MAX, CopyPart, Wanted,
 };
 pub use schema::Schema;

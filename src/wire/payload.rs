@@ -261,7 +261,7 @@ fn read_gossip<S: Service>(
 ) -> Result<Gossip<S>, DecodeError> {
     let (complete, asks) = (reader.take()?, reader.take()?);
     let (ts, rows): (_, u16) = (reader.timestamp()?, reader.take()?);
-    if rows != 0 && rows != codec.group.replicas {
+    if rows != 0 && rows != codec.membership.replicas {
         return Err(DecodeError::Table);
     }
     let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<Vec<_>, _>>()?;
@@ -273,7 +273,7 @@ fn read_gossip<S: Service>(
     if log.iter().any(|record: &Arc<LogRecord<S>>| record.key().seq > ts.get(record.origin)) {
         return Err(DecodeError::Record);
     }
-    Ok(Gossip { log, ts, complete, asks, table, epoch: codec.group.epoch })
+    Ok(Gossip { log, ts, complete, asks, table, epoch: codec.membership.epoch })
 }
 
 /// Writes the payload.

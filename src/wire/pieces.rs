@@ -30,7 +30,7 @@ const WINDOW_MAX: usize = 256;
 const GROWTH_ONE_IN: u64 = 16;
 
 /// How long to wait for a piece before requesting it again, until the round-trip time is known.
-pub const COPY_ASK_EVERY: Duration = Duration::from_millis(100);
+pub const COPY_ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The shortest wait for a piece. It allows for a sender that writes to its disk.
 const ASK_EVERY_MIN: Duration = Duration::from_millis(20);
@@ -137,7 +137,7 @@ impl Pieces {
             halved_at: None,
             round_trip: None,
             is_measured: false,
-            wait: COPY_ASK_EVERY,
+            wait: COPY_ASK_INTERVAL,
             tries: 0,
         }
     }

@@ -4,7 +4,7 @@
 //! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
 
 use crate::{
-    protocol::{ClusterSecret, FrontEndId, Refusal, RequestId, ServiceTypes, Timestamp},
+    protocol::{ClientId, ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp},
     wire::{DecodeError, Place, Reader, Writer},
 };
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ pub const POLL_QUERY_BYTES_MAX: usize = 900;
 
 /// Where a subscriber is.
 #[derive(Clone, Debug)]
-pub(crate) enum From {
+pub(crate) enum Cursor {
     /// The subscriber gets an answer that reflects these updates.
     Session(Timestamp),
     /// The subscriber has received all updates up to this place.
@@ -58,16 +58,16 @@ impl Poll {
     /// Returns whether the cluster with this secret has issued the position, if the poll has one.
     pub(crate) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
         match self.start() {
-            From::Session(_) => true,
-            From::Place(place) => place.is_issued_with(secret, self.proof),
+            Cursor::Session(_) => true,
+            Cursor::Place(place) => place.is_issued_with(secret, self.proof),
         }
     }
 
-    pub(crate) fn start(&self) -> From {
+    pub(crate) fn start(&self) -> Cursor {
         let ts = self.ts.clone();
         match self.answer {
-            None => From::Session(ts),
-            Some(answer) => From::Place(Place { ts, answer }),
+            None => Cursor::Session(ts),
+            Some(answer) => Cursor::Place(Place { ts, answer }),
         }
     }
 
@@ -76,10 +76,7 @@ impl Poll {
         out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
     }
 
-    pub(crate) fn read(
-        reader: &mut Reader<'_>,
-        front_end: FrontEndId,
-    ) -> Result<Self, DecodeError> {
+    pub(crate) fn read(reader: &mut Reader<'_>, front_end: ClientId) -> Result<Self, DecodeError> {
         let id = RequestId { front_end, serial: reader.serial()? };
         let (types, ts, answer) = (reader.take()?, reader.timestamp()?, reader.take()?);
         let proof = reader.take()?;

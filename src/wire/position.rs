@@ -39,7 +39,7 @@ impl Position {
         earlier: &[Codec],
     ) -> Result<(Place, u128), SessionError> {
         let mut claims = self.seen.claims(codec, earlier)?;
-        let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.group.zero()));
+        let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
         if !claims.is_empty() {
             return Err(SessionError::NotAPosition);
         }

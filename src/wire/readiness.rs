@@ -6,7 +6,7 @@ use std::fmt;
 /// Whether a replica takes updates, and why not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Condition {
+pub enum Readiness {
     /// The replica has started, and its peers may still report that it has lost data.
     #[default]
     Recovering,
@@ -18,7 +18,7 @@ pub enum Condition {
     Ready,
 }
 
-impl Condition {
+impl Readiness {
     /// All conditions.
     pub const ALL: [Self; 4] = [Self::Recovering, Self::Full, Self::LogFull, Self::Ready];
 
@@ -43,7 +43,7 @@ impl Condition {
     }
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Recovering => "recovering: waiting for its peers to confirm that it lost no data",

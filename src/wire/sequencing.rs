@@ -1,7 +1,7 @@
 //! Encoding of the messages about ordered updates.
 
 use crate::{
-    protocol::{Ballot, FrontEndId, Proposal, ReplicaId, Sequencing, Service, View},
+    protocol::{Ballot, ClientId, Proposal, ReplicaId, Sequencing, Service, View},
     wire::{DecodeError, Reader, Writer, compact},
 };
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(crate) fn write_proposal<S: Service>(out: &mut Writer, proposal: &Proposal<S
 pub(crate) fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Sequencing<S>, DecodeError> {
     Ok(match reader.take::<u8>()? {
         0 => {
-            let front_end = FrontEndId(reader.take()?);
+            let front_end = ClientId(reader.take()?);
             Sequencing::Forward(reader.update(front_end)?)
         }
         1 => Sequencing::NewView { view: read_view(reader)? },
@@ -76,7 +76,7 @@ pub(crate) fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Sequencing<S>,
 /// Reads a view.
 pub(crate) fn read_view(reader: &mut Reader<'_>) -> Result<View, DecodeError> {
     let view = View { round: reader.count()?, leader: ReplicaId(reader.take()?) };
-    let is_known = reader.group().is_writable(view.leader);
+    let is_known = reader.membership().is_writable(view.leader);
     if is_known { Ok(view) } else { Err(DecodeError::Record) }
 }
 

@@ -1,8 +1,8 @@
 //! The settings with which a party encodes datagrams. `datagram.rs` has the encoding itself.
 
 use crate::{
-    host::Mark,
-    protocol::{ClusterSecret, Group},
+    host::InstanceId,
+    protocol::{ClusterSecret, Membership},
     wire::ClusterId,
 };
 
@@ -15,7 +15,7 @@ pub struct Codec {
     /// The identifier of the cluster.
     pub cluster: ClusterId,
     /// The size of the cluster.
-    pub group: Group,
+    pub membership: Membership,
     /// The version of the service that answers are written for. `None`: that of the service itself.
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
@@ -25,7 +25,7 @@ pub struct Codec {
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
     /// The sender's data directory and process, at the end of datagrams between replicas.
-    pub(crate) mark: Mark,
+    pub(crate) mark: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
     /// The random identity of the cluster, which a client adds to requests with dependencies.

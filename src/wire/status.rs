@@ -2,8 +2,8 @@
 
 use crate::{
     protocol::{RecordKey, ReplicaId, ServicePanic, Timestamp},
-    storage::Level,
-    wire::{Condition, Conflict, LostPeer},
+    storage::DurabilityLevel,
+    wire::{Conflict, LostPeer, Readiness},
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -33,7 +33,7 @@ pub struct Status {
     /// The number of dropped datagrams with another version of the protocol or the service.
     pub other_versions: u64,
     /// The durability of acknowledged updates.
-    pub durability: Level,
+    pub durability: DurabilityLevel,
     /// How many replicas hold an update when it is acknowledged.
     pub ack_replicas: u16,
     /// Whether the replica refuses updates because its disk is full.
@@ -71,8 +71,8 @@ pub struct Status {
 
 impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
-    pub fn condition(&self) -> Condition {
-        Condition::of(self.recovering, self.full, self.log_full)
+    pub fn condition(&self) -> Readiness {
+        Readiness::of(self.recovering, self.full, self.log_full)
     }
 }
 

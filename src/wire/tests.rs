@@ -7,7 +7,7 @@ use super::{
     *,
 };
 use crate::{
-    protocol::{FrontEndId, LogRecord, ReplicaId, RequestId, Sender, Serial, Timestamp, Update},
+    protocol::{ClientId, LogRecord, ReplicaId, RequestId, Sender, Serial, Timestamp, Update},
     services::{Store, StoreOp},
 };
 use std::{collections::VecDeque, time::Duration};
@@ -104,7 +104,7 @@ fn greedy_client_leaves_room_for_other_transfers() {
             let digest = [number; COPY_DIGEST_BYTES];
             let offer =
                 TransferOffer { digest, total: 1 << 20, topic: Topic::Other, is_eager: false };
-            let from = (Sender::FrontEnd(FrontEndId(number.into())), address);
+            let from = (Sender::FrontEnd(ClientId(number.into())), address);
             transfers.take(START, from, Transfer::Offer(offer)) != Progress::NoRoom
         };
 
@@ -136,7 +136,7 @@ fn computed_sizes_equal_the_encoded_sizes() {
         [(0, ""), (127, "a"), (128, "b"), (1 << 20, "a longer one"), (COUNT_MAX, "last")]
     {
         let serial = Serial { incarnation: u128::from(n).pow(2), number: n };
-        let id = RequestId { front_end: FrontEndId(n), serial };
+        let id = RequestId { front_end: ClientId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
         let update: Update<Store> = Update { id, acknowledged: serial, prev, op };

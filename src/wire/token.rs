@@ -104,18 +104,22 @@ impl SessionToken {
         let mut claims = Vec::new();
         let mut rest = &self.0[..];
         while !rest.is_empty() {
-            let mut reader = Reader::new(rest, codec.group);
+            let mut reader = Reader::new(rest, codec.membership);
             let [kind, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
             let mut known = earlier.iter().chain([&codec]);
             let issuer = known.find(|known| known.cluster.0.to_le_bytes() == cluster);
             let issuer =
                 issuer.filter(|_| TOKEN_KINDS.contains(&kind)).ok_or(SessionError::Foreign)?;
-            let mut reader = Reader::new(reader.remainder(), issuer.group);
+            let mut reader = Reader::new(reader.remainder(), issuer.membership);
             reader.with_order(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-            claims.push(Claim { identity, signature, ts: ts.widened(codec.group.writable.into()) });
+            claims.push(Claim {
+                identity,
+                signature,
+                ts: ts.widened(codec.membership.writable.into()),
+            });
             rest = reader.remainder();
         }
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
@@ -253,7 +257,7 @@ impl SessionFile {
         let lock = lock(Path::new(&beside))?;
         let token = match fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                SessionToken::of(codec.cluster, &[Claim::new(None, &codec.group.zero())])
+                SessionToken::of(codec.cluster, &[Claim::new(None, &codec.membership.zero())])
             }
             Err(error) => return Err(SessionError::Io(error)),
             Ok(text) => read(&text, codec, earlier)?,

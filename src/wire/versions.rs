@@ -4,8 +4,8 @@
 //! service's version, from which a program of a near version infers the whole number.
 
 use crate::{
-    host::Mark,
-    protocol::{Group, Service, ServiceTypes},
+    host::InstanceId,
+    protocol::{Membership, Service, ServiceTypes},
     wire::{ClusterId, Codec, VALUE_BYTES_DEFAULT},
 };
 
@@ -20,12 +20,12 @@ pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
 
 impl Codec {
     /// Reads and writes the datagrams of a cluster.
-    pub const fn new(cluster: ClusterId, group: Group) -> Self {
-        let (records_max, mark) = (usize::MAX, Mark { directory: 0, run: 0 });
+    pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
+        let (records_max, mark) = (usize::MAX, InstanceId { directory: 0, run: 0 });
         let value_bytes_max = VALUE_BYTES_DEFAULT;
         Self {
             cluster,
-            group,
+            membership,
             value_bytes_max,
             service_version: None,
             types: 0,

@@ -4,8 +4,9 @@ use super::{Transcript, ghost::Ghost, rules};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Change, Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Input,
-        ManagerState, Message, Replica, ReplicaManager, Request, Routing, Sender, Timer,
+        Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input,
+        ManagerState, Membership, Message, Replica, ReplicaManager, Request, Routing, Sender,
+        Timer,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,7 @@ pub struct Client {
 
 #[derive(Clone)]
 pub struct Cluster {
-    pub group: Group,
+    pub membership: Membership,
     pub managers: Vec<Manager>,
     pub clients: Vec<Client>,
     /// Messages in flight, oldest first.
@@ -79,33 +80,33 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster of writable replicas that gossip to all others, and only by timer.
     pub fn of(replicas: u16) -> Self {
-        Self::build(Group::of(replicas), |_| ())
+        Self::build(Membership::of(replicas), |_| ())
     }
 
-    pub fn build(group: Group, configure: impl Fn(&mut ReplicaManager)) -> Self {
+    pub fn build(membership: Membership, configure: impl Fn(&mut ReplicaManager)) -> Self {
         let start = |id| {
-            let mut party = ReplicaManager::new(id, group).with_rules(rules());
+            let mut party = ReplicaManager::new(id, membership).with_rules(rules());
             configure(&mut party);
             let mut fx = Effects::default();
-            let empty = Replica::empty(group.writable.into());
+            let empty = Replica::empty(membership.writable.into());
             let state = Some(party.start(empty, &mut fx));
             assert_eq!(
                 fx.start_timers.len(),
-                usize::from(group.replicas) - 1,
+                usize::from(membership.replicas) - 1,
                 "a gossip timer a peer"
             );
             Manager { party, state, journal: Vec::new() }
         };
         Self {
-            group,
-            managers: group.members().map(start).collect(),
+            membership,
+            managers: membership.members().map(start).collect(),
             clients: Vec::new(),
             network: Vec::new(),
             sent: BTreeMap::new(),
             events: Vec::new(),
             isolated: BTreeSet::new(),
             choice: ReplicaId(0),
-            ghost: Ghost::new(group),
+            ghost: Ghost::new(membership),
         }
     }
 
@@ -117,10 +118,10 @@ impl Cluster {
     }
 
     pub fn client_with(&mut self, routing: Routing, configure: impl Fn(&mut FrontEnd)) -> usize {
-        let id = FrontEndId(self.clients.len() as u64);
-        let mut party = FrontEnd::new(id, 0, self.group, routing).with_rules(rules());
+        let id = ClientId(self.clients.len() as u64);
+        let mut party = FrontEnd::new(id, 0, self.membership, routing).with_rules(rules());
         configure(&mut party);
-        let state = party.start(self.group.zero());
+        let state = party.start(self.membership.zero());
         self.clients.push(Client { party, state, answers: Vec::new(), told: Vec::new() });
         self.ghost.new_session(self.clients.len() - 1);
         self.clients.len() - 1
@@ -130,7 +131,7 @@ impl Cluster {
     pub fn restart_client(&mut self, client: usize) {
         let Client { party, state, .. } = &mut self.clients[client];
         party.incarnation += 1;
-        *state = party.start(self.group.zero());
+        *state = party.start(self.membership.zero());
         self.ghost.new_session(client);
     }
 
@@ -268,7 +269,7 @@ impl Cluster {
     pub fn settle(&mut self) -> usize {
         for round in 0..100 {
             self.deliver_all();
-            let reasons = super::pairs(self.group);
+            let reasons = super::pairs(self.membership);
             let reasons: Vec<_> =
                 reasons.into_iter().filter(|(a, b)| self.has_reason(*a, *b)).collect();
             if reasons.is_empty() {
@@ -292,7 +293,7 @@ impl Cluster {
     /// crash.
     pub fn recover(&mut self, manager: ReplicaId) {
         let Manager { party, state, journal } = &mut self.managers[manager.index()];
-        let mut replica = Replica::empty(self.group.writable.into());
+        let mut replica = Replica::empty(self.membership.writable.into());
         for change in journal {
             replica.commit(party.rules(), change);
         }
@@ -323,7 +324,7 @@ impl Cluster {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),
                 Event::Told { body } => told.push(String::from_utf8_lossy(body).into()),
-                Event::Stamped { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
+                Event::Acknowledged { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
             }
         }
         self.ghost.client_stepped(client, &before, state, &fx);
@@ -377,7 +378,7 @@ impl Cluster {
     /// Returns the timestamp that the client received for its update.
     pub fn stamp(&self, id: RequestId) -> Option<Timestamp> {
         self.events.iter().find_map(|(_, event)| match event {
-            Event::Stamped { id: stamped, ts, .. } if *stamped == id => Some(ts.clone()),
+            Event::Acknowledged { id: stamped, ts, .. } if *stamped == id => Some(ts.clone()),
             _ => None,
         })
     }
@@ -394,7 +395,7 @@ impl Cluster {
     /// deduplication tables are as small as possible.
     pub fn assert_converged(&self) {
         let all: Texts = self.ghost.recorded();
-        for manager in self.group.members() {
+        for manager in self.membership.members() {
             let replica = self.replica(manager);
             let ran: Texts = self.ran(manager).into_iter().collect();
             assert_eq!(ran, all, "{manager:?} lacks an update");

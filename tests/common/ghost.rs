@@ -5,8 +5,8 @@ use super::{Texts, Transcript, entries};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Change, Effects, Event, FrontEndId, FrontEndState, Group, LogRecord, ManagerState, Message,
-        RecordKey, Replica, ReplicaManager, Request,
+        Change, ClientId, Effects, Event, FrontEndState, LogRecord, ManagerState, Membership,
+        Message, RecordKey, Replica, ReplicaManager, Request,
     },
 };
 use std::{
@@ -18,7 +18,7 @@ type Record = Arc<LogRecord<Transcript>>;
 
 #[derive(Clone)]
 pub struct Ghost {
-    group: Group,
+    membership: Membership,
     /// Every record that any replica ever made.
     records: BTreeMap<RecordKey, Record>,
     stamps: HashMap<Timestamp, RecordKey>,
@@ -41,14 +41,14 @@ pub struct Ghost {
 }
 
 impl Ghost {
-    pub fn new(group: Group) -> Self {
-        let n = usize::from(group.replicas);
+    pub fn new(membership: Membership) -> Self {
+        let n = usize::from(membership.replicas);
         Self {
-            group,
+            membership,
             records: BTreeMap::new(),
             stamps: HashMap::new(),
             received: vec![BTreeSet::new(); n],
-            folded: vec![Replica::empty(group.writable.into()); n],
+            folded: vec![Replica::empty(membership.writable.into()); n],
             forgotten: vec![BTreeSet::new(); n],
             texts: BTreeMap::new(),
             seen: Vec::new(),
@@ -94,7 +94,7 @@ impl Ghost {
 
     /// A client sends a message to another client. Returns the updates that the message's timestamp must
     /// cover.
-    pub fn speaks(&mut self, client: FrontEndId) -> Texts {
+    pub fn speaks(&mut self, client: ClientId) -> Texts {
         self.words[client.0 as usize].pop_front().expect("it was asked to")
     }
 
@@ -108,7 +108,7 @@ impl Ghost {
         assert!(after.ts.covers(&before.ts), "the timestamp of client {client} shrank");
         for event in &fx.events {
             match event {
-                Event::Stamped { id, ts, .. } => {
+                Event::Acknowledged { id, ts, .. } => {
                     assert!(after.ts.covers(ts), "client {client} does not see its update");
                     let recorded = self.records.values().any(|record| record.update.id == *id);
                     assert!(recorded, "{id:?} got a timestamp and no record");
@@ -177,8 +177,8 @@ impl Ghost {
 
     fn discarded(&self, me: ReplicaId, upto: &Timestamp, replica: &Replica<Transcript>) {
         for key in self.received[me.index()].iter().filter(|k| k.seq <= upto.get(k.origin)) {
-            for peer in self.group.members() {
-                let matters = self.group.is_writable(me) || self.group.is_writable(peer);
+            for peer in self.membership.members() {
+                let matters = self.membership.is_writable(me) || self.membership.is_writable(peer);
                 let holds = self.received[peer.index()].contains(key);
                 assert!(holds || !matters, "{me:?} discards {key:?}, which {peer:?} lacks");
             }
@@ -200,7 +200,7 @@ impl Ghost {
         let (old, new) = (&before.replica, &after.replica);
         assert!(new.replica_ts().covers(old.replica_ts()), "replica timestamp of {me:?}");
         assert!(new.value_ts().covers(old.value_ts()), "value timestamp of {me:?}");
-        for peer in self.group.members() {
+        for peer in self.membership.members() {
             let known = &after.known_by_peer[peer.index()];
             assert!(known.covers(&before.known_by_peer[peer.index()]), "table of {me:?}");
             let really = self.folded[peer.index()].replica_ts();

@@ -3,7 +3,9 @@
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     host::{Counters, Host, HostConfig},
-    protocol::{ClusterSecret, FrontEndId, Group, Message, ReplicaManager, Sender, Serial, Update},
+    protocol::{
+        ClientId, ClusterSecret, Membership, Message, ReplicaManager, Sender, Serial, Update,
+    },
     services::Counter,
     storage::{Durability, MemoryStorage, Storage},
     wire::{ClusterId, Codec, Packet},
@@ -11,10 +13,10 @@ use chinwag::{
 use std::{net::SocketAddr, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);
-pub const GOSSIP_EVERY: Duration = Duration::from_millis(100);
+pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 
-pub fn codec(group: Group) -> Codec {
-    Codec::new(ClusterId(7), group)
+pub fn codec(membership: Membership) -> Codec {
+    Codec::new(ClusterId(7), membership)
 }
 
 /// The address of a replica, or of a client with a higher number.
@@ -22,11 +24,11 @@ pub fn address(id: u16) -> SocketAddr {
     ([127, 0, 0, 1], 1_000 + id).into()
 }
 
-pub fn config(id: u16, group: Group) -> HostConfig {
+pub fn config(id: u16, membership: Membership) -> HostConfig {
     HostConfig {
-        node: ReplicaManager::new(ReplicaId(id), group),
-        codec: codec(group),
-        gossip_every: GOSSIP_EVERY,
+        node: ReplicaManager::new(ReplicaId(id), membership),
+        codec: codec(membership),
+        gossip_interval: GOSSIP_INTERVAL,
         grace: Duration::ZERO,
         durability: Durability::Fsync,
         ack_replicas: 1,
@@ -39,15 +41,15 @@ pub fn open<S: Service, D: Storage>(
     storage: D,
     now: Duration,
 ) -> Host<S, D, Counters> {
-    let group = config.node.group;
+    let membership = config.node.membership;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
-    group.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+    membership.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
     host
 }
 
 /// Returns the storage of an empty replica that has the secret of its cluster, which verifies tokens.
-pub fn founded<S: Service>(group: Group) -> MemoryStorage {
-    let mut first = open::<S, _>(config(0, group), MemoryStorage::default(), Duration::ZERO);
+pub fn founded<S: Service>(membership: Membership) -> MemoryStorage {
+    let mut first = open::<S, _>(config(0, membership), MemoryStorage::default(), Duration::ZERO);
     first.propose_secret(ClusterSecret::new([7; 24]));
     first.commit(Duration::ZERO).unwrap();
     first.into_storage()
@@ -55,14 +57,14 @@ pub fn founded<S: Service>(group: Group) -> MemoryStorage {
 
 /// The first request of the client with this number.
 pub fn request(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(number), serial: Serial { incarnation: 0, number } }
+    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number } }
 }
 
 /// The datagram of an update that adds `op`.
-pub fn update(group: Group, id: RequestId, prev: Timestamp, op: i64) -> Vec<u8> {
+pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -> Vec<u8> {
     let update = Update::<Counter> { id, acknowledged: id.serial, prev, op };
     let packet = Packet::Message(Message::Update(update));
-    codec(group).encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec(membership).encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }
 
 pub type MemoryHost = Host<Counter, MemoryStorage, Counters>;

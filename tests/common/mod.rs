@@ -14,7 +14,7 @@ pub use cluster::{Client, Cluster, Manager, Packet, Texts};
 pub use slips::rules;
 pub use transcript::{Transcript, entries};
 
-use chinwag::{ReplicaId, Timestamp, protocol::Group};
+use chinwag::{ReplicaId, Timestamp, protocol::Membership};
 
 /// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {
@@ -27,7 +27,7 @@ pub fn ts<const N: usize>(entries: [u64; N]) -> Timestamp {
 }
 
 /// Returns all ordered pairs of different replicas.
-pub fn pairs(group: Group) -> Vec<(ReplicaId, ReplicaId)> {
-    let all = || group.members();
+pub fn pairs(membership: Membership) -> Vec<(ReplicaId, ReplicaId)> {
+    let all = || membership.members();
     all().flat_map(|a| all().filter(move |b| a != *b).map(move |b| (a, b))).collect()
 }

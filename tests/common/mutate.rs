@@ -5,21 +5,21 @@ use chinwag::{
     ReplicaId, RequestId, Timestamp,
     encoding::ValueDigest,
     protocol::{
-        FrontEndId, Gossip, Group, LogRecord, Message, Refusal, Sender, Serial, ServiceTypes,
+        ClientId, Gossip, LogRecord, Membership, Message, Refusal, Sender, Serial, ServiceTypes,
         Update,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-    storage::Level,
+    storage::DurabilityLevel,
     wire::{
-        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, LostPeer, NoDigest,
-        Obstacle, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport,
+        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, LinkError, LostPeer,
+        NoDigest, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport,
         Wanted,
     },
 };
 use std::sync::Arc;
 
 /// The cluster of the datagrams.
-pub const GROUP: Group = Group::of(3).and_read_only(1);
+pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 
 /// Returns the codec of this cluster.
 pub fn codec() -> Codec {
@@ -54,7 +54,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
 }
 
 fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
-    let front_end = FrontEndId(0x1234_5678_9abc_def0);
+    let front_end = ClientId(0x1234_5678_9abc_def0);
     let id = RequestId { front_end, serial: Serial { incarnation: 1, number: 300 } };
     let ts = Timestamp::from_iter([5, 700, 2]);
     let (replica, client) = (Sender::Replica(ReplicaId(1)), Sender::FrontEnd(front_end));
@@ -114,7 +114,7 @@ fn value_report(ts: &Timestamp) -> ValueReport {
 
 fn update(number: u64) -> Update<Store> {
     let serial = Serial { incarnation: 1, number };
-    let id = RequestId { front_end: FrontEndId(77), serial };
+    let id = RequestId { front_end: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
     Update { id, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
 }
@@ -148,7 +148,7 @@ fn status(ts: &Timestamp) -> Status {
         dedup_entries: 1 << 33,
         dropped: u64::MAX,
         other_versions: 0,
-        durability: Level::Fsync,
+        durability: DurabilityLevel::Fsync,
         ack_replicas: 2,
         full: true,
         log_full: true,
@@ -160,7 +160,7 @@ fn status(ts: &Timestamp) -> Status {
         data_problem: None,
         panic: None,
         service_version: 2,
-        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: Obstacle::Silent }],
+        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: LinkError::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
     }
 }

@@ -3,21 +3,21 @@
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Ballot, ClusterSecret, FrontEndId, Gossip, Group, LogRecord, Message, RecordKey, Refusal,
-        Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
+        Ballot, ClientId, ClusterSecret, Gossip, LogRecord, Membership, Message, RecordKey,
+        Refusal, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-    storage::Level,
+    storage::DurabilityLevel,
     wire::{
         COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, LostPeer, NoDigest, Obstacle, Packet, PanicReport, PeerReport, Poll,
+        CopyPart, Direction, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerReport, Poll,
         Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport, Wanted,
     },
 };
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
 
-pub const GROUP: Group = Group::of(3).and_read_only(1);
+pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 
 const TYPES: ServiceTypes = ServiceTypes { version: 2, fingerprint: 7 };
 
@@ -45,7 +45,7 @@ pub fn serial() -> impl Strategy<Value = Serial> {
 
 pub fn request_id() -> impl Strategy<Value = RequestId> {
     (any::<u64>(), serial())
-        .prop_map(|(front_end, serial)| RequestId { front_end: FrontEndId(front_end), serial })
+        .prop_map(|(front_end, serial)| RequestId { front_end: ClientId(front_end), serial })
 }
 
 pub fn op() -> impl Strategy<Value = StoreOp> {
@@ -134,7 +134,7 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
 
 fn lost_peer(seconds: u32) -> LostPeer {
     let address = ([2, 0, 0, 1, 0, 0, 0, seconds as u16], 7_400).into();
-    LostPeer { peer: ReplicaId(300), seconds, obstacle: Obstacle::OtherAddress(address) }
+    LostPeer { peer: ReplicaId(300), seconds, obstacle: LinkError::OtherAddress(address) }
 }
 
 pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
@@ -180,7 +180,11 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                     dedup_entries,
                     dropped,
                     other_versions,
-                    durability: [Level::Fsync, Level::Interval, Level::Os][dropped as usize % 3],
+                    durability: [
+                        DurabilityLevel::Fsync,
+                        DurabilityLevel::Interval,
+                        DurabilityLevel::Os,
+                    ][dropped as usize % 3],
                     ack_replicas: pending as u16,
                     full: waiting % 2 == 1,
                     log_full: true,
@@ -297,7 +301,7 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
                 Packet::Message(Message::Update(update)) => update.id.front_end,
                 Packet::Message(Message::Query { id, .. }) => id.front_end,
                 Packet::Poll(poll) => poll.id.front_end,
-                _ => FrontEndId(other),
+                _ => ClientId(other),
             };
             (Sender::FrontEnd(front_end), packet)
         }),

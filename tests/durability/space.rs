@@ -2,7 +2,7 @@
 
 use super::*;
 use chinwag::{
-    host::SPACE_RETRY_EVERY,
+    host::SPACE_RETRY_INTERVAL,
     protocol::{Gossip, LogRecord, Refusal, Update},
 };
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn full_disk_refuses_updates_until_there_is_space() {
     let repeated = send(&mut host, MS, &update(1)).unwrap().swap_remove(0).1;
     let answered = send(&mut host, MS, &query(1_000)).unwrap().swap_remove(0).1;
     host.storage_mut().disk().space = None;
-    let told = tick(&mut host, MS + SPACE_RETRY_EVERY);
+    let told = tick(&mut host, MS + SPACE_RETRY_INTERVAL);
 
     assert!(refused > 10 && was_full);
     assert!(is_reply(&repeated), "it is there already");
@@ -77,7 +77,7 @@ fn full_disk_drains_when_absent_replicas_return() {
     for peer in [1, 2] {
         send(&mut host, MS, &gossip(peer, [refused - 1, 0], Vec::new())).unwrap();
     }
-    tick(&mut host, MS + SPACE_RETRY_EVERY);
+    tick(&mut host, MS + SPACE_RETRY_INTERVAL);
 
     assert_eq!((host.status().log, host.status().full), (0, false));
     assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));

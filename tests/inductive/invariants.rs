@@ -118,18 +118,18 @@ pub static INVARIANTS: &[Invariant] = &[
 
 pub fn peers(manager: &ReplicaManager) -> impl Iterator<Item = ReplicaId> + use<> {
     let me = manager.id;
-    manager.group.members().filter(move |peer| *peer != me)
+    manager.membership.members().filter(move |peer| *peer != me)
 }
 
 /// Returns whether the replica keeps records for the peer. A read-only replica keeps none for another one.
 fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
-    manager.group.is_writable(manager.id) || manager.group.is_writable(peer)
+    manager.membership.is_writable(manager.id) || manager.membership.is_writable(peer)
 }
 
 /// The peer has acknowledged the records that were discarded here. A replacement replica has them from the
 /// replica that it copied, and has not acknowledged them itself.
 pub fn has_told_of_what_is_gone(manager: &ReplicaManager, peer: ReplicaId) -> bool {
-    keeps_records_for(manager, peer) && !manager.group.is_newcomer(peer)
+    keeps_records_for(manager, peer) && !manager.membership.is_newcomer(peer)
 }
 
 fn has_no_holes(s: Step<'_>) -> bool {
@@ -215,7 +215,7 @@ fn what_is_behind_waits(s: Step<'_>) -> bool {
 fn others_are_not_heard(s: Step<'_>) -> bool {
     match s.act {
         Some(Act::Handle(Input::Message(_, Message::Gossip(gossip)))) => {
-            gossip.epoch == s.manager.group.epoch || s.after == s.before
+            gossip.epoch == s.manager.membership.epoch || s.after == s.before
         }
         _ => true,
     }

@@ -12,7 +12,7 @@ use super::invariants::{has_told_of_what_is_gone, peers};
 use chinwag::{
     AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState, Message,
+        Change, ClientId, Effects, Gossip, Input, LogRecord, ManagerState, Membership, Message,
         Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update, WaitingQuery,
         rules::STANDARD,
     },
@@ -91,14 +91,14 @@ fn below(g: &mut Gen, bound: u64) -> u64 {
 }
 
 fn manager(g: &mut Gen) -> ReplicaManager {
-    let mut group = Group::of(2 + below(g, 2) as u16).and_read_only(below(g, 3) as u16);
+    let mut membership = Membership::of(2 + below(g, 2) as u16).and_read_only(below(g, 3) as u16);
     // Sometimes, a replica was lost and replaced. This is only possible without read-only replicas.
     if bool::arbitrary(g) {
-        group = group.replacing(ReplicaId(below(g, 2) as u16)).unwrap_or(group);
+        membership = membership.replacing(ReplicaId(below(g, 2) as u16)).unwrap_or(membership);
     }
-    let members: Vec<_> = group.members().collect();
+    let members: Vec<_> = membership.members().collect();
     let id = *g.choose(&members).expect("there are two");
-    let mut manager = ReplicaManager::new(id, group);
+    let mut manager = ReplicaManager::new(id, membership);
     (manager.pulls, manager.relays) = (bool::arbitrary(g), bool::arbitrary(g));
     manager.batch = below(g, 3) as u32;
     manager
@@ -111,7 +111,7 @@ fn vector(g: &mut Gen, entries: usize) -> Timestamp {
 
 fn id(g: &mut Gen) -> RequestId {
     let serial = Serial { incarnation: below(g, 2).into(), number: below(g, 4) };
-    RequestId { front_end: FrontEndId(below(g, 3)), serial }
+    RequestId { front_end: ClientId(below(g, 3)), serial }
 }
 
 fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
@@ -146,11 +146,11 @@ fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord
     all
 }
 
-fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
-    let entries = usize::from(group.writable);
+fn replica(g: &mut Gen, membership: Membership) -> Replica<Ran> {
+    let entries = usize::from(membership.writable);
     let mut replica = Replica::empty(entries);
     let replica_ts = vector(g, entries);
-    let records = records(g, &group.zero(), &replica_ts);
+    let records = records(g, &membership.zero(), &replica_ts);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
     let mut upto = replica.replica_ts().clone();
     upto.meet(&vector(g, entries));
@@ -159,9 +159,9 @@ fn replica(g: &mut Gen, group: Group) -> Replica<Ran> {
 }
 
 fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
-    let entries = usize::from(manager.group.writable);
-    let mut state = manager.start(replica(g, manager.group), &mut Effects::default());
-    for peer in manager.group.members() {
+    let entries = usize::from(manager.membership.writable);
+    let mut state = manager.start(replica(g, manager.membership), &mut Effects::default());
+    for peer in manager.membership.members() {
         let mut row = vector(g, entries);
         row.meet(state.replica.replica_ts());
         if peer != manager.id && has_told_of_what_is_gone(manager, peer) {
@@ -183,10 +183,10 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
 }
 
 fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Input<Ran> {
-    let entries = usize::from(manager.group.writable);
+    let entries = usize::from(manager.membership.writable);
     let others: Vec<_> = peers(manager).collect();
     let peer = *g.choose(&others).expect("a group has two members at least");
-    let front_end = Sender::FrontEnd(FrontEndId(below(g, 3)));
+    let front_end = Sender::FrontEnd(ClientId(below(g, 3)));
     match below(g, 8) {
         0..=1 => Input::Message(front_end, Message::Update(update(g, entries))),
         2 => {
@@ -204,18 +204,18 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
 
 /// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
 fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
-    let entries = usize::from(manager.group.writable);
+    let entries = usize::from(manager.membership.writable);
     let held = state.replica.replica_ts();
     let mut from = if bool::arbitrary(g) { held.clone() } else { vector(g, entries) };
     let mut ts = vector(g, entries);
-    if bool::arbitrary(g) && manager.group.is_writable(manager.id) {
+    if bool::arbitrary(g) && manager.membership.is_writable(manager.id) {
         // Otherwise, most gossip would tell this replica that it has lost its state.
         ts.set(manager.id, ts.get(manager.id).min(held.get(manager.id)));
     }
     if bool::arbitrary(g) {
         from.meet(&vector(g, entries));
     }
-    let rows = if bool::arbitrary(g) { usize::from(manager.group.replicas) } else { 0 };
+    let rows = if bool::arbitrary(g) { usize::from(manager.membership.replicas) } else { 0 };
     let row = |g: &mut Gen| {
         let mut row = vector(g, entries);
         row.meet(&ts);
@@ -227,6 +227,6 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
         log.remove(below(g, log.len() as u64) as usize);
     }
     // Nearly all replicas have recorded the same number of replacements.
-    let epoch = manager.group.epoch + u16::from(below(g, 6) == 0);
+    let epoch = manager.membership.epoch + u16::from(below(g, 6) == 0);
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, epoch }
 }

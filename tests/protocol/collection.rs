@@ -4,7 +4,7 @@ use crate::common::*;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     protocol::{
-        Change, FrontEndId, Group, LogRecord, Replica, Routing, Serial, Update, rules::STANDARD,
+        Change, ClientId, LogRecord, Membership, Replica, Routing, Serial, Update, rules::STANDARD,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
         cluster.post(ann, "b");
         cluster.settle();
         cluster.assert_converged();
-        for manager in cluster.group.members() {
+        for manager in cluster.membership.members() {
             assert!(!cluster.replica(manager).executed().contains_key(&id), "collected");
         }
 
@@ -106,7 +106,7 @@ fn record_is_kept_for_an_unreachable_replica() {
 /// A blocked record stays in the log while the only replica with its dependency is down.
 #[test]
 fn blocked_record_stays_in_the_log() {
-    let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
+    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -141,7 +141,7 @@ fn logs_drain_on_a_mesh() {
 
 /// Creates a ring in which each replica gossips to the next one, or to both neighbours.
 fn ring(both_ways: bool, relays: bool) -> Cluster {
-    Cluster::build(Group::of(4), |manager| {
+    Cluster::build(Membership::of(4), |manager| {
         manager.partners = vec![rm((manager.id.0 + 1) % 4)];
         if both_ways {
             manager.partners.push(rm((manager.id.0 + 3) % 4));
@@ -178,7 +178,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
 
     cluster.settle();
 
-    for manager in cluster.group.members() {
+    for manager in cluster.membership.members() {
         assert_eq!(cluster.ran(manager), ["a"], "updates arrive all the same");
         assert_eq!(cluster.replica(manager).log().len(), 1);
     }
@@ -193,7 +193,7 @@ fn gossip_stops_when_peers_are_up_to_date() {
     cluster.settle();
     let before = cluster.messages();
 
-    pairs(cluster.group).into_iter().for_each(|(from, to)| cluster.tick(from, to));
+    pairs(cluster.membership).into_iter().for_each(|(from, to)| cluster.tick(from, to));
 
     assert_eq!(cluster.messages(), before);
 }
@@ -202,7 +202,7 @@ fn gossip_stops_when_peers_are_up_to_date() {
 #[test]
 fn logs_drain_with_read_only_replicas_too() {
     for read_only in 1..=3 {
-        let mut cluster = Cluster::build(Group::of(2).and_read_only(read_only), |_| ());
+        let mut cluster = Cluster::build(Membership::of(2).and_read_only(read_only), |_| ());
         let ann = cluster.client(rm(0));
         cluster.post(ann, "a");
 
@@ -217,7 +217,7 @@ fn logs_drain_with_read_only_replicas_too() {
 /// See `docs/corner-cases.md#c23-read-only-replicas`.
 #[test]
 fn a_record_is_kept_for_a_read_only_replica() {
-    let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
+    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
     let ann = cluster.client(rm(0));
     cluster.isolated.insert(rm(2));
     cluster.post(ann, "a");
@@ -237,13 +237,13 @@ fn a_record_is_kept_for_a_read_only_replica() {
 /// as an acknowledgement and relay it, or rm0 discards a record that rm3 never had.
 #[test]
 fn restarted_read_only_replica_acknowledges_nothing_for_others() {
-    let group = Group::of(2).and_read_only(2);
-    let mut cluster = Cluster::build(group, |manager| manager.relays = true);
+    let membership = Membership::of(2).and_read_only(2);
+    let mut cluster = Cluster::build(membership, |manager| manager.relays = true);
     let ann = cluster.client(rm(0));
     cluster.isolated.insert(rm(3));
     cluster.post(ann, "a");
     let gossip = |cluster: &mut Cluster| {
-        let rounds = [pairs(group), pairs(group), pairs(group)].concat();
+        let rounds = [pairs(membership), pairs(membership), pairs(membership)].concat();
         rounds.into_iter().for_each(|(from, to)| cluster.gossip(from, to));
     };
     gossip(&mut cluster);
@@ -265,7 +265,7 @@ fn restarted_read_only_replica_acknowledges_nothing_for_others() {
 /// more messages.
 #[test]
 fn refusals_do_not_multiply() {
-    let mut cluster = Cluster::build(Group::of(1).and_read_only(2), |_| ());
+    let mut cluster = Cluster::build(Membership::of(1).and_read_only(2), |_| ());
     let ann = cluster.client_with(Routing::Home(rm(1)), |party| party.copies = 2);
     cluster.crash(rm(0));
     cluster.update(ann, "a");
@@ -281,7 +281,7 @@ fn refusals_do_not_multiply() {
 fn identifier_stays_while_a_record_of_it_is_blocked() {
     let record = |origin, prev: Timestamp, seq, number, acknowledged| {
         let serial = |number| Serial { incarnation: 0, number };
-        let id = RequestId { front_end: FrontEndId(0), serial: serial(number) };
+        let id = RequestId { front_end: ClientId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
         let update = Update { id, acknowledged, prev: prev.clone(), op: format!("{number}") };
         Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
@@ -331,7 +331,7 @@ impl Service for Settling {
 /// Adds the next record of `origin`: request `number` of a client, which acknowledges the earlier ones.
 fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u64, number: u64) {
     let seq = replica.count_of(rm(origin)) + 1;
-    let id = RequestId { front_end: FrontEndId(client), serial: Serial { incarnation: 0, number } };
+    let id = RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
     let update = Update { id, acknowledged: id.serial, prev, op: 10 * client + number };
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];

@@ -4,7 +4,7 @@ use crate::common::*;
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Effects, Event, FrontEndId, Gossip, Group, ManagerState, Message, Refusal, Replica,
+        ClientId, Effects, Event, Gossip, ManagerState, Membership, Message, Refusal, Replica,
         ReplicaManager, Serial, Update,
         rules::{Known, Repeat},
     },
@@ -54,7 +54,7 @@ fn reply_to_a_copy_covers_all_records() {
     let acknowledged = Serial::default();
     let update = Update { id, acknowledged, prev: ts([0, 0, 0]), op: "a".into() };
     let input = chinwag::protocol::Input::Message(
-        chinwag::protocol::Sender::FrontEnd(FrontEndId(0)),
+        chinwag::protocol::Sender::FrontEnd(ClientId(0)),
         Message::Update(update),
     );
 
@@ -85,7 +85,7 @@ fn repeated_request_gets_a_new_reply() {
 /// See `docs/corner-cases.md#c16-blocked-records-arrive-again`.
 #[test]
 fn repeated_blocked_record_is_stored_once() {
-    let mut cluster = Cluster::build(Group::of(3), |manager| manager.pulls = false);
+    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -102,7 +102,7 @@ fn repeated_blocked_record_is_stored_once() {
 /// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose
 /// observer would detect the lost state.
 fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>) {
-    let party = ReplicaManager::new(rm(0), Group::of(2)).with_rules(rules());
+    let party = ReplicaManager::new(rm(0), Membership::of(2)).with_rules(rules());
     let mut fx = Effects::default();
     let state = party.start(Replica::empty(2), &mut fx);
     (party, state, fx)
@@ -110,7 +110,7 @@ fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>)
 
 fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end: FrontEndId(0), serial };
+    let id = RequestId { front_end: ClientId(0), serial };
     Update { id, acknowledged: serial, prev, op: format!("a{number}") }
 }
 

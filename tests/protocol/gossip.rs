@@ -4,7 +4,7 @@ use crate::common::*;
 use chinwag::{
     RequestId,
     protocol::{
-        Effects, FrontEndId, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Group, Input, ManagerState,
+        ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Input, ManagerState, Membership,
         Message, Replica, ReplicaManager, Routing, Sender, Serial, Timer, Update,
     },
 };
@@ -146,12 +146,12 @@ fn answer_to_a_pull_is_limited() {
 
 /// Creates two replicas, of which the first has accepted this many updates.
 fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcript>; 2]) {
-    let managers = [0, 1].map(|n| ReplicaManager::new(rm(n), Group::of(2)));
+    let managers = [0, 1].map(|n| ReplicaManager::new(rm(n), Membership::of(2)));
     let mut states = managers
         .each_ref()
         .map(|manager| manager.start(Replica::empty(2), &mut Effects::default()));
     for n in 0..count as u64 {
-        let id = RequestId { front_end: FrontEndId(n), serial: Serial::default() };
+        let id = RequestId { front_end: ClientId(n), serial: Serial::default() };
         let update = Update { id, acknowledged: id.serial, prev: ts([0, 0]), op: String::new() };
         managers[0].on_update(&mut states[0], update, &mut Effects::default());
     }
@@ -338,7 +338,7 @@ fn a_late_pull_does_no_harm() {
 /// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
 #[test]
 fn lost_update_blocks_only_sessions_that_saw_it() {
-    let mut cluster = Cluster::build(Group::of(3), |manager| manager.batch = 1);
+    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.batch = 1);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.isolated.insert(rm(0));
     cluster.post(ann, "a");

@@ -4,15 +4,15 @@ use crate::hosts::{codec, request};
 use chinwag::{
     ReplicaId, RequestId, Service,
     protocol::{
-        Ballot, Effects, Group, Input, LogRecord, ManagerState, Message, Phase, Proposal, Replica,
-        ReplicaManager, Sender, Sequencing, Timer, Update, View,
+        Ballot, Effects, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal,
+        Replica, ReplicaManager, Sender, Sequencing, Timer, Update, View,
     },
     services::{BankAccount, BankOp},
     wire::{DATAGRAM_BYTES_MAX, Packet},
 };
 use std::sync::Arc;
 
-const GROUP: Group = Group::of(3);
+const GROUP: Membership = Membership::of(3);
 const VIEW: View = View { round: 1, leader: ReplicaId(0) };
 
 struct Leader(ManagerState<BankAccount>);
@@ -81,8 +81,8 @@ fn abandoned_immediate_update_frees_its_position() {
 /// Only rm1 and the failed leader rm4 hold the dependencies of a proposal. Then rm1 fails, too.
 #[test]
 fn candidate_stops_waiting_for_a_failed_voter() {
-    let group = Group::of(5);
-    let node = ReplicaManager::new(ReplicaId(0), group);
+    let membership = Membership::of(5);
+    let node = ReplicaManager::new(ReplicaId(0), membership);
     let mut state = node.start(Replica::<BankAccount>::empty(5), &mut Effects::default());
     let mut step = |input| node.handle(&mut state, input, &mut Effects::default());
     let says =
@@ -91,12 +91,12 @@ fn candidate_stops_waiting_for_a_failed_voter() {
     let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
     let withdrawal =
         |id: RequestId, prev| Update { id, acknowledged: id.serial, prev, op: BankOp::Withdraw(0) };
-    let update = withdrawal(request(1), group.zero().with(old.leader, 1));
+    let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
     let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
     step(says(4, Sequencing::NewView { view: old }));
-    let update = Message::Update(withdrawal(request(2), group.zero()));
+    let update = Message::Update(withdrawal(request(2), membership.zero()));
     step(Input::Message(Sender::FrontEnd(request(2).front_end), update));
     step(Input::Timer(Timer::Order));
     step(joins(1, Some(accepted)));

@@ -5,7 +5,7 @@ use crate::common::*;
 use chinwag::{
     RequestId,
     protocol::{
-        Change, Effects, FrontEnd, FrontEndId, Group, LogRecord, ManagerState, Message,
+        Change, ClientId, Effects, FrontEnd, LogRecord, ManagerState, Membership, Message,
         PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, Routing, Serial, Update,
         WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
     },
@@ -14,14 +14,14 @@ use chinwag_models::mutants;
 use std::sync::Arc;
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(0), serial: Serial { incarnation: 0, number } }
+    RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } }
 }
 
 type Parts = (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>);
 
 /// Replica rm0 of two, without a cluster, because its requests wait for updates that do not exist.
 fn alone() -> Parts {
-    let party = ReplicaManager::new(rm(0), Group::of(2)).with_rules(rules());
+    let party = ReplicaManager::new(rm(0), Membership::of(2)).with_rules(rules());
     let mut fx = Effects::default();
     let state = party.start(Replica::empty(2), &mut fx);
     (party, state, fx)
@@ -121,7 +121,7 @@ fn a_replica_that_must_not_pull_waits_for_gossip() {
 /// itself.
 #[test]
 fn read_only_replica_gossips_until_its_log_is_empty() {
-    let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
+    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (2, 1)] {
@@ -165,7 +165,7 @@ fn acknowledged_identifiers_are_always_removed() {
 fn client_follows_its_rules() {
     let numbers_under = |rules| {
         let home = Routing::Home(rm(0));
-        let party = FrontEnd::new(FrontEndId(0), 0, Group::of(1), home).with_rules(rules);
+        let party = FrontEnd::new(ClientId(0), 0, Membership::of(1), home).with_rules(rules);
         let (mut state, mut fx) = (party.start(ts([0])), Effects::<Transcript>::default());
         party.on_request(&mut state, Request::Update("a".into()), &mut fx);
         party.on_retry_timer(&mut state, 0, &mut fx);

@@ -4,14 +4,14 @@ use crate::common::*;
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Destination, Effects, FrontEnd, FrontEndId, Gossip, Group, Input, LogRecord, Message, Node,
-        NodeState, Refusal, ReplicaManager, Request, Routing, Sender, Serial, Update,
+        ClientId, Destination, Effects, FrontEnd, Gossip, Input, LogRecord, Membership, Message,
+        Node, NodeState, Refusal, ReplicaManager, Request, Routing, Sender, Serial, Update,
     },
 };
 use std::{cmp::Ordering, sync::Arc};
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(0), serial: Serial { incarnation: 0, number } }
+    RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } }
 }
 
 fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Transcript> {
@@ -132,10 +132,11 @@ fn sort_order_distinguishes_all_messages() {
 
 #[test]
 fn replicas_and_clients_share_one_interface() {
-    let (group, mut fx) = (Group::of(1), Effects::<Transcript>::default());
-    let manager = Node::Manager(ReplicaManager::new(rm(0), group).with_rules(rules()));
+    let (membership, mut fx) = (Membership::of(1), Effects::<Transcript>::default());
+    let manager = Node::Manager(ReplicaManager::new(rm(0), membership).with_rules(rules()));
     let home = Routing::Home(rm(0));
-    let client = Node::FrontEnd(FrontEnd::new(FrontEndId(0), 0, group, home).with_rules(rules()));
+    let client =
+        Node::FrontEnd(FrontEnd::new(ClientId(0), 0, membership, home).with_rules(rules()));
     let [mut at_manager, mut at_client] = [&manager, &client].map(|node| node.start(None, &mut fx));
 
     client.handle(&mut at_client, Input::Request(Request::Update("a".into())), &mut fx);
@@ -143,7 +144,7 @@ fn replicas_and_clients_share_one_interface() {
     assert_eq!(to, Destination::Replica(rm(0)));
     manager.handle(
         &mut at_manager,
-        Input::Message(Sender::FrontEnd(FrontEndId(0)), request),
+        Input::Message(Sender::FrontEnd(ClientId(0)), request),
         &mut fx,
     );
     let (_, reply) = fx.sends.pop().expect("its reply");

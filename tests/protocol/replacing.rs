@@ -7,7 +7,7 @@ use crate::common::*;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     protocol::{
-        Change, Destination, Effects, FrontEndId, Gossip, Group, Input, LogRecord, ManagerState,
+        Change, ClientId, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Membership,
         Message, REPLACEABLE_MAX, Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update,
         rules::STANDARD,
     },
@@ -19,27 +19,29 @@ use std::sync::Arc;
 // ---- members of the group ----
 
 /// A group of three in which rm3 has replaced rm1.
-fn of_three() -> Group {
-    Group::of(3).replacing(rm(1)).unwrap()
+fn of_three() -> Membership {
+    Membership::of(3).replacing(rm(1)).unwrap()
 }
 
-fn members(group: Group) -> Vec<u16> {
-    group.members().map(|id| id.0).collect()
+fn members(membership: Membership) -> Vec<u16> {
+    membership.members().map(|id| id.0).collect()
 }
 
 #[test]
 fn new_replica_gets_the_next_number() {
     let once = of_three();
-    assert_eq!(once, Group { writable: 4, replicas: 4, absent: 0b10, epoch: 1 });
+    assert_eq!(once, Membership { writable: 4, replicas: 4, absent: 0b10, epoch: 1 });
     assert_eq!(members(once), [0, 2, 3]);
     assert_eq!(once.places().count(), 4, "its row and its entry stay");
     assert_eq!(once.zero(), ts([0, 0, 0, 0]));
 
     let twice = once.replacing(rm(3)).unwrap();
-    assert_eq!(twice, Group { writable: 5, replicas: 5, absent: 0b1010, epoch: 2 });
+    assert_eq!(twice, Membership { writable: 5, replicas: 5, absent: 0b1010, epoch: 2 });
     assert_eq!(members(twice), [0, 2, 4]);
-    let newcomers = |group: Group| group.places().map(|p| group.is_newcomer(p)).collect::<Vec<_>>();
-    assert_eq!(newcomers(Group::of(3)), [false; 3]);
+    let newcomers = |membership: Membership| {
+        membership.places().map(|p| membership.is_newcomer(p)).collect::<Vec<_>>()
+    };
+    assert_eq!(newcomers(Membership::of(3)), [false; 3]);
     assert_eq!(newcomers(once), [false, false, false, true]);
     assert_eq!(newcomers(twice), [false, false, false, true, true]);
     assert!(!once.is_newcomer(rm(4)) && !once.is_member(rm(4)), "there is no such place");
@@ -47,50 +49,54 @@ fn new_replica_gets_the_next_number() {
 
 #[test]
 fn configured_replacements_give_the_same_group() {
-    let said = Group::replaced(&[1, 3]);
-    assert_eq!(said, Group { writable: 0, replicas: 0, absent: 0b1010, epoch: 2 });
-    let group = Group { writable: 5, replicas: 5, ..said };
-    assert_eq!(Some(group), of_three().replacing(rm(3)));
+    let said = Membership::replaced(&[1, 3]);
+    assert_eq!(said, Membership { writable: 0, replicas: 0, absent: 0b1010, epoch: 2 });
+    let membership = Membership { writable: 5, replicas: 5, ..said };
+    assert_eq!(Some(membership), of_three().replacing(rm(3)));
     let last = REPLACEABLE_MAX - 1;
     assert_eq!(
-        Group::replaced(&[last, last + 1]).absent,
+        Membership::replaced(&[last, last + 1]).absent,
         1 << last,
         "a replica without a bit is left out"
     );
-    assert_eq!(Group::replaced(&[0, 0]).absent, 1, "a replica that is named twice stays absent");
+    assert_eq!(
+        Membership::replaced(&[0, 0]).absent,
+        1,
+        "a replica that is named twice stays absent"
+    );
 }
 
 #[test]
 fn impossible_replacements_are_rejected() {
-    let group = of_three();
-    assert_eq!(group.replacing(rm(1)), None, "it is replaced already");
-    assert_eq!(group.replacing(rm(4)), None, "there is no such one");
-    assert_eq!(Group::of(2).and_read_only(1).replacing(rm(0)), None);
-    assert_eq!(Group::of(REPLACEABLE_MAX).replacing(rm(0)), None);
-    let full = Group::of(REPLACEABLE_MAX - 1).replacing(rm(0)).unwrap();
+    let membership = of_three();
+    assert_eq!(membership.replacing(rm(1)), None, "it is replaced already");
+    assert_eq!(membership.replacing(rm(4)), None, "there is no such one");
+    assert_eq!(Membership::of(2).and_read_only(1).replacing(rm(0)), None);
+    assert_eq!(Membership::of(REPLACEABLE_MAX).replacing(rm(0)), None);
+    let full = Membership::of(REPLACEABLE_MAX - 1).replacing(rm(0)).unwrap();
     assert_eq!(full.members().count(), usize::from(REPLACEABLE_MAX) - 1);
     assert!(full.is_member(rm(REPLACEABLE_MAX - 1)));
     // Groups with more members than the bit set has bits cannot have absent members.
-    let large = Group::of(REPLACEABLE_MAX + 4);
+    let large = Membership::of(REPLACEABLE_MAX + 4);
     assert_eq!(large.members().count(), 20);
 }
 
 #[test]
 fn next_replica_is_always_a_member() {
-    let group = of_three();
-    let after = |place, steps| group.after(rm(place), steps).0;
+    let membership = of_three();
+    let after = |place, steps| membership.after(rm(place), steps).0;
     assert_eq!([after(0, 1), after(2, 1), after(3, 1)], [2, 3, 0]);
     assert_eq!([after(0, 2), after(0, 3), after(2, 2)], [3, 0, 0]);
     assert_eq!(after(1, 1), 2, "also after a place that is empty");
     assert_eq!(after(2, 0), 2);
-    let alone = Group::of(1).replacing(rm(0)).unwrap();
+    let alone = Membership::of(1).replacing(rm(0)).unwrap();
     assert_eq!(alone.after(rm(1), 1), rm(1), "there is no other replica");
 }
 
 // ---- state and actions of a member ----
 
 fn key(front_end: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { front_end: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 /// Returns the only update of this client.
@@ -316,8 +322,13 @@ fn impossible_replica_is_rejected() {
 struct Played(ReplicaManager, ManagerState<Transcript>);
 
 impl Played {
-    fn start(id: u16, group: Group, rules: &'static Rules, saved: Replica<Transcript>) -> Self {
-        let node = ReplicaManager::new(rm(id), group).with_rules(rules);
+    fn start(
+        id: u16,
+        membership: Membership,
+        rules: &'static Rules,
+        saved: Replica<Transcript>,
+    ) -> Self {
+        let node = ReplicaManager::new(rm(id), membership).with_rules(rules);
         let state = node.start(saved, &mut Effects::default());
         Self(node, state)
     }
@@ -328,8 +339,8 @@ impl Played {
 
     fn asked(&mut self, number: u64, acknowledged: u64) {
         let serial = |number| Serial { incarnation: 0, number };
-        let id = RequestId { front_end: FrontEndId(0), serial: serial(number) };
-        let (prev, op) = (self.0.group.zero(), format!("{number}"));
+        let id = RequestId { front_end: ClientId(0), serial: serial(number) };
+        let (prev, op) = (self.0.membership.zero(), format!("{number}"));
         let acknowledged = serial(acknowledged);
         let update = Update { id, acknowledged, prev, op };
         self.takes(Sender::FrontEnd(id.front_end), Message::Update(update));
@@ -349,10 +360,10 @@ impl Played {
     }
 
     /// Records the replacement, and restarts.
-    fn records(self, group: Group) -> Self {
+    fn records(self, membership: Membership) -> Self {
         let Self(node, state) = self;
-        let saved = state.replica.widened(group.writable.into());
-        Self::start(node.id.0, group, node.rules(), saved)
+        let saved = state.replica.widened(membership.writable.into());
+        Self::start(node.id.0, membership, node.rules(), saved)
     }
 }
 
@@ -375,7 +386,7 @@ type Foreign = fn(&mut Played, &mut Played) -> [(u16, Gossip<Transcript>); 2];
 /// acknowledges it. Then rm0 is replaced. Returns the updates that rm1 has applied in the end, if it accepts
 /// the gossip `foreign`: earlier gossip of rm2, or gossip of the lost replica.
 fn runs_at_rm1(rules: &'static Rules, foreign: Foreign) -> Vec<String> {
-    let (before, after) = (Group::of(3), Group::of(3).replacing(rm(0)).unwrap());
+    let (before, after) = (Membership::of(3), Membership::of(3).replacing(rm(0)).unwrap());
     let start = |id| Played::start(id, before, rules, Replica::empty(3));
     let [mut lost, mut one, mut two] = [0, 1, 2].map(start);
     lost.asked(1, 1);

@@ -4,7 +4,7 @@ use crate::common::*;
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        FrontEndId, Group, Input, ManagerState, Message, RESTORES_MAX, Replica, ReplicaManager,
+        ClientId, Input, ManagerState, Membership, Message, RESTORES_MAX, Replica, ReplicaManager,
         Sender, Serial, Update, rules::STANDARD,
     },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
@@ -12,32 +12,44 @@ use chinwag::{
 
 const START: u64 = 1_000;
 
-fn node(id: u16, group: Group) -> ReplicaManager {
-    ReplicaManager::new(rm(id), group)
+fn node(id: u16, membership: Membership) -> ReplicaManager {
+    ReplicaManager::new(rm(id), membership)
 }
 
-fn fresh<S: Service>(group: Group) -> ManagerState<S> {
-    node(0, group).start(Replica::empty(group.writable.into()), &mut Default::default())
+fn fresh<S: Service>(membership: Membership) -> ManagerState<S> {
+    node(0, membership).start(Replica::empty(membership.writable.into()), &mut Default::default())
 }
 
-fn restored<S: Service>(saved: &Replica<S>, group: Group, same_cluster: bool) -> ManagerState<S> {
-    let entries = group.writable.into();
+fn restored<S: Service>(
+    saved: &Replica<S>,
+    membership: Membership,
+    same_cluster: bool,
+) -> ManagerState<S> {
+    let entries = membership.writable.into();
     let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
     new.agree(START, true);
     assert!(new.is_sound(entries));
-    node(0, group).start(new, &mut Default::default())
+    node(0, membership).start(new, &mut Default::default())
 }
 
 fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
-    let (front_end, serial) = (FrontEndId(of), Serial { incarnation: 0, number: 0 });
+    let (front_end, serial) = (ClientId(of), Serial { incarnation: 0, number: 0 });
     Update { id: RequestId { front_end, serial }, acknowledged: serial, prev, op }
 }
 
 /// Sends an update to rm0, and returns the timestamp of the reply.
-fn send<S: Service>(group: Group, state: &mut ManagerState<S>, update: &Update<S>) -> Timestamp {
+fn send<S: Service>(
+    membership: Membership,
+    state: &mut ManagerState<S>,
+    update: &Update<S>,
+) -> Timestamp {
     let mut fx = Default::default();
     let from = Sender::FrontEnd(update.id.front_end);
-    node(0, group).handle(state, Input::Message(from, Message::Update(update.clone())), &mut fx);
+    node(0, membership).handle(
+        state,
+        Input::Message(from, Message::Update(update.clone())),
+        &mut fx,
+    );
     let answer = fx.sends.into_iter().find_map(|(_, message)| match message {
         Message::UpdateReply { ts, .. } => Some(ts),
         _ => None,
@@ -62,44 +74,44 @@ fn started(entries: usize) -> Timestamp {
 
 #[test]
 fn restored_cluster_continues_without_reapplying_updates() {
-    let group = Group::of(3);
-    let mut old = fresh::<Store>(group);
-    let open = update(1, group.zero(), put("open"));
-    let seen = send(group, &mut old, &open);
+    let membership = Membership::of(3);
+    let mut old = fresh::<Store>(membership);
+    let open = update(1, membership.zero(), put("open"));
+    let seen = send(membership, &mut old, &open);
 
-    let mut new = restored(&old.replica, group, true);
+    let mut new = restored(&old.replica, membership, true);
 
     assert_eq!(new.replica.replica_ts(), &started(3));
-    assert!(send(group, &mut new, &open).entries().all(|(_, count)| count <= START));
+    assert!(send(membership, &mut new, &open).entries().all(|(_, count)| count <= START));
     assert_eq!((new.replica.replica_ts(), door(&new)), (&started(3), vec!["open".into()]));
-    let later = send(group, &mut new, &update(2, seen, put("shut")));
+    let later = send(membership, &mut new, &update(2, seen, put("shut")));
     assert_eq!((later.get(rm(0)), door(&new)), (START + 1, vec!["shut".into()]));
 }
 
 #[test]
 fn update_with_dependencies_beyond_the_backup_takes_effect() {
-    let group = Group::of(2);
-    let mut old = fresh::<Store>(group);
+    let membership = Membership::of(2);
+    let mut old = fresh::<Store>(membership);
     let second = update(2, ts([0, 5]), put("second"));
-    let seen = send(group, &mut old, &second);
-    send(group, &mut old, &update(3, seen, put("third")));
+    let seen = send(membership, &mut old, &second);
+    send(membership, &mut old, &update(3, seen, put("third")));
     assert_eq!((old.replica.pending_count(), door(&old)), (2, vec![]));
 
-    let mut new = restored(&old.replica, group, true);
+    let mut new = restored(&old.replica, membership, true);
 
     assert_eq!((new.replica.pending_count(), new.replica.log().len()), (0, 0));
     assert_eq!(door(&new), ["third"], "the third had seen the second");
-    send(group, &mut new, &second);
+    send(membership, &mut new, &second);
     assert_eq!(door(&new), ["third"], "it is known");
 }
 
 #[test]
 fn sessions_with_updates_beyond_the_backup_are_detected() {
-    let group = Group::of(2);
-    let mut old = fresh::<OrSet>(group);
-    let seen = send(group, &mut old, &update(1, group.zero(), OrSetOp::Add("a".into())));
+    let membership = Membership::of(2);
+    let mut old = fresh::<OrSet>(membership);
+    let seen = send(membership, &mut old, &update(1, membership.zero(), OrSetOp::Add("a".into())));
 
-    let first = restored(&old.replica, group, true);
+    let first = restored(&old.replica, membership, true);
     let lost = |state: &ManagerState<OrSet>, seen| state.replica.has_lost(&ts(seen));
     assert!(
         !first.replica.has_lost(&seen)
@@ -119,13 +131,13 @@ fn sessions_with_updates_beyond_the_backup_are_detected() {
     assert!(!next.has_lost(&ts([START, START])) && !next.has_lost(&seen));
 
     // Timestamps of another cluster have no meaning here.
-    assert!(restored(&old.replica, group, false).replica.has_lost(&seen));
+    assert!(restored(&old.replica, membership, false).replica.has_lost(&seen));
 }
 
 #[test]
 fn many_restores_are_remembered_in_bounded_space() {
-    let group = Group::of(2);
-    let mut replica = fresh::<OrSet>(group).replica;
+    let membership = Membership::of(2);
+    let mut replica = fresh::<OrSet>(membership).replica;
     for n in 1..=2 * RESTORES_MAX as u64 {
         replica = replica.restored(&STANDARD, 2, true, (n, n * START));
         replica.agree(n * START, true);
@@ -134,33 +146,33 @@ fn many_restores_are_remembered_in_bounded_space() {
                 .step_by(99)
                 .all(|seq| seq % START == 0 || replica.has_lost(&ts([seq, 0])))
         );
-        assert!(!replica.has_lost(&ts([n * START, 0])) && !replica.has_lost(&group.zero()));
+        assert!(!replica.has_lost(&ts([n * START, 0])) && !replica.has_lost(&membership.zero()));
     }
     assert!(postcard::to_allocvec(&replica).unwrap().len() < 20 * RESTORES_MAX);
 }
 
 #[test]
 fn member_that_joins_after_a_restore_counts_from_one() {
-    let state = restored(&fresh::<OrSet>(Group::of(2)).replica, Group::of(2), true);
+    let state = restored(&fresh::<OrSet>(Membership::of(2)).replica, Membership::of(2), true);
     let wide = state.replica.widened(3);
     assert!(!wide.has_lost(&ts([START, START, 1])) && wide.has_lost(&ts([START, 1, 1])));
 }
 
 #[test]
 fn backup_starts_a_smaller_and_a_larger_cluster() {
-    let group = Group::of(3);
-    let mut old = fresh::<Store>(group);
-    send(group, &mut old, &update(1, ts([0, 3, 4]), put("open")));
-    send(group, &mut old, &update(2, ts([0, 4, 3]), put("ajar")));
+    let membership = Membership::of(3);
+    let mut old = fresh::<Store>(membership);
+    send(membership, &mut old, &update(1, ts([0, 3, 4]), put("open")));
+    send(membership, &mut old, &update(2, ts([0, 4, 3]), put("ajar")));
 
     for size in [1, 2, 5] {
-        let group = Group::of(size);
-        let mut new = restored(&old.replica, group, false);
+        let membership = Membership::of(size);
+        let mut new = restored(&old.replica, membership, false);
         assert_eq!(door(&new), ["open", "ajar"], "{size}");
-        send(group, &mut new, &update(3, group.zero(), put("blind")));
+        send(membership, &mut new, &update(3, membership.zero(), put("blind")));
         assert_eq!(door(&new).len(), 3, "a session that has seen nothing replaces nothing");
         let seen = new.replica.value_ts().clone();
-        send(group, &mut new, &update(4, seen, put("shut")));
+        send(membership, &mut new, &update(4, seen, put("shut")));
         assert_eq!(door(&new), ["shut"], "{size}");
     }
 }

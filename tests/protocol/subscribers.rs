@@ -7,7 +7,7 @@
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Effects, Feed, FrontEndId, Group, Input, ManagerState, Message, Replica, ReplicaManager,
+        ClientId, Effects, Feed, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
         Rules, Sender, Serial, Timer, Unseen, Update, rules::STANDARD,
     },
     services::Counter,
@@ -25,7 +25,7 @@ const REQUESTS: [(i64, u16); 4] = [(CAUSE, 0), (CAUSE, 1), (EFFECT, 1), (OTHER, 
 
 const PROMISE: &str = "the subscriber gets every update once, in causal order";
 
-struct Subscribing(Group, Rules);
+struct Subscribing(Membership, Rules);
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 struct State {
@@ -74,7 +74,7 @@ impl Subscribing {
     fn send(&self, state: &mut State, request: usize) -> Option<()> {
         let (op, at) = REQUESTS[request];
         let prev = if op == EFFECT { state.cause.clone()? } else { self.0.zero() };
-        let id = RequestId { front_end: FrontEndId(op as u64), serial: Serial::default() };
+        let id = RequestId { front_end: ClientId(op as u64), serial: Serial::default() };
         let update = Message::Update(Update { id, acknowledged: id.serial, prev, op });
         let input = Input::Message(Sender::FrontEnd(id.front_end), update);
         for message in self.step(state, ReplicaId(at), input) {
@@ -170,7 +170,7 @@ impl Model for Subscribing {
 
 #[test]
 fn subscriber_never_loses_or_repeats_an_update() {
-    let search = Subscribing(Group::of(2), STANDARD).checker().spawn_bfs().join();
+    let search = Subscribing(Membership::of(2), STANDARD).checker().spawn_bfs().join();
 
     println!("{} states", search.unique_state_count());
     search.assert_properties();
@@ -188,7 +188,7 @@ fn model_finds_each_seeded_bug_of_subscriptions() {
     ];
 
     for bug in bugs {
-        let checker = Subscribing(Group::of(2), *rules_of(bug)).checker();
+        let checker = Subscribing(Membership::of(2), *rules_of(bug)).checker();
         let search = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
         assert!(search.discovery(PROMISE).is_some(), "{bug}: not found");
     }
@@ -201,7 +201,7 @@ fn feed_returns_operations_of_different_sizes() {
         (Feed::<Counter>::starting_at(&STANDARD, &Timestamp::zero(1)), Timestamp::zero(1));
     let (origin, ts) = (ReplicaId(0), |seq| zero.with(ReplicaId(0), seq));
     let request = |seq| {
-        (RequestId { front_end: FrontEndId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
+        (RequestId { front_end: ClientId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
     };
 
     for seq in 1..500_u64 {

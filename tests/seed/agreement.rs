@@ -3,14 +3,14 @@
 use crate::common::*;
 use chinwag::{
     RequestId,
-    protocol::{Event, Group, LogRecord, Message, RecordKey, Refusal, Sender, Update},
+    protocol::{Event, LogRecord, Membership, Message, RecordKey, Refusal, Sender, Update},
 };
 use std::sync::Arc;
 
 /// Statement 22 of `docs/protocol.md`.
 #[test]
 fn one_gossip_message_carries_several_updates() {
-    let mut cluster = Cluster::build(Group::of(2), |manager| manager.batch = 3);
+    let mut cluster = Cluster::build(Membership::of(2), |manager| manager.batch = 3);
     let ann = cluster.client(rm(0));
 
     cluster.post(ann, "a1");
@@ -296,7 +296,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let next = cluster.update(ann, "b");
     cluster.settle();
 
-    for manager in cluster.group.members() {
+    for manager in cluster.membership.members() {
         assert_eq!(cluster.replica(manager).executed().keys().collect::<Vec<_>>(), [&next]);
     }
     cluster.arrive(late);
@@ -334,7 +334,7 @@ fn one_reachable_replica_is_enough() {
 /// Statement 47 of `docs/protocol.md`.
 #[test]
 fn a_read_only_replica_is_updated_by_gossip_only() {
-    let mut cluster = Cluster::build(Group::of(2).and_read_only(1), |_| ());
+    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
     let ann = cluster.client(rm(2));
     let id = cluster.update(ann, "a");
     cluster.exchange(id);
@@ -353,7 +353,7 @@ fn a_read_only_replica_is_updated_by_gossip_only() {
 /// Statement 47 of `docs/protocol.md`: the rejection of an update.
 #[test]
 fn read_only_replica_gives_its_reason_for_refusing() {
-    let mut cluster = Cluster::build(Group::of(1).and_read_only(1), |_| ());
+    let mut cluster = Cluster::build(Membership::of(1).and_read_only(1), |_| ());
     let ann = cluster.client(rm(1));
     let id = cluster.update(ann, "a");
 

@@ -1,12 +1,12 @@
 //! Statements 45 and 46: the cost of an update, and of a larger batch.
 
 use crate::common::*;
-use chinwag::protocol::Group;
+use chinwag::protocol::Membership;
 
 /// Creates `batches` full batches of `batch` updates at each of the first `loaded` replicas, without any
 /// message loss.
 fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize) {
-    let mut cluster = Cluster::build(Group::of(replicas), |manager| manager.batch = batch);
+    let mut cluster = Cluster::build(Membership::of(replicas), |manager| manager.batch = batch);
     let clients: Vec<_> = (0..loaded).map(|n| cluster.client(rm(n))).collect();
     for n in 0..batch * batches {
         for client in &clients {
@@ -33,7 +33,7 @@ fn update_costs_two_messages_plus_shared_gossip() {
                 assert_eq!(cluster.count("update reply"), updates, "{case}");
                 assert_eq!(cluster.count("gossip"), gossip, "{case}");
                 assert_eq!(cluster.messages() * g, updates * (2 * g + (r - 1)), "{case}");
-                for manager in cluster.group.members() {
+                for manager in cluster.membership.members() {
                     assert_eq!(cluster.ran(manager).len(), updates, "{case}: all are everywhere");
                 }
             }
@@ -80,7 +80,7 @@ fn a_query_costs_two_messages() {
 
 /// Returns for each update how many further updates follow before the other replica has it.
 fn delays(batch: u32) -> Vec<usize> {
-    let mut cluster = Cluster::build(Group::of(2), |manager| manager.batch = batch);
+    let mut cluster = Cluster::build(Membership::of(2), |manager| manager.batch = batch);
     let ann = cluster.client(rm(0));
     let mut arrived = Vec::new();
     for n in 0..20 {

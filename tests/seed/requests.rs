@@ -1,7 +1,9 @@
 //! Statements 1 to 21: guarantees for clients, requests, responses, coordination.
 
 use crate::common::*;
-use chinwag::protocol::{Effects, FrontEnd, FrontEndId, Group, Node, NodeState, Request, Routing};
+use chinwag::protocol::{
+    ClientId, Effects, FrontEnd, Membership, Node, NodeState, Request, Routing,
+};
 
 /// Statement 1 of `docs/protocol.md`.
 #[test]
@@ -12,7 +14,7 @@ fn every_replica_holds_the_data() {
 
     cluster.settle();
 
-    for manager in cluster.group.members() {
+    for manager in cluster.membership.members() {
         assert_eq!(cluster.ran(manager), ["a"]);
     }
 }
@@ -147,7 +149,7 @@ fn consistency_holds_while_replicas_cannot_communicate() {
 /// Statement 9 of `docs/protocol.md`.
 #[test]
 fn a_timestamp_has_one_entry_for_each_writable_replica() {
-    let mut cluster = Cluster::build(Group::of(3).and_read_only(2), |_| ());
+    let mut cluster = Cluster::build(Membership::of(3).and_read_only(2), |_| ());
     for manager in &cluster.managers {
         let node = Node::Manager(manager.party.clone());
         let state = node.start::<Transcript>(None, &mut Effects::default());
@@ -174,7 +176,7 @@ fn all_replicas_receive_all_updates_despite_losses() {
         cluster.post(client, &format!("from {n}"));
     }
     for _ in 0..5 {
-        pairs(cluster.group).into_iter().for_each(|(from, to)| cluster.tick(from, to));
+        pairs(cluster.membership).into_iter().for_each(|(from, to)| cluster.tick(from, to));
         cluster.take_where(|p| p.is("gossip"));
     }
 
@@ -198,7 +200,7 @@ fn causally_ordered_updates_run_in_that_order_everywhere() {
     assert_eq!(cluster.ran(rm(2)), [""; 0], "the answer waits for the question");
     cluster.settle();
 
-    for manager in cluster.group.members() {
+    for manager in cluster.membership.members() {
         assert_eq!(cluster.ran(manager), ["question", "answer"]);
     }
 }
@@ -324,8 +326,8 @@ fn clients_that_talk_to_each_other_stay_consistent() {
 /// timestamp.
 #[test]
 fn session_can_move_to_another_client() {
-    let group = Group::of(2);
-    let front_end = FrontEnd::new(FrontEndId(7), 0, group, Routing::Home(rm(1)));
+    let membership = Membership::of(2);
+    let front_end = FrontEnd::new(ClientId(7), 0, membership, Routing::Home(rm(1)));
 
     let mut state = front_end.start::<Transcript>(ts([3, 0]));
     let mut fx = Effects::default();

@@ -5,7 +5,7 @@ use chinwag::{
     Config, ReplicaId,
     command::{Services, Syntax, WithService},
     storage::{Backup, BackupError, is_empty, restore_start},
-    wire::{Condition, Status},
+    wire::{Readiness, Status},
 };
 use clap::Args;
 use serde_json::json;
@@ -87,9 +87,9 @@ impl WithService for Take<'_> {
         let wait = Duration::from_millis(args.timeout_ms);
         let mut client = status::data_client::<S>(&config, wait)?;
         let at = match args.at {
-            Some(at) if at < config.group().replicas => ReplicaId(at),
+            Some(at) if at < config.membership().replicas => ReplicaId(at),
             Some(at) => {
-                let most = config.group().replicas - 1;
+                let most = config.membership().replicas - 1;
                 return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
             }
             None => fullest(&client.statuses(wait.min(Duration::from_secs(1))))?,
@@ -121,7 +121,7 @@ impl WithService for Take<'_> {
 fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
-    let ready = found.filter(|(_, status)| status.condition() != Condition::Recovering);
+    let ready = found.filter(|(_, status)| status.condition() != Readiness::Recovering);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
         .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))

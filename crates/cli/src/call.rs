@@ -289,7 +289,7 @@ fn session<S: Syntax>(
     args: &CallArgs,
     config: &Config,
 ) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
-    let fresh = client::random_front_end().map_err(|error| Failure::new(1, error))?;
+    let fresh = client::random_client_id().map_err(|error| Failure::new(1, error))?;
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
@@ -299,7 +299,7 @@ fn session<S: Syntax>(
         }
     };
     let give_up = Duration::from_millis(args.timeout_ms);
-    let mut client = client::connect(config, (fresh, 0), config.group().zero(), give_up)
+    let mut client = client::connect(config, (fresh, 0), config.membership().zero(), give_up)
         .map_err(Failure::operator)?;
     if let Some(seen) = &seen {
         client
@@ -311,8 +311,8 @@ fn session<S: Syntax>(
         joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
     }
     if let Some(at) = args.at {
-        if at >= config.group().replicas {
-            let most = config.group().replicas - 1;
+        if at >= config.membership().replicas {
+            let most = config.membership().replicas - 1;
             return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
         }
         client.set_route(Route::Only(ReplicaId(at)));

@@ -9,7 +9,7 @@ use chinwag::{
     command::Services,
     config::{REPLICAS_MAX, ReplicaConfig},
     net::{self, Clock, SystemClock},
-    protocol::Group,
+    protocol::Membership,
     server,
     storage::{create_private_directory, replace_file},
     wire::WRITABLE_MAX,
@@ -27,10 +27,10 @@ use std::{
 };
 
 /// How long to wait for the replicas before their addresses are printed anyway.
-const START_WITHIN: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a replica that was asked to stop may take.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
 /// reach it.
@@ -148,7 +148,7 @@ fn wait_for_apis(
         let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
         while api.is_some_and(|api| TcpStream::connect_timeout(&api, server::STOP_POLL).is_err())
             && matches!(child.try_wait(), Ok(None))
-            && clock.now() < START_WITHIN
+            && clock.now() < START_TIMEOUT
             && !stop.load(Ordering::Relaxed)
         {
             std::thread::sleep(Duration::from_millis(10));
@@ -248,7 +248,7 @@ fn supervise(
     let clock = SystemClock::default();
     for (replica, child) in children {
         while child.try_wait().is_ok_and(|status| status.is_none()) {
-            if clock.now() > STOP_WITHIN {
+            if clock.now() > STOP_TIMEOUT {
                 eprintln!("{replica:?}: does not stop; killed");
                 let _ = child.kill();
             }
@@ -262,8 +262,8 @@ fn supervise(
 /// exist.
 fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, Failure> {
     let main = args.dir.join("cluster.toml");
-    let paths = |group: Group| {
-        group.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
+    let paths = |membership: Membership| {
+        membership.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
     };
     if main.exists() {
         let found = read_config(&main)?;
@@ -273,8 +273,8 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
                 "{there}, not {wanted}. Name another --dir or that --service"
             )));
         }
-        let group = found.group();
-        let there = [group.writable, group.replicas - group.writable];
+        let membership = found.membership();
+        let there = [membership.writable, membership.replicas - membership.writable];
         for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
             if let Some(wanted) =
                 wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
@@ -286,7 +286,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
                 )));
             }
         }
-        return Ok(paths(group));
+        return Ok(paths(membership));
     }
     let io = |error: io::Error| Failure::operator(format!("{}: {error}", args.dir.display()));
     let names = P::names();
@@ -317,7 +317,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         Config::parse(path, &text).map_err(Failure::operator)?;
         replace_file(path, text.as_bytes()).map_err(io)
     };
-    let paths = paths(config.group());
+    let paths = paths(config.membership());
     for (id, path) in &paths {
         let api = match args.api {
             Some(first) => first.saturating_add(id.0).to_string(),

@@ -111,8 +111,8 @@ fn summary(found: &Inspection) -> Value {
         "cluster_id": identity.cluster_id.to_string(),
         "service": identity.service,
         "replica": identity.replica.0,
-        "replicas": identity.group.replicas,
-        "writable": identity.group.writable,
+        "replicas": identity.membership.replicas,
+        "writable": identity.membership.writable,
         "image": found.image.as_ref().map(|(number, image)| {
             json!({ "number": number, "bytes": image.len() })
         }),

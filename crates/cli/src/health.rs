@@ -11,8 +11,8 @@ use chinwag::{
     ReplicaId, Timestamp,
     host::kept_for,
     net,
-    protocol::Group,
-    wire::{LostPeer, Obstacle, PanicReport, Status},
+    protocol::Membership,
+    wire::{LinkError, LostPeer, PanicReport, Status},
 };
 use clap::Args;
 use serde_json::json;
@@ -22,10 +22,10 @@ use std::{
 };
 
 /// How long `doctor` waits at least for replicas that compute the digests of their values.
-const DIGEST_WITHIN: Duration = Duration::from_secs(20);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause between two attempts to find replicas with equal value timestamps.
-const COMPARE_EVERY: Duration = Duration::from_millis(5);
+const COMPARE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
@@ -42,11 +42,11 @@ pub struct DoctorArgs {
 /// Prints the members of a cluster, without asking them.
 pub fn members(args: &StatusArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let group = config.group();
-    let places = group.places().zip(&config.replicas);
-    for (replica, name) in places.filter(|(replica, _)| group.is_member(*replica)) {
+    let membership = config.membership();
+    let places = membership.places().zip(&config.replicas);
+    for (replica, name) in places.filter(|(replica, _)| membership.is_member(*replica)) {
         let address = net::lookup(name).map(|address| address.to_string());
-        let takes = if group.is_writable(replica) { "updates" } else { "queries only" };
+        let takes = if membership.is_writable(replica) { "updates" } else { "queries only" };
         let at = address.as_deref().unwrap_or("no address");
         match args.json {
             true => println!(
@@ -67,9 +67,9 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let config = config_with(&args.config, args.keys.as_ref())?;
     let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
     let mut client = status::client(&config, wait)?;
-    let group = config.group();
-    let places = group.places().zip(&config.replicas);
-    let members: Vec<_> = places.filter(|(replica, _)| group.is_member(*replica)).collect();
+    let membership = config.membership();
+    let places = membership.places().zip(&config.replicas);
+    let members: Vec<_> = places.filter(|(replica, _)| membership.is_member(*replica)).collect();
     let asked = members.into_iter().map(|(replica, name)| {
         let start = Instant::now();
         Asked { replica, name, status: client.status(replica, wait), took: start.elapsed() }
@@ -93,7 +93,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
-    problems.extend(minority(group, &statuses).map(|problem| (None, problem)));
+    problems.extend(minority(membership, &statuses).map(|problem| (None, problem)));
     problems.extend(among(&statuses).map(|problem| (None, problem)));
     problems.extend(behind(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
@@ -132,15 +132,15 @@ fn compare(
     let end = Instant::now() + within;
     loop {
         comparison.on_reports(&candidates, None, &client.value_reports(&candidates, None, wait));
-        if let Some((group, at)) = comparison.next() {
-            let reports = client.value_reports(&group, Some(&at), wait.max(DIGEST_WITHIN));
-            comparison.on_reports(&group, Some(&at), &reports);
+        if let Some((membership, at)) = comparison.next() {
+            let reports = client.value_reports(&membership, Some(&at), wait.max(DIGEST_TIMEOUT));
+            comparison.on_reports(&membership, Some(&at), &reports);
         }
         if comparison.is_complete() || Instant::now() >= end {
             return comparison.verdicts();
         }
         candidates = comparison.candidates();
-        thread::sleep(COMPARE_EVERY);
+        thread::sleep(COMPARE_INTERVAL);
     }
 }
 
@@ -159,7 +159,7 @@ fn print_verdict(verdict: &Verdict, json: bool) {
             let problem = difference(at, groups);
             let object = json!({
                 "values": "different", "replicas": numbers(&groups.concat()),
-                "groups": groups.iter().map(|group| numbers(group)).collect::<Vec<_>>(),
+                "groups": groups.iter().map(|membership| numbers(membership)).collect::<Vec<_>>(),
                 "of": "all", "problem": problem,
             });
             (problem, object)
@@ -174,7 +174,7 @@ fn print_verdict(verdict: &Verdict, json: bool) {
 
 /// Explains that these groups of replicas have different values.
 fn difference(at: &Timestamp, groups: &[Vec<ReplicaId>]) -> String {
-    let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
+    let groups: Vec<_> = groups.iter().map(|membership| names(membership)).collect();
     format!(
         "different after the same updates {at:?}: one value on {}. Likely causes are updates that do not \
          commute, a clock, chance or the order of a hash table in `apply`, a field with `serde(skip)`, or a \
@@ -285,7 +285,7 @@ impl Asked<'_> {
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
         let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
         // A peer that hears something of the replica knows more than one that hears nothing.
-        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.obstacle != Obstacle::Silent;
+        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.obstacle != LinkError::Silent;
         if let Some((by, lost)) = reports.iter().find(knows) {
             return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
         }
@@ -300,9 +300,9 @@ impl Asked<'_> {
 }
 
 /// Finds out whether a cluster that uses ordered updates has too few replicas for them.
-fn minority(group: Group, answers: &[(ReplicaId, &Status)]) -> Option<String> {
-    let voters = group.members().filter(|replica| group.is_writable(*replica)).count();
-    let present = answers.iter().filter(|(replica, _)| group.is_writable(*replica)).count();
+fn minority(membership: Membership, answers: &[(ReplicaId, &Status)]) -> Option<String> {
+    let voters = membership.members().filter(|replica| membership.is_writable(*replica)).count();
+    let present = answers.iter().filter(|(replica, _)| membership.is_writable(*replica)).count();
     let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
     let needed = voters / 2 + 1;
     (has_order && present < needed).then(|| {

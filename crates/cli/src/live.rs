@@ -9,7 +9,7 @@ use chinwag::{
     http::page_server::{self as http, Request},
     net::{Clock, SystemClock},
     telemetry::{
-        live::{CARDS, SHOW_EVERY, STYLE},
+        live::{CARDS, SHOW_INTERVAL, STYLE},
         pages::{JSON, Response},
     },
 };
@@ -24,7 +24,7 @@ use std::{
 };
 
 /// How long a replica may take to answer before it is shown as silent.
-const ANSWER_WITHIN: Duration = Duration::from_millis(400);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Maximum number of bytes to read from an answer. A valid answer is shorter, because its lists are bounded.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -70,7 +70,7 @@ impl Looks {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.clock.now();
         match &*last {
-            Some((at, text)) if now.saturating_sub(*at) < SHOW_EVERY => text.clone(),
+            Some((at, text)) if now.saturating_sub(*at) < SHOW_INTERVAL => text.clone(),
             _ => {
                 let text = cluster(&self.main, &self.clock).to_string();
                 *last = Some((now, text.clone()));
@@ -87,7 +87,7 @@ fn cluster(main: &Path, clock: &SystemClock) -> Value {
         Ok(config) => config,
         Err(error) => return json!({ "problem": error.to_string() }),
     };
-    let members: Vec<_> = config.group().members().collect();
+    let members: Vec<_> = config.membership().members().collect();
     let replicas: Vec<Value> = thread::scope(|scope| {
         let ask = |id: &ReplicaId| {
             let (id, path) = (*id, replica_config(main, *id));
@@ -131,8 +131,8 @@ fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
 
 /// Returns the status code and the body of a replica's page `/state`.
 fn request_state(at: SocketAddr, clock: &SystemClock) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&at, ANSWER_WITHIN)?;
-    let end = clock.now() + ANSWER_WITHIN;
+    let mut stream = TcpStream::connect_timeout(&at, ANSWER_TIMEOUT)?;
+    let end = clock.now() + ANSWER_TIMEOUT;
     write!(stream, "GET /state HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
     let (mut answer, mut buffer) = (Vec::new(), [0; 4_096]);
     while answer.len() < ANSWER_BYTES_MAX {

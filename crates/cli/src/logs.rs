@@ -17,7 +17,7 @@ use tracing_subscriber::{
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
 
 /// The shortest time between two panics in the log.
-const PANIC_LOGGED_EVERY: Duration = Duration::from_secs(1);
+const PANIC_LOGGED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How the log looks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -64,11 +64,11 @@ impl LogArgs {
 }
 
 /// Logs a panic without waiting for the log. A client can make the service panic with each request, so
-/// further panics within [`PANIC_LOGGED_EVERY`] are left out.
+/// further panics within [`PANIC_LOGGED_INTERVAL`] are left out.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
     let mut logged_at = LOGGED_AT.lock().unwrap_or_else(PoisonError::into_inner);
-    if logged_at.is_some_and(|at| at.elapsed() < PANIC_LOGGED_EVERY) {
+    if logged_at.is_some_and(|at| at.elapsed() < PANIC_LOGGED_INTERVAL) {
         return;
     }
     let backtrace = Backtrace::capture();

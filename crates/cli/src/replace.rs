@@ -72,7 +72,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
             "`cluster`, `service`, `replicas` and `replaced` must be alike in number and value";
         return Err(Failure::operator(format!("{other}: not the cluster of {one}: {why}")));
     }
-    let new = ReplicaId(first.config.group().replicas - 1);
+    let new = ReplicaId(first.config.membership().replicas - 1);
     let newcomer =
         args.newcomer.as_ref().map(|path| newcomer(path, &all, new, args)).transpose()?;
     if !args.force {
@@ -104,9 +104,9 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
     if config.replaced.last() == Some(&args.place) && config.replicas.last().is_some_and(is_new) {
         return Ok(Changed { path, text, config, already: true });
     }
-    let group = config.group();
-    if !group.is_member(ReplicaId(args.place)) {
-        let members: Vec<_> = group.members().map(|member| member.0.to_string()).collect();
+    let membership = config.membership();
+    if !membership.is_member(ReplicaId(args.place)) {
+        let members: Vec<_> = membership.members().map(|member| member.0.to_string()).collect();
         return Err(problem(format!(
             "{}: no member; the members are {}",
             args.place,
@@ -210,7 +210,7 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
         };
         println!("{path}: {what}");
     }
-    let others = all[0].config.group().members().filter(|member| *member != new);
+    let others = all[0].config.membership().members().filter(|member| *member != new);
     let others: Vec<_> = others.map(|member| format!("{member:?}")).collect();
     let program = program_name();
     let file = newcomer.map_or("FILE".into(), |file| file.path.display().to_string());

@@ -3,7 +3,7 @@
 use crate::{Failure, gateway, logs, read_config, reload_flag, stop_flag, with};
 use chinwag::http::Settings;
 use chinwag::{
-    Config, ServeError, Server, Start,
+    Config, Server, ServerError, ServerOptions,
     command::{Services, Syntax, WithService},
     config::ReplicaConfig,
     host::HostError,
@@ -72,7 +72,7 @@ pub fn serve<P: Services>(args: &ReplicaArgs) -> Result<(), Failure> {
         });
     }
     let tell = Some((|state: &str| logs::tell_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start = Start { init: args.init, stop, reload, tell };
+    let start = ServerOptions { init: args.init, stop, reload, tell };
     with::<P, _, _>(path, &service, Serve { path, config, start })
 }
 
@@ -102,7 +102,7 @@ impl ReplicaArgs {
 struct Serve<'a> {
     path: &'a Path,
     config: Config,
-    start: Start,
+    start: ServerOptions,
 }
 
 impl WithService for Serve<'_> {
@@ -139,10 +139,10 @@ fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
     })
 }
 
-fn failed(path: &Path, error: ServeError) -> Failure {
+fn failed(path: &Path, error: ServerError) -> Failure {
     match error {
-        ServeError::Host(error) => Failure::new(exit_code(&error), error),
-        ServeError::Socket(error) => {
+        ServerError::Host(error) => Failure::new(exit_code(&error), error),
+        ServerError::Socket(error) => {
             let code = match error.kind() {
                 ErrorKind::InvalidInput | ErrorKind::InvalidData => 2,
                 // For example, an address or a key ring that is not there yet.

@@ -32,9 +32,9 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
     let statuses = client(&config, wait)?.statuses(wait);
-    let group = config.group();
-    let places = group.places().zip(&config.replicas).zip(&statuses);
-    let members: Vec<_> = places.filter(|((r, _), _)| group.is_member(*r)).collect();
+    let membership = config.membership();
+    let places = membership.places().zip(&config.replicas).zip(&statuses);
+    let members: Vec<_> = places.filter(|((r, _), _)| membership.is_member(*r)).collect();
     for ((replica, address), status) in &members {
         match status {
             status if json => {
@@ -93,8 +93,8 @@ pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, Failure> 
 
 /// Returns a client with a new session.
 pub fn data_client<S: Service>(config: &Config, wait: Duration) -> Result<UdpClient<S>, Failure> {
-    let fresh = client::random_front_end().map_err(|error| Failure::new(1, error))?;
-    client::connect(config, (fresh, 0), config.group().zero(), wait)
+    let fresh = client::random_client_id().map_err(|error| Failure::new(1, error))?;
+    client::connect(config, (fresh, 0), config.membership().zero(), wait)
         .map_err(|error| Failure::new(1, error))
 }
 

@@ -8,7 +8,7 @@ use crate::{
 use chinwag::{
     Config, ReplicaId,
     net::{Clock, SystemClock},
-    protocol::Group,
+    protocol::Membership,
     wire::Status,
 };
 use clap::Args;
@@ -27,7 +27,7 @@ use std::{
 };
 
 /// How long a replica may take to answer before it is shown as down.
-const ANSWER_WITHIN: Duration = Duration::from_millis(400);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Width of the table if the terminal does not report its size.
 const COLUMNS: usize = 80;
@@ -56,8 +56,11 @@ pub struct TopArgs {
 pub fn run(args: &TopArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let interval = Duration::from_millis(args.interval_ms);
-    let mut poll =
-        Poll { client: client(&config, ANSWER_WITHIN)?, last: None, group: config.group() };
+    let mut poll = Poll {
+        client: client(&config, ANSWER_TIMEOUT)?,
+        last: None,
+        membership: config.membership(),
+    };
     poll.look();
     if args.once || args.json {
         std::thread::sleep(interval);
@@ -95,13 +98,13 @@ struct Row {
 struct Poll {
     client: StatusClient,
     last: Option<(Duration, Vec<Option<Status>>)>,
-    group: Group,
+    membership: Membership,
 }
 
 impl Poll {
     fn look(&mut self) -> Vec<Row> {
         thread_local!(static CLOCK: SystemClock = SystemClock::default());
-        let statuses = self.client.statuses(ANSWER_WITHIN);
+        let statuses = self.client.statuses(ANSWER_TIMEOUT);
         let now = CLOCK.with(Clock::now);
         let last = self.last.replace((now, statuses.clone()));
         let row = |(i, status): (usize, Option<Status>)| {
@@ -114,7 +117,7 @@ impl Poll {
             });
             Row { place: i, status, rates }
         };
-        let is_member = |(i, _): &(usize, _)| self.group.is_member(ReplicaId(*i as u16));
+        let is_member = |(i, _): &(usize, _)| self.membership.is_member(ReplicaId(*i as u16));
         statuses.into_iter().enumerate().filter(is_member).map(row).collect()
     }
 }
@@ -261,7 +264,7 @@ fn ends(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag::{Timestamp, storage::Level};
+    use chinwag::{Timestamp, storage::DurabilityLevel};
 
     fn config(replicas: usize) -> Config {
         let addresses: Vec<_> = (0..replicas).map(|i| format!("10.0.0.{i}:4001")).collect();
@@ -284,7 +287,7 @@ mod tests {
             dedup_entries: 98_765_432,
             other_versions: 0,
             dropped: 0,
-            durability: Level::Interval,
+            durability: DurabilityLevel::Interval,
             ack_replicas: 3,
             full: true,
             log_full: false,

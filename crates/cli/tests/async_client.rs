@@ -6,7 +6,7 @@ use chinwag::{
     AsyncClient, ClientError, Config, ReplicaId, Route, SessionToken,
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
-    protocol::{FrontEndId, ReplicaManager},
+    protocol::{ClientId, ReplicaManager},
     services::Counter,
     session::{IdempotencyKey, MissingUpdates},
     storage::Durability,
@@ -22,8 +22,8 @@ use std::{
 use tokio::task::{LocalSet, spawn_local};
 
 /// The time limit for every expected event. After it, the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
-const POLL_EVERY: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Replicas in this thread that do not know each other. A test can stop the replies of each.
 #[derive(Clone)]
@@ -56,16 +56,17 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 }
 
 async fn serve(site: Site, id: u16, socket: UdpSocket) {
-    let node = ReplicaManager::new(ReplicaId(id), site.config.group());
+    let node = ReplicaManager::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
         node,
         codec: site.config.codec(),
-        gossip_every: PATIENCE,
+        gossip_interval: TIMEOUT,
         grace: Duration::ZERO,
         durability: Durability::Fsync,
         ack_replicas: 1,
     };
-    let (storage, counters) = (hosts::founded::<Counter>(site.config.group()), Counters::default());
+    let (storage, counters) =
+        (hosts::founded::<Counter>(site.config.membership()), Counters::default());
     let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
     socket.set_nonblocking(true).unwrap();
     let start = Instant::now();
@@ -78,18 +79,18 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
                 socket.send_to(&bytes, to).unwrap();
             }
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Site {
     async fn client(&self, number: u64, give_up_after: Duration) -> AsyncClient<Counter> {
-        let (name, seen) = ((FrontEndId(number), 0), self.config.group().zero());
+        let (name, seen) = ((ClientId(number), 0), self.config.membership().zero());
         AsyncClient::connect(&self.config, name, seen, give_up_after).await.unwrap()
     }
 
     async fn client_of(&self, replica: u16, number: u64) -> AsyncClient<Counter> {
-        let mut client = self.client(number, PATIENCE).await;
+        let mut client = self.client(number, TIMEOUT).await;
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
@@ -190,7 +191,7 @@ fn posted_updates_need_no_further_call() {
 
         let mut reader = site.client_of(0, 3).await;
         let all_arrived = async { while reader.query(()).await.unwrap() != 1_010 {} };
-        tokio::time::timeout(PATIENCE, all_arrived).await.unwrap();
+        tokio::time::timeout(TIMEOUT, all_arrived).await.unwrap();
         kept.flush().await.unwrap();
         assert!(kept.seen().weight() >= 10);
     });
@@ -199,9 +200,9 @@ fn posted_updates_need_no_further_call() {
 #[test]
 fn refused_post_is_reported_once() {
     run(async |site| {
-        let unknown = site.config.group().zero().with(ReplicaId(0), 9);
+        let unknown = site.config.membership().zero().with(ReplicaId(0), 9);
         let connected =
-            AsyncClient::<Counter>::connect(&site.config, (FrontEndId(1), 0), unknown, PATIENCE);
+            AsyncClient::<Counter>::connect(&site.config, (ClientId(1), 0), unknown, TIMEOUT);
         let mut client = connected.await.unwrap();
         client.set_route(Route::Only(ReplicaId(0)));
 
@@ -303,7 +304,7 @@ fn errors_match_the_blocking_client() {
         assert!(matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending)));
 
         site.open[0].set(true);
-        reader.set_timeout(PATIENCE);
+        reader.set_timeout(TIMEOUT);
         assert_eq!(reader.query(()).await.unwrap(), 2);
     });
 }
@@ -312,7 +313,7 @@ fn errors_match_the_blocking_client() {
 fn a_session_and_its_futures_may_move_between_threads() {
     fn is_send<T: Send>(_: &T) {}
     run(async |site| {
-        let mut client = site.client(1, PATIENCE).await;
+        let mut client = site.client(1, TIMEOUT).await;
         is_send(&client);
         is_send(&client.update(1));
         is_send(&client.query(()));

@@ -143,9 +143,13 @@ impl Site {
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
         let config = chinwag::Config::read(&self.config(id)).unwrap();
-        let name = (client::random_front_end().unwrap(), 0);
-        let client =
-            client::connect::<Stock<1>>(&config, name, config.group().zero(), processes::PATIENCE);
+        let name = (client::random_client_id().unwrap(), 0);
+        let client = client::connect::<Stock<1>>(
+            &config,
+            name,
+            config.membership().zero(),
+            processes::TIMEOUT,
+        );
         let mut client = client.unwrap();
         wait_until("the replica is ready", || {
             client

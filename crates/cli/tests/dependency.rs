@@ -5,7 +5,7 @@ use chinwag::{
     ClientError, ReplicaId, Route, services::Counter, session::MissingUpdates,
     storage::DurabilityConfig,
 };
-use processes::{Cluster, PATIENCE, chinwag};
+use processes::{Cluster, TIMEOUT, chinwag};
 use std::{
     process::Output,
     time::{Duration, Instant},
@@ -29,7 +29,7 @@ fn query_reports_updates_lost_with_a_replica() {
     let mut cluster = Cluster::start_with::<Counter>(3, 0, DurabilityConfig::default(), NEVER_MS);
     let mut dependent = cluster.client::<Counter>(WAIT);
     dependent.set_route(Route::Only(ReplicaId(0)));
-    let before = cluster.client::<Counter>(PATIENCE).token();
+    let before = cluster.client::<Counter>(TIMEOUT).token();
     (0..3).for_each(|_| drop(dependent.update(1).unwrap()));
     let file = cluster.directory.path().join("session");
     let session = ["--session", file.to_str().unwrap()];
@@ -55,7 +55,7 @@ fn query_reports_updates_lost_with_a_replica() {
     assert_eq!(output.status.code(), Some(6), "{said}");
     assert!(said.contains("rm0's updates 1..4"), "{said}");
 
-    let mut other = cluster.client::<Counter>(PATIENCE);
+    let mut other = cluster.client::<Counter>(TIMEOUT);
     other.merge_token(&before).unwrap();
     other.update(10).unwrap();
     assert_eq!(other.query(()).unwrap(), 10, "an independent client is served");
@@ -66,6 +66,6 @@ fn query_reports_updates_lost_with_a_replica() {
     assert!(matches!(dependent.query(()), Err(ClientError::TimedOut)), "no replica answered");
 
     cluster.run(0, false);
-    dependent.set_timeout(PATIENCE);
+    dependent.set_timeout(TIMEOUT);
     assert_eq!(dependent.query(()).unwrap(), 4, "it was not lost after all");
 }

@@ -2,8 +2,8 @@
 
 use chinwag::{
     ReplicaId, RequestId,
-    host::{Host, HostConfig, Input, SPACE_RETRY_EVERY},
-    protocol::{FrontEndId, Group, Message, Refusal, ReplicaManager, Sender, Serial, Update},
+    host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
+    protocol::{ClientId, Membership, Message, Refusal, ReplicaManager, Sender, Serial, Update},
     services::Counter,
     storage::{FileStorage, Identity},
     wire::{ClusterId, Codec, Packet},
@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-const GROUP: Group = Group::of(1);
+const GROUP: Membership = Membership::of(1);
 const HEADER: usize = 36;
 
 type DiskHost = Host<Counter, FileStorage>;
@@ -31,14 +31,14 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         cluster,
         service,
         cluster_id: codec().cluster,
-        group: GROUP,
+        membership: GROUP,
         replica,
         types: Default::default(),
     };
     let config = HostConfig {
         node: ReplicaManager::new(ReplicaId(0), GROUP),
         codec: codec(),
-        gossip_every: Duration::from_millis(100),
+        gossip_interval: Duration::from_millis(100),
         grace: Duration::ZERO,
         durability: Default::default(),
         ack_replicas: 1,
@@ -48,7 +48,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
 }
 
 fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
-    let (front_end, serial) = (FrontEndId(5), Serial { incarnation: 0, number });
+    let (front_end, serial) = (ClientId(5), Serial { incarnation: 0, number });
     let id = RequestId { front_end, serial };
     let update = Update::<Counter> { id, acknowledged: serial, prev: GROUP.zero(), op: 7 };
     let packet = Packet::Message(Message::Update(update));
@@ -202,7 +202,7 @@ fn real_full_disk_refuses_updates_until_space_returns() {
     let refused = add(&mut host, Duration::ZERO, 1);
     assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
     fs::remove_file(&filler).unwrap();
-    let taken = add(&mut host, SPACE_RETRY_EVERY, 1);
+    let taken = add(&mut host, SPACE_RETRY_INTERVAL, 1);
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
     drop(host);
     assert_eq!(open(&directory, false).state().replica.replica_ts().weight(), 1);

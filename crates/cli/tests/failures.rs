@@ -21,7 +21,7 @@ mod system;
 use chance::{Chance, seed};
 use chinwag::{
     ClientError, ReplicaId, RequestId, Route,
-    protocol::{FrontEndId, Message, Refusal, Sender, Serial},
+    protocol::{ClientId, Message, Refusal, Sender, Serial},
     services::{OrSet, OrSetOp},
     wire::Packet,
 };
@@ -366,9 +366,9 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
 fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
-        let (before, front_end) = (answered(), FrontEndId(77));
+        let (before, front_end) = (answered(), ClientId(77));
         let config = cluster.as_seen_by(End::Client(0));
-        let (codec, prev) = (config.codec(), config.group().zero());
+        let (codec, prev) = (config.codec(), config.membership().zero());
         let query = |number: u64| {
             let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
             let query = Message::Query { id, prev: prev.clone(), query: () };

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// The time limit for every expected event. After it, the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of `chinwag cluster --watch`, which ends when this value is dropped.
 struct Watched {
@@ -89,7 +89,7 @@ impl Watched {
 
     /// Reads the state repeatedly until the condition holds. No state may contain a payload.
     fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let (_, body) = get(self.at(), "/state", self.at());
             assert!(!body.contains("secret"), "{body}");
@@ -97,7 +97,7 @@ impl Watched {
             if is_so(&all) {
                 return all;
             }
-            assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}\n{all:#}");
+            assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}\n{all:#}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -105,7 +105,7 @@ impl Watched {
 
 fn get(at: &str, path: &str, host: &str) -> (String, String) {
     let mut stream = TcpStream::connect(at).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();

@@ -5,13 +5,15 @@ use chinwag::{
     Config, ReplicaId, RequestId, Timestamp, config,
     host::{Host, HostConfig, Input},
     http::page_server::{
-        BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_WITHIN,
+        BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
     },
-    net::{Clock, KeyRing, KeyUse, Party, SystemClock, Transport, UdpTransport},
-    protocol::{FrontEndId, Group, Message, ReplicaManager, Sender, Serial, Update},
+    net::{Clock, KeyRing, KeyUse, Role, SystemClock, Transport, UdpTransport},
+    protocol::{ClientId, Membership, Message, ReplicaManager, Sender, Serial, Update},
     services::Counter,
     storage::{Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
-    telemetry::{HEALTHY_WITHIN, Health, LOOK_EVERY, Metrics, TimedStorage, Watch, pages::Pages},
+    telemetry::{
+        HEALTHY_WITHIN, Health, LOOK_INTERVAL, Metrics, Telemetry, TimedStorage, pages::Pages,
+    },
     wire::{ClusterId, Codec, Packet},
 };
 use std::{
@@ -25,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const GROUP: Group = Group::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(2).and_read_only(1);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock that the test sets.
@@ -38,7 +40,7 @@ impl Clock for ManualClock {
     }
 }
 
-type Watched<D> = Host<Counter, TimedStorage<D, ManualClock>, Watch<ManualClock>>;
+type Watched<D> = Host<Counter, TimedStorage<D, ManualClock>, Telemetry<ManualClock>>;
 
 struct Bench<D> {
     clock: ManualClock,
@@ -61,12 +63,12 @@ impl<D: Storage> Bench<D> {
         let clock = ManualClock(Rc::new(Cell::new(SECOND)));
         let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
         let me = ReplicaId(id);
-        let watch = Watch::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
+        let watch = Telemetry::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
         let config = HostConfig {
             node: ReplicaManager::new(me, GROUP),
             codec: codec(),
-            gossip_every: SECOND / 10,
+            gossip_interval: SECOND / 10,
             grace,
             durability: Durability::Fsync,
             ack_replicas: 1,
@@ -96,7 +98,7 @@ impl<D: Storage> Bench<D> {
     }
 
     fn figures(&mut self) -> BTreeMap<String, f64> {
-        self.pass(LOOK_EVERY);
+        self.pass(LOOK_INTERVAL);
         openmetrics::read(&self.metrics.text())
     }
 
@@ -114,7 +116,7 @@ impl<D: Storage> Bench<D> {
 }
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(number), serial: Serial { incarnation: 0, number } }
+    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number } }
 }
 
 fn update(number: u64) -> Vec<u8> {
@@ -133,8 +135,14 @@ fn query(number: u64, prev: &[u64]) -> Vec<u8> {
 fn on_disk() -> Bench<FileStorage<FaultyDisk>> {
     let (cluster, service) = ("test".into(), "counter".into());
     let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
-    let identity =
-        Identity { cluster, service, cluster_id, group: GROUP, replica, types: Default::default() };
+    let identity = Identity {
+        cluster,
+        service,
+        cluster_id,
+        membership: GROUP,
+        replica,
+        types: Default::default(),
+    };
     let storage = FileStorage::on(FaultyDisk::default(), &identity, Some(1)).unwrap();
     Bench::new(0, storage.with_extent(4_096), Duration::ZERO)
 }
@@ -188,7 +196,7 @@ fn blocked_queries_and_their_age_are_reported() {
         bench.take(&query(1, &[0, 1]));
         bench.pass(2 * SECOND);
     });
-    let age = (2 * SECOND + LOOK_EVERY).as_secs_f64();
+    let age = (2 * SECOND + LOOK_INTERVAL).as_secs_f64();
     let expected = [
         ("chinwag_queries_held_back_total", 1.0),
         ("chinwag_queries_waiting", 1.0),
@@ -202,7 +210,7 @@ fn blocked_queries_and_their_age_are_reported() {
     let names =
         ["chinwag_queries", "chinwag_query_held_back_seconds_sum", "chinwag_query_held_back_o"];
     let moved = bench.moved(&names, |bench| gossip.iter().for_each(|bytes| bench.take(bytes)));
-    let held = (2 * SECOND + 2 * LOOK_EVERY).as_secs_f64();
+    let held = (2 * SECOND + 2 * LOOK_INTERVAL).as_secs_f64();
     let oldest = moved.iter().find(|(name, _)| name.contains("oldest")).unwrap().1;
     assert!(oldest < -age, "none is held back any more: {moved:?}");
     let rest: Vec<_> =
@@ -313,7 +321,7 @@ fn slow_clients_never_delay_a_probe() {
     let health = ask(at, b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n");
 
     assert!(health.starts_with("HTTP/1.1 503 "), "{health}");
-    assert!(start.elapsed() < TRANSFER_WITHIN / 2, "{:?}", start.elapsed());
+    assert!(start.elapsed() < TRANSFER_TIMEOUT / 2, "{:?}", start.elapsed());
     drop(slow);
 }
 
@@ -375,7 +383,7 @@ fn clock_jumps_cause_only_delays() {
 
     bench.clock.0.set(SECOND / 2);
     bench.take(&query(4, &[2, 1]));
-    bench.pass(LOOK_EVERY);
+    bench.pass(LOOK_INTERVAL);
     bench.sent.clear();
     bench.take(&update(5));
     let said = codec().decode::<Counter>(&bench.to(address(9))[0]).unwrap().1;
@@ -407,7 +415,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     config.key_file = Some(path);
     let transport = UdpTransport::bind("127.0.0.1:0").unwrap();
     let at = transport.local_addr().unwrap();
-    let mut channel = config::sealed(&config, Party::Replica, transport).unwrap();
+    let mut channel = config::sealed(&config, Role::Replica, transport).unwrap();
     let metrics = Metrics::default();
     channel.count_in(metrics.clone());
 

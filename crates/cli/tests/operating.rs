@@ -6,7 +6,7 @@ use chinwag::{
     command::Syntax,
     config::{ClientConfig, ReplicaConfig},
     net,
-    protocol::FrontEndId,
+    protocol::ClientId,
     services::Store,
 };
 use std::{
@@ -21,16 +21,16 @@ use std::{
 };
 
 /// The time limit for every expected event. After it, the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time limit for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
 /// and one sync. The rest is for a machine under load.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -137,7 +137,7 @@ fn terminate(child: &mut Child) -> (Option<i32>, Duration) {
 fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let mut site = Site::new();
     let supervisor = UnixDatagram::bind(site.path("notify")).unwrap();
-    supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
+    supervisor.set_read_timeout(Some(TIMEOUT)).unwrap();
     let notify = site.path("notify");
     site.start(0, |command| {
         command.env("NOTIFY_SOCKET", notify).args(["--log", "debug", "--log-format", "json"]);
@@ -158,9 +158,9 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     (1..3).for_each(|id| site.start(id, |_| {}));
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
-    let seen = site.config.group().zero();
+    let seen = site.config.membership().zero();
     let mut client =
-        client::connect::<Store>(&site.config, (FrontEndId(1), 0), seen, PATIENCE).unwrap();
+        client::connect::<Store>(&site.config, (ClientId(1), 0), seen, TIMEOUT).unwrap();
     client.set_route(chinwag::Route::Only(chinwag::ReplicaId(0)));
     let secret = site.run(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");

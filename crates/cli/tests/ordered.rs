@@ -1,6 +1,6 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
-use crate::processes::{Cluster, PATIENCE, text, wait_until};
+use crate::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, Route, Server, Service,
     client::{self, UdpClient},
@@ -55,7 +55,7 @@ struct Load<S: Service> {
 
 impl<S: Service> Load<S> {
     fn on(cluster: Cluster) -> Self {
-        let clients = [(); CLIENTS].map(|()| cluster.client(PATIENCE));
+        let clients = [(); CLIENTS].map(|()| cluster.client(TIMEOUT));
         Self { cluster, clients, expected: Number::default(), granted: 0 }
     }
 
@@ -177,7 +177,7 @@ fn exactly_one_client_gets_a_lock() {
         value: value.map(Into::into),
     };
     let lock = |holder: &str| {
-        let mut client = cluster.client::<Store>(PATIENCE);
+        let mut client = cluster.client::<Store>(TIMEOUT);
         match client.update(change(None, Some(holder))) {
             Ok(done) => Some((holder.to_owned(), done.ts.ordered())),
             Err(ClientError::Declined(_)) => None,
@@ -194,7 +194,7 @@ fn exactly_one_client_gets_a_lock() {
         assert!(*position > last, "a fencing number is higher than all before");
         last = *position;
 
-        let mut client = cluster.client::<Store>(PATIENCE);
+        let mut client = cluster.client::<Store>(TIMEOUT);
         for id in 0..3 {
             client.set_route(Route::Fastest);
             client.synchronize().unwrap();
@@ -211,7 +211,7 @@ fn exactly_one_client_gets_a_lock() {
 #[test]
 fn read_only_replica_reads_fresh_and_blocks_no_immediate_update() {
     let mut cluster = Cluster::start::<BankAccount>(1, 1);
-    let mut client = cluster.client::<BankAccount>(PATIENCE);
+    let mut client = cluster.client::<BankAccount>(TIMEOUT);
     client.update(BankOp::Deposit(100)).unwrap();
 
     cluster.kill(1);
@@ -224,7 +224,7 @@ fn read_only_replica_reads_fresh_and_blocks_no_immediate_update() {
 #[test]
 fn fresh_read_and_doctor_name_the_missing_majority() {
     let mut cluster = Cluster::start::<BankAccount>(2, 0);
-    cluster.client::<BankAccount>(PATIENCE).synchronize().unwrap();
+    cluster.client::<BankAccount>(TIMEOUT).synchronize().unwrap();
     cluster.wait_until_all_agree::<BankAccount>();
 
     cluster.kill(1);

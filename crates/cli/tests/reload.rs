@@ -1,6 +1,6 @@
 //! SIGHUP changes the key ring of every process that serves the HTTP API.
 
-use crate::processes::{PATIENCE, chinwag, wait_until};
+use crate::processes::{TIMEOUT, chinwag, wait_until};
 use chinwag::net::{KeyRing, KeyUse};
 use std::{
     fs,
@@ -46,7 +46,7 @@ impl Server {
     fn can_write(&self) -> bool {
         let url = self.logged("API is at http://");
         let mut stream = TcpStream::connect(url.split('/').next().unwrap()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         let mut status = [0; 12];
         stream.read_exact(&mut status).is_ok() && status.ends_with(b"200")

@@ -9,7 +9,7 @@ use chinwag::{
 #[path = "replace/restoring.rs"]
 mod restoring;
 
-use processes::{Cluster, PATIENCE, chinwag, text, toml_of, wait_until};
+use processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
 use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Output,
     time::Duration,
@@ -137,7 +137,7 @@ fn update_that_is_blocked_forever_stops_no_other() {
         wait_until("only the blocked record is left", || [1, 2, NEWCOMER].into_iter().all(is_done));
     };
 
-    let mut client = cluster.client::<OrSet>(PATIENCE);
+    let mut client = cluster.client::<OrSet>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(1)));
     for round in 0..8 {
         keep_one_record();
@@ -221,7 +221,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     let (code, why) = said(&run(cluster, &words));
     assert!(code == Some(2) && why.contains("not after a replacement"), "{why}");
     cluster.run(NEWCOMER, false);
-    let mut client = cluster.client::<OrSet>(PATIENCE);
+    let mut client = cluster.client::<OrSet>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(NEWCOMER)));
     client.update(OrSetOp::Remove("early".into())).unwrap();
     wait_until_members_agree(cluster);

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three replica processes with one key ring in a file.
 struct Cluster {
@@ -87,12 +87,12 @@ impl Cluster {
 
     fn client_with(&self, keys: Option<PathBuf>, patience: Duration) -> UdpClient<Counter> {
         let config = Config { key_file: keys, ..self.config.clone() };
-        let name = (client::random_front_end().unwrap(), 0);
-        client::connect(&config, name, config.group().zero(), patience).unwrap()
+        let name = (client::random_client_id().unwrap(), 0);
+        client::connect(&config, name, config.membership().zero(), patience).unwrap()
     }
 
     fn status(&self, id: u16) -> Option<Status> {
-        let mut client = self.client_with(Some(self.ring()), PATIENCE);
+        let mut client = self.client_with(Some(self.ring()), TIMEOUT);
         client.status(ReplicaId(id), Duration::from_millis(500))
     }
 
@@ -122,9 +122,9 @@ fn chinwag() -> Command {
 }
 
 fn wait_until(mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -136,7 +136,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     let file = for_clients.to_str().unwrap();
     assert!(cluster.keys(&["keys", "for-clients"], &[file]).status.success());
     assert!(KeyRing::read(&for_clients).unwrap().primary(KeyUse::Peer).is_none());
-    let mut client = cluster.client_with(Some(for_clients.clone()), PATIENCE);
+    let mut client = cluster.client_with(Some(for_clients.clone()), TIMEOUT);
     client.update(1).unwrap();
     assert_eq!(client.query(()).unwrap(), 1);
 
@@ -150,7 +150,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
         assert!(cluster.keys(&["keys", words[0]], &[words[1]]).status.success());
     }
     cluster.reload();
-    let mut early = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    let mut early = cluster.client_with(Some(cluster.ring()), TIMEOUT);
     early.update(1).unwrap();
     for id in ["3", "4"] {
         assert!(cluster.keys(&["keys", "activate"], &[id]).status.success());
@@ -162,7 +162,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
         assert!(cluster.keys(&["keys", "remove"], &[id]).status.success());
     }
     cluster.reload();
-    let mut late = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    let mut late = cluster.client_with(Some(cluster.ring()), TIMEOUT);
     late.update(1).unwrap();
     client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
@@ -180,7 +180,7 @@ fn revoking_a_name_excludes_only_that_client() {
     let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
         let file = cluster.directory.path().join(name);
         assert!(cluster.keys(&["keys", "issue"], &[name, file.to_str().unwrap()]).status.success());
-        cluster.client_with(Some(file), PATIENCE)
+        cluster.client_with(Some(file), TIMEOUT)
     });
     cluster.reload();
     alice.update(1).unwrap();
@@ -292,8 +292,8 @@ fn private_key_ring_is_accepted() {
 
     // After a change of the ring, the service can still read it.
     fs::set_permissions(&ring, fs::Permissions::from_mode(0o600)).unwrap();
-    let group = if is_roots { Some(12_345) } else { None };
-    std::os::unix::fs::chown(&ring, None, group).unwrap();
+    let membership = if is_roots { Some(12_345) } else { None };
+    std::os::unix::fs::chown(&ring, None, membership).unwrap();
     fs::set_permissions(&ring, fs::Permissions::from_mode(if is_roots { 0o640 } else { 0o600 }))
         .unwrap();
     let access = || fs::metadata(&ring).map(|ring| (ring.uid(), ring.gid(), ring.mode())).unwrap();
@@ -315,17 +315,17 @@ fn session_moves_between_blocking_and_async_clients() {
     let config = &cluster.config;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let awaited = |config: &Config, patience| {
-        let (name, zero) = ((client::random_front_end().unwrap(), 0), config.group().zero());
+        let (name, zero) = ((client::random_client_id().unwrap(), 0), config.membership().zero());
         runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, patience)).unwrap()
     };
 
-    let mut blocks = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    let mut blocks = cluster.client_with(Some(cluster.ring()), TIMEOUT);
     blocks.update(1).unwrap();
-    let mut client = awaited(config, PATIENCE);
+    let mut client = awaited(config, TIMEOUT);
     client.merge_token(&blocks.token()).unwrap();
     runtime.block_on(client.update(2)).unwrap();
     assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
-    let mut later = cluster.client_with(Some(cluster.ring()), PATIENCE);
+    let mut later = cluster.client_with(Some(cluster.ring()), TIMEOUT);
     later.merge_token(&client.token()).unwrap();
     assert_eq!(later.query(()).unwrap(), 3);
 
@@ -341,7 +341,7 @@ fn large_value_reaches_encrypted_peers_and_survives_crashes() {
     let value = "v".repeat(100_000);
 
     let put = StoreOp::Put { key: "large".into(), value: value.clone() };
-    cluster.client::<Store>(PATIENCE).update(put).unwrap();
+    cluster.client::<Store>(TIMEOUT).update(put).unwrap();
     (0..2).for_each(|id| cluster.kill(id));
     (0..2).for_each(|id| cluster.run(id, false));
     cluster.wait_until_all_agree::<Store>();

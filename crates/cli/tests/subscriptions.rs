@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replicas in threads of this process.
 struct Site {
@@ -78,7 +78,7 @@ impl Drop for Site {
 }
 
 fn next<S: Service>(subscription: &mut Subscription<S>) -> Arc<Notification<S>> {
-    subscription.wait(PATIENCE).expect("a notification")
+    subscription.wait(TIMEOUT).expect("a notification")
 }
 
 /// Waits until the subscription has delivered this many operations, and returns them.
@@ -181,6 +181,6 @@ fn subscription_ends_with_its_replica() {
 
     site.stop();
 
-    assert_eq!(totals.wait(PATIENCE), None);
-    assert_eq!(desks[0].subscribe((), Since::Now).unwrap().wait(PATIENCE), None);
+    assert_eq!(totals.wait(TIMEOUT), None);
+    assert_eq!(desks[0].subscribe((), Since::Now).unwrap().wait(TIMEOUT), None);
 }

@@ -23,12 +23,12 @@ use std::{
 };
 
 /// The time limit for every expected event. After it, the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -94,8 +94,8 @@ impl Cluster {
     }
 
     fn client<S: Service>(&self) -> UdpClient<S> {
-        let name = (client::random_front_end().unwrap(), 0);
-        client::connect(&self.config, name, self.config.group().zero(), PATIENCE).unwrap()
+        let name = (client::random_client_id().unwrap(), 0);
+        client::connect(&self.config, name, self.config.membership().zero(), TIMEOUT).unwrap()
     }
 
     fn wait_for<S: Service>(&self, id: u16) {
@@ -109,7 +109,7 @@ impl Cluster {
     fn wait_until_all_agree<S: Service>(&self) {
         let wait = Duration::from_millis(300);
         wait_until("all hold the same, and know it", || {
-            let members = self.config.group().members();
+            let members = self.config.membership().members();
             let all: Option<Vec<_>> =
                 members.map(|id| self.client::<S>().status(id, wait)).collect();
             let held = |s: &chinwag::wire::Status| (s.replica_ts.clone(), s.discarded.clone());
@@ -392,8 +392,8 @@ fn alterations(step: &SmallStep) -> Vec<(String, Option<SmallStep>)> {
 #[test]
 fn incomplete_recording_is_marked() {
     let directory = tempfile::tempdir().unwrap();
-    let group = chinwag::protocol::Group::of(1);
-    let node = chinwag::protocol::ReplicaManager::new(ReplicaId(0), group);
+    let membership = chinwag::protocol::Membership::of(1);
+    let node = chinwag::protocol::ReplicaManager::new(ReplicaId(0), membership);
     let header = TraceHeader::of(&node, ClusterId(1), ("counter", 1));
     let limit = 1_200;
     let mut recorder = Recorder::create(directory.path(), &header).unwrap().with_bytes_max(limit);
@@ -424,7 +424,7 @@ fn incomplete_recording_is_marked() {
 fn start_killed_before_its_first_line_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let node =
-        chinwag::protocol::ReplicaManager::new(ReplicaId(0), chinwag::protocol::Group::of(1));
+        chinwag::protocol::ReplicaManager::new(ReplicaId(0), chinwag::protocol::Membership::of(1));
     let header = TraceHeader::of(&node, ClusterId(1), ("counter", 1));
     let create = || Recorder::create(directory.path(), &header).unwrap();
     let unnamed = directory.path().join("rm0.unnamed");

@@ -5,12 +5,12 @@ use chinwag::{
     ClientError, ReplicaId, Route, Service, SessionError,
     client::UdpClient,
     net,
-    protocol::Group,
+    protocol::Membership,
     services::{Counter, OrSet, OrSetOp, Store},
-    storage::{DurabilityConfig, Level},
+    storage::{DurabilityConfig, DurabilityLevel},
     wire::{ClusterId, Codec, Conflict, SessionFile},
 };
-use processes::{Cluster, PATIENCE, chinwag, text, wait_until};
+use processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
 use std::{
     fs,
     path::Path,
@@ -44,7 +44,7 @@ fn add_and_roam(
     acknowledged: &AtomicUsize,
     stop: &AtomicBool,
 ) -> Vec<String> {
-    let mut client = cluster.client::<OrSet>(PATIENCE);
+    let mut client = cluster.client::<OrSet>(TIMEOUT);
     let (mut own, mut reads) = (Vec::new(), 0);
     for number in 0.. {
         if stop.load(Ordering::SeqCst) {
@@ -77,7 +77,7 @@ fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
         Err(ClientError::TimedOut | ClientError::DependencyUnavailable(_)) => false,
         Err(error) => panic!("{error}"),
     };
-    client.set_timeout(PATIENCE);
+    client.set_timeout(TIMEOUT);
     answered
 }
 
@@ -123,7 +123,7 @@ fn under_load(
 fn update_retried_at_other_replicas_is_applied_once() {
     let mut cluster = Cluster::start::<Counter>(3, 1);
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     let total = thread::scope(|scope| {
         let adding = scope.spawn(|| {
             let mut total = 0;
@@ -134,7 +134,7 @@ fn update_retried_at_other_replicas_is_applied_once() {
                 client.set_timeout(Duration::from_millis(20));
                 // While the only replica with the last update is down, no other replica can answer.
                 assert_eq!(client.query(()).unwrap_or(total), total);
-                client.set_timeout(PATIENCE);
+                client.set_timeout(TIMEOUT);
             }
             total
         });
@@ -150,7 +150,7 @@ fn update_retried_at_other_replicas_is_applied_once() {
 #[test]
 fn cluster_recovers_after_all_replicas_are_killed() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     for round in 1..=3 {
         for _ in 0..20 {
             client.update(1).unwrap();
@@ -187,8 +187,8 @@ fn session_continues_in_another_process_at_another_replica() {
 fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
-    let group = Group::of(2);
-    let codec = Codec::new(ClusterId::of("test", "kv", group), group);
+    let membership = Membership::of(2);
+    let codec = Codec::new(ClusterId::of("test", "kv", membership), membership);
     let open = || SessionFile::open(&path, codec, &[]);
     // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
@@ -208,7 +208,7 @@ fn session_file_is_exclusive() {
     let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec, &[]).unwrap();
     let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec, &[]).unwrap();
 
-    let other = Codec::new(ClusterId::of("other", "kv", group), group);
+    let other = Codec::new(ClusterId::of("other", "kv", membership), membership);
     let foreign = || SessionFile::open(&path, other, &[]);
     wait_until("a foreign session is refused", || matches!(foreign(), Err(SessionError::Foreign)));
 }
@@ -216,12 +216,12 @@ fn session_file_is_exclusive() {
 #[test]
 fn posted_update_with_an_edited_token_is_refused() {
     let cluster = Cluster::start::<Counter>(2, 0);
-    let mut writer = cluster.client::<Counter>(PATIENCE);
+    let mut writer = cluster.client::<Counter>(TIMEOUT);
     writer.update(1).unwrap();
     let token = writer.token().to_string();
     let edited = format!("{}7f", &token[..token.len() - 2]);
 
-    let mut forger = cluster.client::<Counter>(PATIENCE);
+    let mut forger = cluster.client::<Counter>(TIMEOUT);
     forger.merge_token(&edited.parse().unwrap()).unwrap();
 
     assert!(forger.post(1).is_err_and(|error| error.had_no_effect()));
@@ -230,8 +230,8 @@ fn posted_update_with_an_edited_token_is_refused() {
 #[test]
 fn token_carries_dependencies_to_another_client() {
     let cluster = Cluster::start::<Counter>(2, 0);
-    let mut writer = cluster.client::<Counter>(PATIENCE);
-    let mut reader = cluster.client::<Counter>(PATIENCE);
+    let mut writer = cluster.client::<Counter>(TIMEOUT);
+    let mut reader = cluster.client::<Counter>(TIMEOUT);
     writer.set_route(Route::Only(ReplicaId(0)));
     reader.set_route(Route::Only(ReplicaId(1)));
 
@@ -281,7 +281,7 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
 #[test]
 fn outdated_directory_does_not_serve() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
@@ -305,7 +305,7 @@ fn outdated_directory_does_not_serve() {
 #[test]
 fn copied_directory_does_not_serve_beside_the_original() {
     let cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
@@ -332,10 +332,10 @@ fn copied_directory_does_not_serve_beside_the_original() {
 #[test]
 fn address_of_another_cluster_harms_neither() {
     let production = Cluster::start::<Counter>(2, 0);
-    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.client::<Counter>(TIMEOUT).update(1).unwrap();
     production.wait_until_all_agree::<Counter>();
     let mut staging = Cluster::start::<Counter>(2, 0);
-    let mut client = staging.client::<Counter>(PATIENCE);
+    let mut client = staging.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     (0..5).for_each(|_| drop(client.update(100).unwrap()));
     staging.wait_until_all_agree::<Counter>();
@@ -357,7 +357,7 @@ fn address_of_another_cluster_harms_neither() {
     assert!(said.contains("claims to be rm1 but has another data directory"), "{said}");
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(100).unwrap();
-    production.client::<Counter>(PATIENCE).update(1).unwrap();
+    production.client::<Counter>(TIMEOUT).update(1).unwrap();
     production.wait_until_all_agree::<Counter>();
     assert_eq!(production.answers::<Counter>(&()), [2, 2]);
 }
@@ -365,7 +365,7 @@ fn address_of_another_cluster_harms_neither() {
 #[test]
 fn wiped_directory_is_refused_and_intact_one_reports_durability() {
     let mut cluster = Cluster::start::<Counter>(2, 1);
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     client.update(1).unwrap();
     // Until all replicas have acknowledged the records, a replica without data is not noticed, and receives
     // its data again.
@@ -375,7 +375,7 @@ fn wiped_directory_is_refused_and_intact_one_reports_durability() {
     });
     for id in [2, 1] {
         let status = cluster.status::<Counter>(id).unwrap();
-        assert_eq!((status.durability, status.full), (Level::Fsync, false));
+        assert_eq!((status.durability, status.full), (DurabilityLevel::Fsync, false));
         cluster.kill(id);
         fs::remove_dir_all(cluster.directory.path().join(format!("rm{id}"))).unwrap();
         cluster.run(id, true);
@@ -385,11 +385,11 @@ fn wiped_directory_is_refused_and_intact_one_reports_durability() {
 
 #[test]
 fn at_the_weaker_levels_killing_every_process_loses_nothing() {
-    for level in [Level::Interval, Level::Os] {
+    for level in [DurabilityLevel::Interval, DurabilityLevel::Os] {
         let durability =
             DurabilityConfig { level, interval_ms: 3_600_000, ..DurabilityConfig::default() };
         let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
-        let mut client = cluster.client::<Counter>(PATIENCE);
+        let mut client = cluster.client::<Counter>(TIMEOUT);
         (0..20).for_each(|_| drop(client.update(1).unwrap()));
         (0..2).for_each(|id| cluster.kill(id));
         (0..2).for_each(|id| cluster.run(id, false));
@@ -401,13 +401,13 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
 fn update_waits_for_its_second_replica() {
     let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
     let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
-    let mut client = cluster.client::<Counter>(PATIENCE);
+    let mut client = cluster.client::<Counter>(TIMEOUT);
     client.update(1).unwrap();
     cluster.kill(1);
     client.set_timeout(Duration::from_millis(500));
     assert!(matches!(client.update(1), Err(ClientError::OutcomeUnknown { .. })));
     cluster.run(1, false);
-    client.set_timeout(PATIENCE);
+    client.set_timeout(TIMEOUT);
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     assert_eq!(cluster.answers::<Counter>(&()), [3; 2]);

@@ -14,7 +14,7 @@ use std::{
 };
 
 const REPLICAS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns an example program. `cargo test` builds the examples in a directory beside its tests.
 fn program(name: &str) -> Command {
@@ -60,9 +60,9 @@ fn run(name: &str, directory: &Path, words: &[&str]) -> Output {
 }
 
 fn wait_until(what: &str, done: impl Fn() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }

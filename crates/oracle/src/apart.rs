@@ -10,7 +10,9 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{Change, Group, Hashable, Input, Message, Replica, ReplicaManager, Rules, Sender},
+    protocol::{
+        Change, Hashable, Input, Membership, Message, Replica, ReplicaManager, Rules, Sender,
+    },
 };
 
 impl Oracle {
@@ -29,7 +31,7 @@ impl Oracle {
         let changes: Vec<_> = journal.iter().map(|change| names.change(change)).collect();
         let me = manager.id.0.into();
         let before = names.replica(me, &checkpoint, &[]).encode();
-        let arguments = vec![self.params(manager.group), before, changes.encode()];
+        let arguments = vec![self.params(manager.membership), before, changes.encode()];
         let proved = self.program.call(self.replay_journal, arguments, self.depth_max)?;
         let mut proved = reference::Replica::decode(&proved)?;
 
@@ -38,7 +40,7 @@ impl Oracle {
         journal.iter().for_each(|change| recovered.commit(manager.rules(), change));
 
         let history = std::mem::take(&mut proved.value);
-        let value = replay(&names, manager.group, value, &history)?;
+        let value = replay(&names, manager.membership, value, &history)?;
         same_replica(&names.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
         same("value", recovered.value(), &value)?;
         Ok(recovered)
@@ -52,7 +54,7 @@ impl Oracle {
     /// If the fragments differ, or the proved function cannot be evaluated.
     pub fn is_cut<S: Hashable>(
         &self,
-        group: Group,
+        membership: Membership,
         whole: &chinwag::protocol::Gossip<S>,
         pieces: &[chinwag::protocol::Gossip<S>],
     ) -> Result<(), Mismatch> {
@@ -60,12 +62,12 @@ impl Oracle {
         let (from, to) = (0, 1);
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
-        let nothing = Replica::empty(group.writable.into());
+        let nothing = Replica::empty(membership.writable.into());
         let names = Names::of(&nothing, std::iter::empty(), [&input]);
         let sizes = pieces.iter().map(|piece| piece.log.len() as u64);
         let sizes: Vec<_> = sizes.take(pieces.len().saturating_sub(1)).collect();
         let whole_one = names.gossip(from, to, whole).encode();
-        let arguments = vec![self.params(group), sizes.encode(), whole_one];
+        let arguments = vec![self.params(membership), sizes.encode(), whole_one];
         let proved = self.program.call(self.fragments, arguments, self.depth_max)?;
         let rust: Vec<_> = pieces.iter().map(|piece| names.gossip(from, to, piece)).collect();
         same("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)?;

@@ -11,8 +11,8 @@ use crate::{
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Effects, Group, Hashable, Input, ManagerState, Message, Replica, ReplicaManager, Sender,
-        Timer,
+        Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
+        Sender, Timer,
     },
 };
 use std::{fmt::Debug, rc::Rc};
@@ -141,7 +141,8 @@ impl Oracle {
     ) -> Result<ManagerState<S>, Mismatch> {
         let names = Names::of(&saved, std::iter::empty(), None);
         let before = names.replica(of.unwrap_or(manager.id).0.into(), &saved, table).encode();
-        let mut arguments = vec![self.params(manager.group), renaming::config(manager).encode()];
+        let mut arguments =
+            vec![self.params(manager.membership), renaming::config(manager).encode()];
         let function = match of {
             Some(_) => {
                 arguments.push(u64::from(manager.id.0).encode());
@@ -220,18 +221,18 @@ impl Oracle {
         };
         let state = names.manager(me, before).encode();
         let mut arguments =
-            vec![self.params(manager.group), renaming::config(manager).encode(), state];
+            vec![self.params(manager.membership), renaming::config(manager).encode(), state];
         arguments.extend(rest);
         Some((function, arguments))
     }
 
     /// `Build_Params`: here the value of the service is the list of its calls, latest first.
-    pub(crate) fn params(&self, group: Group) -> Value {
+    pub(crate) fn params(&self, membership: Membership) -> Value {
         let noting = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
-        let writable = u64::from(group.writable).encode();
-        let read_only = u64::from(group.replicas - group.writable).encode();
+        let writable = u64::from(membership.writable).encode();
+        let read_only = u64::from(membership.replicas - membership.writable).encode();
         let nothing = Vec::<u64>::new().encode();
         let (apply, also) = (noting(self.apply), noting(self.also));
         Value::made(Tag::PARAMS, [writable, read_only, apply, also, nothing])
@@ -289,7 +290,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
 
     fn value(&self, history: &[Record]) -> Result<S, Error> {
         let value = self.before.replica.value().clone();
-        replay(self.names, self.manager.group, value, history)
+        replay(self.names, self.manager.membership, value, history)
     }
 
     /// Compares the texts of waiting queries, because the states of Coq contain only their identifiers.
@@ -315,7 +316,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
     fn same_sends(&self, fx: &Effects<S>, proved: Vec<Out>) -> Result<(), Mismatch> {
         for (_, message) in &fx.sends {
             if let Message::Gossip(gossip) = message {
-                same("number of replacements", &gossip.epoch, &self.manager.group.epoch)?;
+                same("number of replacements", &gossip.epoch, &self.manager.membership.epoch)?;
             }
         }
         let sent = fx.sends.iter().map(|(to, message)| {

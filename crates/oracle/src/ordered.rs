@@ -13,7 +13,7 @@ use crate::{
 use chinwag::{
     Order,
     protocol::{
-        Change, Destination, Effects, Group, Hashable, Input, ManagerState, Message, Phase,
+        Change, Destination, Effects, Hashable, Input, ManagerState, Membership, Message, Phase,
         Replica, ReplicaManager, Sender, Sequencing, Timer,
     },
 };
@@ -110,11 +110,11 @@ impl Oracle {
         given: &Given,
     ) -> Result<OrderedWork, Error> {
         // In Coq, the entry of ordered updates is the place of a replica that does not exist.
-        let entry = u64::from(manager.group.writable);
-        let params = self.params(Group::of(manager.group.writable + 1));
+        let entry = u64::from(manager.membership.writable);
+        let params = self.params(Membership::of(manager.membership.writable + 1));
         let mut config = renaming::config(manager);
         config.absent.push(entry);
-        let decide = decide(Rc::clone(names), manager.group, value.clone());
+        let decide = decide(Rc::clone(names), manager.membership, value.clone());
         let batch = (manager.limits.ordered_batch as u64).encode();
         let constants = [params, entry.encode(), decide, batch, config.encode()];
         let arguments = constants.into_iter().chain([state.encode(), given.encode()]).collect();
@@ -124,7 +124,7 @@ impl Oracle {
 
 /// Makes `decide` of the service callable for the proved functions, which know a value as the history of its
 /// calls.
-fn decide<S: Hashable>(names: Rc<Names<S>>, group: Group, value: S) -> Value {
+fn decide<S: Hashable>(names: Rc<Names<S>>, membership: Membership, value: S) -> Value {
     Value::Native(Rc::new(move |arguments| {
         let [history, so_far, op] = arguments else {
             let found = format!("{} arguments", arguments.len());
@@ -135,7 +135,7 @@ fn decide<S: Hashable>(names: Rc<Names<S>>, group: Group, value: S) -> Value {
                 || Error::Shape { expected: "a known operation", found: number.to_string() };
             names.op(number).cloned().ok_or_else(unknown)
         };
-        let value = replay(&names, group, value.clone(), &Vec::<Record>::decode(history)?)?;
+        let value = replay(&names, membership, value.clone(), &Vec::<Record>::decode(history)?)?;
         let so_far = Vec::decode(so_far)?.into_iter().map(op_of).collect::<Result<Vec<_>, _>>()?;
         let decided = value.decide(&so_far, &op_of(u64::decode(op)?)?);
         Ok(names.op_number(&decided).encode())

@@ -9,7 +9,7 @@ use crate::{
 };
 use chinwag::{
     AppliedUpdate, RequestId, Timestamp,
-    protocol::{FrontEndId, Serial},
+    protocol::{ClientId, Serial},
     services::StoreOp,
 };
 
@@ -103,7 +103,7 @@ impl<'a> Registers<'a> {
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
         let sibling = |Plain { key, id: (front_end, number), value, stamps }: Plain| {
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: FrontEndId(front_end), serial };
+            let id = RequestId { front_end: ClientId(front_end), serial };
             let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
             Ok(Sibling { key: text(&key)?, id, value: text(&value)?, stamps })
         };

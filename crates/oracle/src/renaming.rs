@@ -8,9 +8,9 @@ use crate::{
 use chinwag::{
     AppliedUpdate, ReplicaId, RequestId, Timestamp,
     protocol::{
-        Destination, Event, FrontEndId, Group, Hashable, Input, LogRecord, ManagerState, Message,
-        PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaManager, Sequencing, Serial, Update,
-        WAITING_QUERIES_MAX,
+        ClientId, Destination, Event, Hashable, Input, LogRecord, ManagerState, Membership,
+        Message, PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaManager, Sequencing, Serial,
+        Update, WAITING_QUERIES_MAX,
     },
 };
 use std::{
@@ -29,7 +29,7 @@ const UNKNOWN: u64 = u64::MAX;
 /// The proved functions compare identifiers only for order, and never look into operations.
 pub(crate) struct Names<S: Hashable> {
     /// Ascending. The serial numbers of a client begin with 0.0, which stands for "nothing is finished".
-    serials: Vec<(FrontEndId, Vec<Serial>)>,
+    serials: Vec<(ClientId, Vec<Serial>)>,
     /// The operations, ascending.
     ops: Vec<S::Op>,
 }
@@ -111,7 +111,7 @@ impl<S: Hashable> Names<S> {
         mut updates: Vec<&'a Update<S>>,
         mut ids: Vec<RequestId>,
     ) -> Self {
-        let mut serials: BTreeMap<FrontEndId, BTreeSet<Serial>> = BTreeMap::new();
+        let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
         let mut ops = BTreeSet::new();
         let mut name = |front_end, serial| {
             let zero = || BTreeSet::from([Serial::default()]);
@@ -135,12 +135,12 @@ impl<S: Hashable> Names<S> {
         }
     }
 
-    fn front_end(&self, front_end: FrontEndId) -> u64 {
+    fn front_end(&self, front_end: ClientId) -> u64 {
         let place = self.serials.binary_search_by_key(&front_end, |(known, _)| *known);
         place.map_or(UNKNOWN, |place| place as u64)
     }
 
-    fn serial(&self, front_end: FrontEndId, serial: Serial) -> u64 {
+    fn serial(&self, front_end: ClientId, serial: Serial) -> u64 {
         let Ok(of) = self.serials.binary_search_by_key(&front_end, |(known, _)| *known) else {
             return UNKNOWN;
         };
@@ -324,9 +324,13 @@ fn proposals<S: Hashable>(state: &ManagerState<S>) -> Vec<&Arc<Proposal<S>>> {
 
 /// Translates the constants of a replica. Only a replacement changes them.
 pub(crate) fn config(manager: &ReplicaManager) -> Config {
-    let group = manager.group;
-    let places = |which: fn(&Group, ReplicaId) -> bool| {
-        group.places().filter(|place| which(&group, *place)).map(|place| place.0.into()).collect()
+    let membership = manager.membership;
+    let places = |which: fn(&Membership, ReplicaId) -> bool| {
+        membership
+            .places()
+            .filter(|place| which(&membership, *place))
+            .map(|place| place.0.into())
+            .collect()
     };
     Config {
         partners: manager.partners.iter().map(|peer| peer.0.into()).collect(),
@@ -335,9 +339,9 @@ pub(crate) fn config(manager: &ReplicaManager) -> Config {
         relays: manager.relays,
         pending_max: PENDING_UPDATES_MAX as u64,
         waiting_max: WAITING_QUERIES_MAX as u64,
-        epoch: group.epoch.into(),
-        absent: places(|group, place| !group.is_member(place)),
-        newcomers: places(|group, place| group.is_newcomer(place)),
+        epoch: membership.epoch.into(),
+        absent: places(|membership, place| !membership.is_member(place)),
+        newcomers: places(|membership, place| membership.is_newcomer(place)),
         sequencer: None,
     }
 }
@@ -349,7 +353,7 @@ pub(crate) fn ts(ts: &Timestamp) -> Ts {
 /// Applies this history to a value of the real service. The first element of the history is the latest call.
 pub(crate) fn replay<S: Hashable>(
     names: &Names<S>,
-    group: Group,
+    membership: Membership,
     mut value: S,
     history: &[Record],
 ) -> Result<S, Error> {
@@ -357,7 +361,7 @@ pub(crate) fn replay<S: Hashable>(
         let unknown = || Error::Shape { expected: "a known update", found: format!("{done:?}") };
         let id = names.request_id(done.id).ok_or_else(unknown)?;
         let op = names.op(done.op).ok_or_else(unknown)?;
-        let (prev, ts) = (timestamp(group, &done.prev)?, timestamp(group, &done.ts)?);
+        let (prev, ts) = (timestamp(membership, &done.prev)?, timestamp(membership, &done.ts)?);
         let update = AppliedUpdate { op, id, prev: &prev, ts: &ts };
         match done.origin {
             APPLY => value.apply(update),
@@ -367,8 +371,8 @@ pub(crate) fn replay<S: Hashable>(
     Ok(value)
 }
 
-fn timestamp(group: Group, ts: &Ts) -> Result<Timestamp, Error> {
-    let (entries, length) = (ts.entries(), usize::from(group.writable));
+fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
+    let (entries, length) = (ts.entries(), usize::from(membership.writable));
     if entries.len() > length + 1 {
         let found = format!("{} entries", entries.len());
         return Err(Error::Shape { expected: "an entry for each replica", found });

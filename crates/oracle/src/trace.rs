@@ -15,7 +15,8 @@ use crate::{
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Effects, Group, Hashable, Input, Message, Replica, ReplicaManager, Sender, Timer, Update,
+        Effects, Hashable, Input, Membership, Message, Replica, ReplicaManager, Sender, Timer,
+        Update,
     },
 };
 use std::{collections::BTreeMap, fmt};
@@ -96,10 +97,10 @@ impl Oracle {
     /// If it is not such a run, or the checker cannot be evaluated.
     pub fn accepts<S: Hashable>(
         &self,
-        group: Group,
+        membership: Membership,
         trace: &[(ReplicaManager, Vec<TraceEvent<S>>)],
     ) -> Result<usize, Refused> {
-        let mut checker = Checker::new(self, group, trace)?;
+        let mut checker = Checker::new(self, membership, trace)?;
         let mut next = vec![0; trace.len()];
         loop {
             let mut went_on = false;
@@ -122,7 +123,7 @@ impl Oracle {
 
 struct Checker<'a, S: Hashable> {
     oracle: &'a Oracle,
-    group: Group,
+    membership: Membership,
     params: Value,
     same_op: Value,
     names: Names<S>,
@@ -135,7 +136,7 @@ struct Checker<'a, S: Hashable> {
 impl<'a, S: Hashable> Checker<'a, S> {
     fn new(
         oracle: &'a Oracle,
-        group: Group,
+        membership: Membership,
         trace: &'a [(ReplicaManager, Vec<TraceEvent<S>>)],
     ) -> Result<Self, Error> {
         let inputs = || {
@@ -144,19 +145,19 @@ impl<'a, S: Hashable> Checker<'a, S> {
                 _ => None,
             })
         };
-        let nothing = Replica::empty(group.writable.into());
+        let nothing = Replica::empty(membership.writable.into());
         let names = Names::of(&nothing, std::iter::empty(), inputs());
         let queries = inputs().filter_map(|input| match input {
             Input::Message(_, Message::Query { id, query, .. }) => Some((*id, query)),
             _ => None,
         });
-        let params = oracle.params(group);
+        let params = oracle.params(membership);
         let call = |function, arguments| oracle.program.call(function, arguments, oracle.depth_max);
         let known = call(oracle.trace_start, vec![params.clone()])?;
         let same_op = call(oracle.same_op, Vec::new())?;
         let queries = queries.collect();
         let mut checker =
-            Self { oracle, group, params, same_op, names, queries, known, checked: 0 };
+            Self { oracle, membership, params, same_op, names, queries, known, checked: 0 };
         // Clients send updates in the order of their serials. The checker gets each update once, even if it
         // was repeated.
         let mut issued: BTreeMap<RequestId, &Update<S>> = BTreeMap::new();
@@ -168,7 +169,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         for update in issued.values() {
             let request = checker.names.request(update).encode();
             let input = Value::made(Tag::ISSUED, [request]);
-            let config = renaming::config(&ReplicaManager::new(chinwag::ReplicaId(0), group));
+            let config = renaming::config(&ReplicaManager::new(chinwag::ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =
@@ -275,7 +276,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         });
         for out in proved {
             let Out::Answer { value: history, .. } = out else { continue };
-            let value = replay(&self.names, self.group, S::default(), &history)?;
+            let value = replay(&self.names, self.membership, S::default(), &history)?;
             let same = answers.next().is_some_and(|(id, answer)| {
                 self.queries.get(id).is_some_and(|query| value.answer(query) == *answer)
             });

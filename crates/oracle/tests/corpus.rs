@@ -4,7 +4,7 @@
 use super::changes;
 use chinwag::{
     ReplicaId, Timestamp,
-    protocol::{Gossip, Group, Input, ReplicaManager, Rules, Timer, rules::STANDARD},
+    protocol::{Gossip, Input, Membership, ReplicaManager, Rules, Timer, rules::STANDARD},
     services::Transcript,
 };
 
@@ -212,7 +212,7 @@ fn records(oracle: &Oracle, rules: &'static Rules) -> Option<&'static str> {
 
 fn cut(oracle: &Oracle) -> Option<&'static str> {
     let whole: Gossip<Transcript> = two_records();
-    part(oracle.is_cut(Group::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
+    part(oracle.is_cut(Membership::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
 }
 
 /// Returns two differences between the protocol and the proof: without the bug of the control (none is
@@ -290,9 +290,9 @@ fn gossip_that_nobody_sent_is_rejected() {
     let said = takes(&mut rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
     let came = takes(&mut rm1, heard(0, gossip));
     let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
-        let node = |id| ReplicaManager::new(ReplicaId(id), Group::of(3));
+        let node = |id| ReplicaManager::new(ReplicaId(id), Membership::of(3));
         let (trace, oracle) = ([(node(0), first), (node(1), second)], oracle());
-        let accepted = oracle.accepts(Group::of(3), &trace);
+        let accepted = oracle.accepts(Membership::of(3), &trace);
         let [(_, first), (_, second)] = trace;
         (accepted, first, second)
     };

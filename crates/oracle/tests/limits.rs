@@ -3,7 +3,7 @@
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Effects, FrontEndId, Group, Input, ManagerState, Message, PENDING_UPDATES_MAX, Refusal,
+        ClientId, Effects, Input, ManagerState, Membership, Message, PENDING_UPDATES_MAX, Refusal,
         Replica, ReplicaManager, Sender, Serial, Timer, Update, WAITING_QUERIES_MAX,
     },
     services::Counter,
@@ -18,7 +18,7 @@ const STACK_BYTES: usize = 256 << 20;
 
 /// Returns a replica with this many requests that wait for an update which never arrives.
 fn waiting(count: usize, request: impl Fn(u64) -> Input<Counter>) -> Situation {
-    let manager = ReplicaManager::new(ReplicaId(0), Group::of(2));
+    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(2));
     let mut fx = Effects::default();
     let mut state = manager.start(Replica::empty(2), &mut fx);
     for number in 0..count as u64 {
@@ -34,21 +34,21 @@ fn past() -> Timestamp {
 }
 
 /// The blocked clients.
-const MANY: FrontEndId = FrontEndId(1);
+const MANY: ClientId = ClientId(1);
 
 /// The client of the last request.
-const LAST: FrontEndId = FrontEndId(0);
+const LAST: ClientId = ClientId(0);
 
-fn id(front_end: FrontEndId, number: u64) -> RequestId {
+fn id(front_end: ClientId, number: u64) -> RequestId {
     RequestId { front_end, serial: Serial { incarnation: 0, number } }
 }
 
-fn query(of: FrontEndId, number: u64) -> Input<Counter> {
+fn query(of: ClientId, number: u64) -> Input<Counter> {
     let query = Message::Query { id: id(of, number), prev: past(), query: () };
     Input::Message(Sender::FrontEnd(of), query)
 }
 
-fn update(of: FrontEndId, number: u64) -> Input<Counter> {
+fn update(of: ClientId, number: u64) -> Input<Counter> {
     let acknowledged = Serial::default();
     let update = Update { id: id(of, number), acknowledged, prev: past(), op: 1 };
     Input::Message(Sender::FrontEnd(of), Message::Update(update))
@@ -92,7 +92,8 @@ fn gossip_with_120_records_equals_the_proved_one() {
     deep(|| {
         let records = 120;
         let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(4_000);
-        let [sender, receiver] = [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), Group::of(2)));
+        let [sender, receiver] =
+            [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), Membership::of(2)));
         let start = |node: &ReplicaManager| {
             node.start(Replica::<Counter>::empty(2), &mut Effects::default())
         };

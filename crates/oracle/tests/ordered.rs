@@ -4,7 +4,7 @@ use super::changes::{self, changed};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, Change, Destination, FrontEndId, Group, Input, LogRecord, ManagerState, Message,
+        Ballot, Change, ClientId, Destination, Input, LogRecord, ManagerState, Membership, Message,
         Phase, Proposal, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Timer, Update,
         View, rules::STANDARD,
     },
@@ -107,21 +107,21 @@ impl Counts {
 
 impl<'a> Cluster<'a> {
     fn new(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Result<Self, Mismatch> {
-        let group = Group::of(replicas);
+        let membership = Membership::of(replicas);
         let node = |id| {
-            let manager = ReplicaManager::new(id, group).with_rules(rules);
+            let manager = ReplicaManager::new(id, membership).with_rules(rules);
             let checkpoint = Replica::empty(replicas.into());
             let state = oracle.start_ordered(&manager, checkpoint.clone())?;
             Ok(Node { manager, state, checkpoint, journal: Vec::new() })
         };
         let client = |number: usize| {
-            let id = RequestId { front_end: FrontEndId(number as u64), serial: Serial::default() };
-            let (acknowledged, prev) = (Serial::default(), group.zero());
-            Client { update: Update { id, acknowledged, prev, op: 0 }, seen: group.zero() }
+            let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
+            let (acknowledged, prev) = (Serial::default(), membership.zero());
+            Client { update: Update { id, acknowledged, prev, op: 0 }, seen: membership.zero() }
         };
         Ok(Self {
             oracle,
-            nodes: group.members().map(node).collect::<Result<_, Mismatch>>()?,
+            nodes: membership.members().map(node).collect::<Result<_, Mismatch>>()?,
             clients: (0..CLIENTS).map(client).collect(),
             network: Vec::new(),
             next_op: 0,
@@ -187,7 +187,7 @@ impl<'a> Cluster<'a> {
         self.next_op += 1;
         let serial = Serial { number: self.next_op, ..Serial::default() };
         // Queries have identifiers of their own, so that the last update can still be repeated.
-        let front_end = FrontEndId((CLIENTS + client) as u64);
+        let front_end = ClientId((CLIENTS + client) as u64);
         let (id, prev) = (RequestId { front_end, serial }, self.clients[client].seen.clone());
         let message = Message::Query { id, prev, query: () };
         self.step(to, Input::Message(Sender::FrontEnd(front_end), message))
@@ -365,15 +365,15 @@ fn broken_proved_votes_differ_from_the_steps() {
 /// Random runs do not reach a candidate that has a majority, but lacks the dependencies of a proposal.
 #[test]
 fn candidate_drops_the_same_answers_as_the_proved_one() {
-    let group = Group::of(5);
-    let manager = ReplicaManager::new(ReplicaId(0), group);
+    let membership = Membership::of(5);
+    let manager = ReplicaManager::new(ReplicaId(0), membership);
     let (old, view) =
         (View { round: 1, leader: ReplicaId(4) }, View { round: 2, leader: manager.id });
     let forced = |client, prev| {
-        let id = RequestId { front_end: FrontEndId(client), serial: Serial::default() };
+        let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
         Update::<Applied> { id, acknowledged: id.serial, prev, op: 1 }
     };
-    let update = forced(0, group.zero().with(old.leader, 1));
+    let update = forced(0, membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
     let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
@@ -382,7 +382,10 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
     let inputs = [
         says(4, Sequencing::NewView { view: old }),
-        Input::Message(Sender::FrontEnd(FrontEndId(1)), Message::Update(forced(1, group.zero()))),
+        Input::Message(
+            Sender::FrontEnd(ClientId(1)),
+            Message::Update(forced(1, membership.zero())),
+        ),
         Input::Timer(Timer::Order),
         joins(1, Some(accepted)),
         Input::Timer(Timer::Order),

@@ -84,10 +84,10 @@ fn first_counts() -> BoxedStrategy<u64> {
 
 /// Clusters of up to seven writable replicas and two read-only ones.
 fn clusters() -> BoxedStrategy<Setting> {
-    let group = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
+    let membership = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    let setting = (group, ways, first_counts()).prop_map(|(group, ways, first)| {
-        let (writable, read_only, clients, copies) = group;
+    let setting = (membership, ways, first_counts()).prop_map(|(membership, ways, first)| {
+        let (writable, read_only, clients, copies) = membership;
         let (batch, pulls, ring, relays) = ways;
         Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
     });

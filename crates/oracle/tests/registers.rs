@@ -190,7 +190,7 @@ fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let [nothing, at_rm0, at_rm1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
     let id = RequestId {
-        front_end: chinwag::protocol::FrontEndId(0),
+        front_end: chinwag::protocol::ClientId(0),
         serial: chinwag::protocol::Serial { incarnation: 0, number: 1 },
     };
     let add = OrSetOp::Add("x".into());

@@ -4,7 +4,7 @@
 use super::{alterations, world};
 use alterations::ALTERATIONS;
 use chinwag::{
-    protocol::{Group, ReplicaManager, rules::STANDARD},
+    protocol::{Membership, ReplicaManager, rules::STANDARD},
     services::Store,
 };
 use chinwag_oracle::{Oracle, Refused, TraceEvent};
@@ -12,7 +12,7 @@ use world::{Setting, Step, World, node};
 
 type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
-const GROUP: Group = Group::of(3).and_read_only(1);
+const GROUP: Membership = Membership::of(3).and_read_only(1);
 
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")

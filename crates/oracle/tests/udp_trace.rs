@@ -31,7 +31,7 @@ type Events = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
 const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops a replica when it is dropped.
 struct Stops<'a>(&'a AtomicBool);
@@ -97,7 +97,7 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         server::open::<Store, _, _>(&config, storage, observer, &clock).expect("it starts");
     let mut socket = UdpTransport::bind(&*config.replicas[usize::from(id)]).expect("it binds");
     let (sender, addresses) = channel();
-    for (peer, address) in config.group().members().zip(&config.replicas) {
+    for (peer, address) in config.membership().members().zip(&config.replicas) {
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");
     }
     server::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
@@ -107,8 +107,8 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
 }
 
 fn client(config: &Config) -> UdpClient<Store> {
-    let name = (client::random_front_end().expect("there is randomness"), 0);
-    client::connect(config, name, config.group().zero(), PATIENCE).expect("it has a socket")
+    let name = (client::random_client_id().expect("there is randomness"), 0);
+    client::connect(config, name, config.membership().zero(), TIMEOUT).expect("it has a socket")
 }
 
 fn put(clients: &mut [UdpClient<Store>], number: usize) {
@@ -222,7 +222,7 @@ fn read(directory: &Path) -> Events {
         let node = boots().next().expect("it was recorded").header.manager();
         (node, events(boots().map(|boot| &boot.steps[..])))
     };
-    trace.group().members().map(manager).collect()
+    trace.membership().members().map(manager).collect()
 }
 
 /// Counts the gossip messages that arrived with fewer records than any sent message with the same claim,
@@ -243,8 +243,8 @@ fn trimmed(trace: &Events) -> usize {
 }
 
 fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
-    let group = trace[0].0.group;
-    matches!(oracle.accepts(group, trace), Err(Refused::Stuck(_) | Refused::Answer { .. }))
+    let membership = trace[0].0.membership;
+    matches!(oracle.accepts(membership, trace), Err(Refused::Stuck(_) | Refused::Answer { .. }))
 }
 
 /// Returns three events of each replica that recorded an update, but never its last event. An event that only
@@ -290,12 +290,12 @@ fn udp_recording_conforms_to_the_proved_system() {
     let model = run(directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let trace = read(directory.path());
-    let (group, ran) = (trace[0].0.group, begin.elapsed());
+    let (membership, ran) = (trace[0].0.membership, begin.elapsed());
 
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     let starts = trace.iter().flat_map(|(_, events)| events);
     assert_eq!(starts.filter(|e| matches!(e.happened, Happened::Start)).count(), 4);
-    assert_eq!(oracle.accepts(group, &trace), Ok(count + UPDATES));
+    assert_eq!(oracle.accepts(membership, &trace), Ok(count + UPDATES));
     let trimmed = trimmed(&trace);
     assert!(trimmed > 0, "the driver left records out of gossip");
     let accepted = begin.elapsed();
@@ -318,6 +318,6 @@ fn recording_with_kills_conforms_to_the_proved_system() {
     let starts = trace.iter().flat_map(|(_, events)| events);
     assert_eq!(starts.filter(|e| matches!(e.happened, Happened::Start)).count(), 6);
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    assert_eq!(oracle.accepts(trace[0].0.group, &trace), Ok(count + UPDATES));
+    assert_eq!(oracle.accepts(trace[0].0.membership, &trace), Ok(count + UPDATES));
     rejects_altered_recordings(&oracle, directory.path());
 }

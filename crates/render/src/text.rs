@@ -30,7 +30,7 @@ impl TextStyle {
 const NUMBER: usize = 5;
 
 /// Rows after which the names of the lanes are repeated, at the next step.
-const HEADING_EVERY: usize = 45;
+const HEADING_INTERVAL: usize = 45;
 
 /// A value longer than this many columns is cut; the files beside this one have all of it.
 const VALUE_WIDTH_MAX: usize = 160;
@@ -132,9 +132,9 @@ fn diagram(page: &mut Page, run: &Run) {
     let spacing = (page.style.width.saturating_sub(NUMBER + 45) / run.lanes.len()).clamp(5, 10);
     let mut canvas = Canvas::new(run, spacing, page.style.ascii);
     let notes_width = page.style.width.saturating_sub(canvas.width() + 1 + NUMBER).max(25);
-    let mut rows_since_heading = HEADING_EVERY;
+    let mut rows_since_heading = HEADING_INTERVAL;
     for (index, step) in run.steps.iter().enumerate() {
-        if rows_since_heading >= HEADING_EVERY {
+        if rows_since_heading >= HEADING_INTERVAL {
             page.line(&heading(run, &canvas, spacing));
             rows_since_heading = 0;
         }

@@ -52,14 +52,14 @@ impl Judge for BySums {
     type Caller = BySumsCaller;
 
     fn new(plan: &Plan, common: &Common) -> Self {
-        let zero = common.group.zero();
+        let zero = common.membership.zero();
         let known = |_| Known {
             ran: Tags::default(),
             looked_at: 0,
             replica_ts: zero.clone(),
             value_ts: zero.clone(),
             discarded: zero.clone(),
-            table: common.group.members().map(|_| zero.clone()).collect(),
+            table: common.membership.members().map(|_| zero.clone()).collect(),
             told: zero.clone(),
             shown: String::new(),
             left: 0,
@@ -68,7 +68,7 @@ impl Judge for BySums {
             plan: plan.clone(),
             common: *common,
             causes: Causes::default(),
-            known: common.group.members().map(known).collect(),
+            known: common.membership.members().map(known).collect(),
             broken: None,
             looks: 0,
         }
@@ -238,12 +238,12 @@ impl BySums {
     }
 
     fn judge_pairs(&mut self, me: usize) {
-        let group = self.common.group;
+        let membership = self.common.membership;
         let mine = &self.known[me];
         let (mut true_of, mut everywhere) = (true, true);
         for (j, theirs) in self.known.iter().enumerate().filter(|(j, _)| *j != me) {
             true_of &= theirs.replica_ts.covers(&mine.table[j]);
-            let matters = [me, j].iter().any(|i| group.is_writable(ReplicaId(*i as u16)));
+            let matters = [me, j].iter().any(|i| membership.is_writable(ReplicaId(*i as u16)));
             everywhere &= !matters || theirs.replica_ts.covers(&mine.discarded);
         }
         self.must(true_of, "a replica never overestimates the data of a peer");

@@ -16,8 +16,8 @@ use crate::{
 use chinwag::{
     ReplicaId,
     host::{BATCH_INPUTS_MAX, HostError, Input},
-    protocol::{FrontEndId, Group, Message, Sender},
-    storage::{Durability, Level, StorageError},
+    protocol::{ClientId, Membership, Message, Sender},
+    storage::{Durability, DurabilityLevel, StorageError},
     wire::{Codec, Packet},
 };
 use std::{
@@ -92,22 +92,24 @@ impl<J: Judge> Cluster<J> {
     /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
     pub fn new(plan: &Plan, slip: Option<Slip>, tells: bool, record: Option<&Path>) -> Self {
         let Setting { replicas, writable, ack_replicas, batch, clients, fragment, .. } = plan.set;
-        let group = Group::of(writable as u16).and_read_only((replicas - writable) as u16);
+        let membership =
+            Membership::of(writable as u16).and_read_only((replicas - writable) as u16);
         let durability = match plan.level {
-            Level::Fsync => Durability::Fsync,
-            Level::Interval => Durability::Interval(Duration::from_millis(50)),
-            Level::Os => Durability::Os,
+            DurabilityLevel::Fsync => Durability::Fsync,
+            DurabilityLevel::Interval => Durability::Interval(Duration::from_millis(50)),
+            DurabilityLevel::Os => Durability::Os,
         };
         let (ack_replicas, batch, fragment) =
             (ack_replicas as u16, batch as u32, fragment as usize);
         let replaced = plan.replaced();
-        let common = Common { group, replaced, durability, ack_replicas, batch, fragment, slip };
+        let common =
+            Common { membership, replaced, durability, ack_replicas, batch, fragment, slip };
         let judge = J::new(plan, &common);
         let clients: Vec<_> = (0..clients as u16).map(clients::Seat::new).collect();
         let caller = |(number, seat): (u16, &clients::Seat)| {
             judge.caller(number, Driver::new(seat.setup(plan, &common), &common))
         };
-        let places = common.group(true).places();
+        let places = common.membership(true).places();
         let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
         let mut cluster = Self {
             common,
@@ -143,10 +145,10 @@ impl<J: Judge> Cluster<J> {
 
     fn begin(&mut self) {
         let slip = if let Some(Slip::Disk(slip)) = self.common.slip { Some(slip) } else { None };
-        if let Some(newcomer) = self.nodes.get_mut(usize::from(self.common.group.replicas)) {
+        if let Some(newcomer) = self.nodes.get_mut(usize::from(self.common.membership.replicas)) {
             newcomer.absent = true;
         }
-        for id in self.common.group.members() {
+        for id in self.common.membership.members() {
             let disk = SimDisk { slip, ..SimDisk::default() };
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }

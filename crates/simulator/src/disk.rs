@@ -3,7 +3,7 @@
 use crate::slips::{DiskSlip, StorageSlip};
 use chinwag::{
     ReplicaId, Service,
-    protocol::{Change, Group},
+    protocol::{Change, Membership},
     storage::{
         Disk, FaultyDisk, FileStorage, RESERVE, Saved, Storage, StorageError, decode_changes,
         encode_changes,
@@ -136,7 +136,7 @@ pub struct SimStorage<S: Service> {
     /// The seeded bug, if any.
     pub slip: Option<StorageSlip>,
     /// The replica and its group.
-    pub me: (ReplicaId, Group),
+    pub me: (ReplicaId, Membership),
     /// The written changes.
     pub written: Written<S>,
     /// The batch that a seeded bug holds back.

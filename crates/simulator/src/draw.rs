@@ -8,7 +8,7 @@ use crate::{
     random::Random,
     users,
 };
-use chinwag::storage::Level;
+use chinwag::storage::DurabilityLevel;
 use chinwag_models::model::Serves;
 
 /// Duration of faults and requests in a run of few updates.
@@ -72,9 +72,9 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let serves =
         [Serves::Transcript, Serves::Counter, Serves::Set, Serves::Registers, Serves::Board];
     let level = match random.below(10) {
-        0 => Level::Interval,
-        1 => Level::Os,
-        _ => Level::Fsync,
+        0 => DurabilityLevel::Interval,
+        1 => DurabilityLevel::Os,
+        _ => DurabilityLevel::Fsync,
     };
     let serves = match is_bank {
         true if !large && seed.is_multiple_of(3) => INTEREST,
@@ -82,7 +82,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         false => random.one(&serves),
     };
     let serves = users::operations(seed).unwrap_or(serves);
-    let level = if serves.has_order() { Level::Fsync } else { level };
+    let level = if serves.has_order() { DurabilityLevel::Fsync } else { level };
     // Short intervals between updates put several of them into one gossip message.
     let busy = if set.fragment > 0 { length / 6 } else { length };
     let errands = errands(&mut random, &set, busy);
@@ -147,7 +147,7 @@ fn errands(random: &mut Random, set: &Setting, length: u64) -> Vec<Errand> {
     errands
 }
 
-fn faults(random: &mut Random, set: &Setting, level: Level, length: u64) -> Vec<Fault> {
+fn faults(random: &mut Random, set: &Setting, level: DurabilityLevel, length: u64) -> Vec<Fault> {
     let on: Vec<Kind> = KINDS
         .iter()
         .map(|(kind, _)| *kind)
@@ -205,7 +205,7 @@ fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
 
 /// Draws the kinds of [`LATER`] except replacements, each in a quarter of the runs. They have their own
 /// random numbers, so that the rest of a seed's plan does not change.
-fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
+fn later(seed: u64, set: &Setting, level: DurabilityLevel) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x1a7e]);
     let (length, mut faults) = (set.calm_ms, Vec::new());
     for kind in [Kind::Return, Kind::CrashStart, Kind::Boast] {
@@ -241,7 +241,7 @@ fn later(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
 /// In a quarter of the suitable runs, a replica is replaced, and further faults affect the new replica and
 /// the others meanwhile. In some runs, clients continue their sessions in other processes. All this has its
 /// own random numbers, so that the rest of a seed's plan does not change.
-fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
+fn replaced(seed: u64, set: &Setting, level: DurabilityLevel) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x4e91]);
     let mut faults = Vec::new();
     if random.chance(250) {
@@ -255,7 +255,7 @@ fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
         return faults;
     }
     let (at_ms, who) = (random.between(1_000, set.calm_ms), random.below(set.replicas) as u16);
-    let (runs_on, cut) = (random.below(2), level == Level::Fsync && random.chance(300));
+    let (runs_on, cut) = (random.below(2), level == DurabilityLevel::Fsync && random.chance(300));
     let much = runs_on + if cut { 2 * random.between(1, 30) } else { 0 };
     let for_ms = random.one(&[100, 1_000, 5_000]);
     faults.push(Fault { at_ms, kind: Kind::Replace, who, much, for_ms });
@@ -273,7 +273,7 @@ fn replaced(seed: u64, set: &Setting, level: Level) -> Vec<Fault> {
 
 /// Returns whether the guarantees of this durability level cover the fault. The weaker levels guarantee
 /// nothing to clients after power loss. A killed process loses nothing at any level.
-fn is_fair(kind: Kind, level: Level) -> bool {
+fn is_fair(kind: Kind, level: DurabilityLevel) -> bool {
     let needs_sync = matches!(
         kind,
         Kind::Crash
@@ -284,7 +284,7 @@ fn is_fair(kind: Kind, level: Level) -> bool {
             | Kind::Restore
             | Kind::Wipe
     );
-    level == Level::Fsync || !needs_sync
+    level == DurabilityLevel::Fsync || !needs_sync
 }
 
 fn draw(random: &mut Random, set: &Setting, (kind, at_ms): (Kind, u64), faults: &mut Vec<Fault>) {

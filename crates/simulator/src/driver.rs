@@ -3,7 +3,7 @@
 use crate::{node::Common, slips::Slip};
 use chinwag::{
     Route, Service, Timestamp,
-    protocol::{Event, FrontEndId, FrontEndState, Message, Request},
+    protocol::{ClientId, Event, FrontEndState, Message, Request},
     session::{ClientSetup, Session},
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
@@ -16,7 +16,7 @@ pub struct Driver<S: Service> {
     session: Session<S>,
     /// A message to another client that waits for earlier results, and the requests after it.
     waiting: VecDeque<Request<S>>,
-    told: Vec<(FrontEndId, Message<S>)>,
+    told: Vec<(ClientId, Message<S>)>,
     /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
     was_told: bool,
 }
@@ -24,7 +24,7 @@ pub struct Driver<S: Service> {
 impl<S: Service> Driver<S> {
     /// Creates a session that has seen nothing.
     pub fn new(setup: ClientSetup, common: &Common) -> Self {
-        let zero = setup.codec.group.zero();
+        let zero = setup.codec.membership.zero();
         let (waiting, told) = (VecDeque::new(), Vec::new());
         Self { session: open(setup, zero, common), waiting, told, was_told: false }
     }
@@ -35,7 +35,7 @@ impl<S: Service> Driver<S> {
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
         let token = self.session.token();
-        let seen = self.session.state().ts.widened(setup.codec.group.writable.into());
+        let seen = self.session.state().ts.widened(setup.codec.membership.writable.into());
         if self.was_told {
             self.session = open(setup, seen, common);
         } else {
@@ -114,7 +114,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the messages to other clients.
-    pub fn take_told(&mut self) -> Vec<(FrontEndId, Message<S>)> {
+    pub fn take_told(&mut self) -> Vec<(ClientId, Message<S>)> {
         std::mem::take(&mut self.told)
     }
 }

@@ -59,13 +59,13 @@ impl Judge for Exact {
     type Caller = ExactCaller;
 
     fn new(plan: &Plan, common: &Common) -> Self {
-        let group = common.group(true);
+        let membership = common.membership(true);
         let lawful = !matches!(plan.serves, Serves::Transcript | Serves::User(_));
         let (asked, replaced) = (Tags::default(), common.replaced);
-        let setting = Setting { group, honest: true, whole: true, lawful, asked, replaced };
+        let setting = Setting { membership, honest: true, whole: true, lawful, asked, replaced };
         let local = |id| {
-            let empty = Replica::empty(group.writable.into());
-            let node = ReplicaManager::new(id, group);
+            let empty = Replica::empty(membership.writable.into());
+            let node = ReplicaManager::new(id, membership);
             ManagerLocal {
                 state: node.start(empty.clone(), &mut Effects::default()),
                 disk: empty,
@@ -80,13 +80,13 @@ impl Judge for Exact {
                 broken: 0,
             }
         };
-        let locals: Vec<_> = group.places().map(local).collect();
+        let locals: Vec<_> = membership.places().map(local).collect();
         Self {
             setting,
             is_wide: common.replaced.is_some(),
             common: *common,
             snapshots: locals.iter().map(|local| vec![Snapshot(local.clone())]).collect(),
-            told: locals.iter().map(|_| group.zero()).collect(),
+            told: locals.iter().map(|_| membership.zero()).collect(),
             locals,
             plan: plan.clone(),
             new: BTreeSet::new(),
@@ -103,7 +103,7 @@ impl Judge for Exact {
     }
 
     fn note(&mut self, step: HostStep<'_, Application>) {
-        let wide = self.is_wide.then(|| Wide::of(&step, self.setting.group));
+        let wide = self.is_wide.then(|| Wide::of(&step, self.setting.membership));
         let step = match &wide {
             Some(wide) => wide.step(&step),
             None => step,
@@ -182,7 +182,7 @@ impl Judge for Exact {
     }
 
     fn read_back(&mut self, me: ReplicaId, state: &ManagerState<Application>) -> ReadBack {
-        let wide = self.is_wide.then(|| widen::state(state, self.setting.group));
+        let wide = self.is_wide.then(|| widen::state(state, self.setting.membership));
         let state = wide.as_ref().unwrap_or(state);
         let snapshots = &mut self.snapshots[me.index()];
         let is_it = |Snapshot(s): &Snapshot| s.disk == state.replica;
@@ -277,7 +277,7 @@ impl Exact {
             let view = self.view(clients, |id| managers.contains(&id));
             broken = broken.take().or_else(|| broken_of(&view, &[scope]));
         };
-        let all: Vec<_> = self.setting.group.places().filter(is_judged).collect();
+        let all: Vec<_> = self.setting.membership.places().filter(is_judged).collect();
         let (new, old): (Vec<_>, Vec<_>) = all.iter().partition(|id| self.new.contains(id));
         let mut looks = 0;
         for a in &new {
@@ -341,7 +341,7 @@ impl Exact {
             Change::Log { records, .. } => records.iter().any(|r| !came(r.key())),
             _ => false,
         });
-        if made && !self.setting.group.is_writable(step.me) {
+        if made && !self.setting.membership.is_writable(step.me) {
             found |= broken::READ_ONLY;
         }
         let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);

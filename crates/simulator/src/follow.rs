@@ -22,7 +22,7 @@ use chinwag_models::{
     party::Sent,
     scenario::{
         Follower,
-        follower::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
+        follower::{self, Beside, GOSSIP_INTERVAL, GRACE, STEP, told},
     },
 };
 use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
@@ -57,7 +57,7 @@ impl Follower for &mut Followers {
         let config = HostConfig {
             node: node.clone(),
             codec: common.codec(false),
-            gossip_every: GOSSIP_EVERY,
+            gossip_interval: GOSSIP_INTERVAL,
             grace: Duration::ZERO,
             durability: common.durability,
             ack_replicas: common.ack_replicas,
@@ -121,14 +121,14 @@ impl Followers {
         first: Option<u64>,
     ) -> Result<SimHost, String> {
         let now = self.pass_time();
-        let (id, group) = (config.node.id, config.node.group);
+        let (id, membership) = (config.node.id, config.node.membership);
         let common = common(&config.node);
         let file =
             FileStorage::on(disk, &common.identity(id, false), first).map_err(told("a disk"))?;
         let storage = SimStorage {
             file: file.with_extent(EXTENT),
             slip: self.slip,
-            me: (id, group),
+            me: (id, membership),
             written: Rc::default(),
             late: None,
             service: PhantomData,
@@ -136,7 +136,7 @@ impl Followers {
         let host = Host::open(config.clone(), storage, (), now);
         let mut host = host.map_err(told("the start of a host"))?;
         host.commit(now).map_err(told("the journal"))?;
-        group.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+        membership.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
         Ok(host)
     }
 }
@@ -183,8 +183,8 @@ fn address(place: u16) -> SocketAddr {
 
 /// Returns the settings that all hosts share.
 fn common(node: &ReplicaManager) -> Common {
-    let (group, batch) = (node.group, node.batch);
+    let (membership, batch) = (node.membership, node.batch);
     let durability = Durability::Fsync;
     let replaced = None;
-    Common { group, replaced, durability, ack_replicas: 1, batch, fragment: 0, slip: None }
+    Common { membership, replaced, durability, ack_replicas: 1, batch, fragment: 0, slip: None }
 }

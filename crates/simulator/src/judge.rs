@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId, Service,
-    protocol::{Change, FrontEndId, ManagerState},
+    protocol::{Change, ClientId, ManagerState},
     session::ClientSetup,
 };
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub trait Caller<S: Service> {
     fn ask(&mut self, now: Duration, task: Task);
 
     /// Receives a message from another client in this datagram.
-    fn hear(&mut self, now: Duration, _from: FrontEndId, _body: &[u8], datagram: &[u8]) {
+    fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], datagram: &[u8]) {
         self.driver().handle_datagram(now, datagram);
         self.look(now);
     }

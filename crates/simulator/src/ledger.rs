@@ -3,7 +3,7 @@
 
 use chinwag::{
     AppliedUpdate, Encoding, Order, RequestId, Service, Timestamp,
-    protocol::FrontEndId,
+    protocol::ClientId,
     services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
@@ -166,7 +166,7 @@ pub fn entry(serves: Serves, tag: u32) -> Entry {
         }
         Serves::User(all) => Act::User(all[tag as usize % all.len()]),
         Serves::Board => {
-            let first = RequestId { front_end: FrontEndId(0), serial: Default::default() };
+            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
             let text = tag.to_string();
             Act::Post(if tag.is_multiple_of(2) {
                 Post::new(text)

@@ -7,7 +7,7 @@ use crate::{
 use chinwag::{
     ReplicaId, Service,
     host::{DropReason, Host, HostConfig, HostError, Observer},
-    protocol::{Destination, Event, Group, Message, ReplicaManager, Sender},
+    protocol::{Destination, Event, Membership, Message, ReplicaManager, Sender},
     server::{START_GRACE, replacement},
     storage::{Durability, FileStorage, Identity, StorageError},
     telemetry::{Recorder, TraceHeader},
@@ -77,7 +77,7 @@ pub type SimHost<S> = Host<S, SimStorage<S>, (Watch<S>, Option<Recorder>)>;
 #[derive(Clone, Copy, Debug)]
 pub struct Common {
     /// The members of the cluster at the beginning.
-    pub group: Group,
+    pub membership: Membership,
     /// The replica that is replaced, if any.
     pub replaced: Option<ReplicaId>,
     /// The durability of acknowledged updates.
@@ -95,9 +95,9 @@ pub struct Common {
 impl Common {
     /// Returns the members of the cluster before or after the replacement. The group after it has a place for
     /// every replica that ever takes part.
-    pub fn group(&self, after: bool) -> Group {
+    pub fn membership(&self, after: bool) -> Membership {
         let old = self.replaced.filter(|_| after);
-        old.and_then(|old| self.group.replacing(old)).unwrap_or(self.group)
+        old.and_then(|old| self.membership.replacing(old)).unwrap_or(self.membership)
     }
 
     /// Returns the seeded bug of the clients' sessions, if any.
@@ -107,20 +107,20 @@ impl Common {
 
     /// Returns the codec before or after the replacement.
     pub fn codec(&self, after: bool) -> Codec {
-        let group = self.group(after);
-        let codec = Codec::new(ClusterId::of("simulated", "any", group), group);
+        let membership = self.membership(after);
+        let codec = Codec::new(ClusterId::of("simulated", "any", membership), membership);
         if self.fragment == 0 { codec } else { codec.cutting(self.fragment) }
     }
 
     /// Returns the identity in the data directory of a replica, before or after the replacement.
     pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
         let (cluster, service) = ("simulated".to_owned(), "any".to_owned());
-        let (cluster_id, group) = (self.codec(after).cluster, self.group(after));
-        Identity { cluster, service, cluster_id, group, replica, types: Schema::default() }
+        let (cluster_id, membership) = (self.codec(after).cluster, self.membership(after));
+        Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
     }
 
     fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {
-        let mut node = ReplicaManager::new(id, self.group(after));
+        let mut node = ReplicaManager::new(id, self.membership(after));
         node.batch = if self.ack_replicas > 1 { 1 } else { self.batch };
         if let Some(Slip::Rules(mutant)) = self.slip {
             node = node.with_rules(mutant.rules);
@@ -130,12 +130,12 @@ impl Common {
 
     fn config(&self, id: ReplicaId, after: bool) -> HostConfig {
         let node = self.manager(id, after);
-        let alone = self.group.replicas == 1;
+        let alone = self.membership.replicas == 1;
         let careless = matches!(self.slip, Some(Slip::Host(HostSlip::NoGrace)));
         HostConfig {
             node,
             codec: self.codec(after),
-            gossip_every: Duration::from_millis(100),
+            gossip_interval: Duration::from_millis(100),
             grace: if alone || careless { Duration::ZERO } else { START_GRACE },
             durability: self.durability,
             ack_replicas: self.ack_replicas,
@@ -256,17 +256,17 @@ impl<S: Service> Node<S> {
         let storage = SimStorage {
             file,
             slip,
-            me: (self.id, common.group(self.knows)),
+            me: (self.id, common.membership(self.knows)),
             written: Rc::clone(&self.written),
             late: None,
             service: PhantomData,
         };
         let watch = Watch(Rc::clone(&self.notes));
         let config = common.config(self.id, self.knows);
-        let group = config.node.group;
+        let membership = config.node.membership;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
-        group.members().for_each(|peer| host.set_peer(peer, address(peer)));
+        membership.members().for_each(|peer| host.set_peer(peer, address(peer)));
         // The time of the start is unique, so it identifies the process.
         host.identify((now ^ (now >> 16)) as u16);
         let mut random = [1; 24];

@@ -2,7 +2,7 @@
 //! reduced failing run is also a plan.
 
 use crate::fault::{Fault, Kind};
-use chinwag::{ReplicaId, storage::Level};
+use chinwag::{ReplicaId, storage::DurabilityLevel};
 use chinwag_models::model::Serves;
 
 /// The largest number of lines in the text of a plan.
@@ -37,7 +37,7 @@ pub struct Plan {
     /// The service that is replicated.
     pub serves: Serves,
     /// The durability of acknowledged updates.
-    pub level: Level,
+    pub level: DurabilityLevel,
     /// The operations of clients, by time.
     pub errands: Vec<Errand>,
     /// The faults, by time.

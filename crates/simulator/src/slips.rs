@@ -44,7 +44,7 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
 pub fn change<S: Service>(slip: WireSlip, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
     let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
-    let zero = codec.group.zero();
+    let zero = codec.membership.zero();
     let changed = change_message(slip, message, &zero);
     codec.encode(sender, &Packet::Message(changed)).ok()
 }

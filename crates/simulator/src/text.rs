@@ -9,7 +9,7 @@ use crate::{
     },
     users,
 };
-use chinwag::storage::Level;
+use chinwag::storage::DurabilityLevel;
 use chinwag_models::model::Serves;
 use std::fmt;
 
@@ -23,8 +23,11 @@ const SERVICES: &[(Serves, &str)] = &[
     (INTEREST, "interest"),
 ];
 
-const LEVELS: &[(Level, &str)] =
-    &[(Level::Fsync, "fsync"), (Level::Interval, "interval"), (Level::Os, "os")];
+const LEVELS: &[(DurabilityLevel, &str)] = &[
+    (DurabilityLevel::Fsync, "fsync"),
+    (DurabilityLevel::Interval, "interval"),
+    (DurabilityLevel::Os, "os"),
+];
 
 impl Plan {
     /// Reads the text form.

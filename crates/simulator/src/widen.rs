@@ -4,7 +4,7 @@
 use crate::{judge::HostStep, node::Notes};
 use chinwag::{
     Service,
-    protocol::{Change, Gossip, Group, ManagerState, Message, Sequencing},
+    protocol::{Change, Gossip, ManagerState, Membership, Message, Sequencing},
 };
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ pub struct Wide<S: Service> {
 
 impl<S: Service> Wide<S> {
     /// Translates this step.
-    pub fn of(step: &HostStep<'_, S>, group: Group) -> Self {
-        let entries = usize::from(group.writable);
+    pub fn of(step: &HostStep<'_, S>, membership: Membership) -> Self {
+        let entries = usize::from(membership.writable);
         let received =
             step.notes.received.iter().map(|(from, m)| (*from, message(m, entries))).collect();
         let sent = step.notes.sent.iter().map(|(to, m)| (*to, message(m, entries))).collect();
         let change = |c: &Change<S>| change(c, entries);
         Self {
-            state: state(step.state, group),
+            state: state(step.state, membership),
             notes: Notes { received, sent, unreadable: 0 },
             written: step.written.iter().map(|batch| batch.iter().map(change).collect()).collect(),
         }
@@ -40,12 +40,12 @@ impl<S: Service> Wide<S> {
 }
 
 /// Translates the state of a replica into the timestamps of this group.
-pub fn state<S: Service>(state: &ManagerState<S>, group: Group) -> ManagerState<S> {
-    let (entries, rows) = (usize::from(group.writable), usize::from(group.replicas));
+pub fn state<S: Service>(state: &ManagerState<S>, membership: Membership) -> ManagerState<S> {
+    let (entries, rows) = (usize::from(membership.writable), usize::from(membership.replicas));
     let mut wide = state.clone();
     wide.replica = state.replica.widened(entries);
     wide.known_by_peer.iter_mut().for_each(|row| *row = row.widened(entries));
-    wide.known_by_peer.resize(rows, group.zero());
+    wide.known_by_peer.resize(rows, membership.zero());
     wide.pending_acks.resize(rows, false);
     wide.waiting.values_mut().for_each(|query| query.prev = query.prev.widened(entries));
     wide

@@ -3,13 +3,13 @@
 use crate::support::blocking::Shared;
 use chinwag::{
     ClientError, ReplicaId, RequestId, Route, Timestamp,
-    protocol::{FrontEndId, Group, Refusal, ReplicaManager, Serial, Update},
+    protocol::{ClientId, Membership, Refusal, ReplicaManager, Serial, Update},
     services::Counter,
 };
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const LOG_RECORDS_MAX: u64 = 60;
 
 /// Three replicas that take updates and a read-only one, with short logs.
@@ -22,13 +22,13 @@ fn cluster() -> Shared<Counter> {
 
 /// An update that adds 1,000, and depends on the first updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
-    let id = RequestId { front_end: FrontEndId(1_000 + client), serial: Serial::default() };
+    let id = RequestId { front_end: ClientId(1_000 + client), serial: Serial::default() };
     Update { id, acknowledged: id.serial, prev: Timestamp::from_iter([count, 0, 0]), op: 1_000 }
 }
 
 /// Adds 1 at rm1, five times as often as the log has room.
 fn write_many(cluster: &Shared<Counter>) {
-    let mut client = cluster.client_of(1, PATIENCE);
+    let mut client = cluster.client_of(1, TIMEOUT);
     for _ in 0..5 * LOG_RECORDS_MAX {
         client.update(1).unwrap();
         cluster.pass(30 * MS);
@@ -39,7 +39,7 @@ fn write_many(cluster: &Shared<Counter>) {
 /// The value, and the lengths of the log and of the deduplication table.
 fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
     [0, 1, 2, 3].map(|id| {
-        let value = cluster.client_of(id, PATIENCE).query(()).unwrap();
+        let value = cluster.client_of(id, TIMEOUT).query(()).unwrap();
         let host = cluster.host(id);
         let replica = &host.state().replica;
         assert!(replica.is_sound(3));
@@ -62,7 +62,7 @@ fn logs_drain_and_gossip_ends_behind_a_blocked_record() {
     for id in 0..4 {
         let host = cluster.host(id);
         assert!(host.status().lag.iter().all(|lag| *lag == 0), "no peer lacks anything");
-        let node = ReplicaManager::new(ReplicaId(id), Group::of(3).and_read_only(1));
+        let node = ReplicaManager::new(ReplicaId(id), Membership::of(3).and_read_only(1));
         let mut peers = (0..4).filter(|peer| *peer != id).map(ReplicaId);
         assert!(peers.all(|peer| !node.has_reason(host.state(), peer)), "rm{id} sends gossip");
     }
@@ -79,7 +79,7 @@ fn blocked_record_survives_restarts_and_is_applied_once() {
     (0..4).for_each(|id| cluster.restart(id));
     cluster.pass(2_000 * MS);
 
-    cluster.client_of(0, PATIENCE).update(1).unwrap();
+    cluster.client_of(0, TIMEOUT).update(1).unwrap();
     cluster.pass(2_000 * MS);
     (0..3).for_each(|id| cluster.send_update(id, after_rm0(0, 1)));
     cluster.pass(2_000 * MS);
@@ -103,7 +103,7 @@ fn blocked_records_leave_room_for_other_updates() {
     }
 
     write_many(&cluster);
-    let mut roaming = cluster.client_of(1, PATIENCE);
+    let mut roaming = cluster.client_of(1, TIMEOUT);
     roaming.update(1).unwrap();
     roaming.set_route(Route::Only(ReplicaId(2)));
     let too_early = roaming.update(1).unwrap_err();

@@ -8,13 +8,13 @@ use chinwag::{
     net::Clock,
     protocol::Refusal,
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingUpdates, PROBE_EVERY, RequestPolicy},
+    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingUpdates, PROBE_INTERVAL, RequestPolicy},
 };
 use chinwag_simulator::cluster::clients::RETRY_AFTER;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const PLAIN: RequestPolicy = RequestPolicy { query_copies: 1, update_copies: 1, hedge: Hedge::Off };
 
 fn cluster(replicas: u16) -> Shared<Counter> {
@@ -25,7 +25,7 @@ fn cluster(replicas: u16) -> Shared<Counter> {
 fn client_prefers_the_fastest_replica() {
     let cluster = cluster(3);
     cluster.delays([40, 2, 20]);
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
 
     (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
     let [_, queries, probes] = cluster.sent();
@@ -40,7 +40,7 @@ fn client_prefers_the_fastest_replica() {
 #[test]
 fn session_with_one_request_contacts_one_replica() {
     let cluster = cluster(3);
-    let mut client = cluster.client(1, PATIENCE, RequestPolicy::default());
+    let mut client = cluster.client(1, TIMEOUT, RequestPolicy::default());
     client.query(()).unwrap();
     assert_eq!(cluster.sent(), [vec![0; 3], vec![0, 1, 0], vec![0; 3]]);
 }
@@ -49,7 +49,7 @@ fn session_with_one_request_contacts_one_replica() {
 fn client_notices_a_replica_that_becomes_fast_or_returns() {
     let cluster = cluster(2);
     cluster.delays([2, 20]);
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
     (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
     cluster.cut_off(0);
     (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
@@ -57,7 +57,7 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
     assert_eq!(queries, [11, 10], "one went unanswered, and no further one was risked");
 
     cluster.delays([2, 20]);
-    let back = PROBE_EVERY + RETRY_AFTER;
+    let back = PROBE_INTERVAL + RETRY_AFTER;
     let asked = back.as_millis() as u64 / 40;
     (0..asked).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
     cluster.sent();
@@ -69,7 +69,7 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 fn waiting_datagrams_do_not_change_measured_delays() {
     let cluster = cluster(2);
     cluster.delays([2, 4]);
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
     for _ in 0..4 {
         client.query(()).unwrap();
         cluster.pass(Duration::from_secs(60));
@@ -86,7 +86,7 @@ fn waiting_datagrams_do_not_change_measured_delays() {
 fn late_query_is_repeated_at_a_second_replica() {
     let cluster = cluster(2);
     cluster.delays([2, 4]);
-    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
     (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
     cluster.sent();
 
@@ -105,7 +105,7 @@ fn late_query_is_repeated_at_a_second_replica() {
 fn few_queries_are_repeated_early() {
     let cluster = cluster(2);
     cluster.delays([2, 2]);
-    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
     (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
     cluster.sent();
 
@@ -133,7 +133,7 @@ fn late_and_copied_updates_are_applied_once() {
         RequestPolicy { update_copies: 3, query_copies: 3, hedge: Hedge::All },
     ] {
         let cluster = cluster(3);
-        let mut client = cluster.client(0, PATIENCE, sending);
+        let mut client = cluster.client(0, TIMEOUT, sending);
         for total in 1..=60 {
             // Sometimes, all replicas but one are slow.
             let late = |id| if total % 6 == 0 && total / 6 % 3 != id { 60 } else { 2 };
@@ -162,13 +162,13 @@ fn late_and_copied_updates_are_applied_once() {
 fn updates_are_sent_once_by_default() {
     let cluster = cluster(3);
     cluster.delays([2, 4, 4]);
-    let mut client = cluster.client(0, PATIENCE, RequestPolicy::default());
+    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
     for round in 0..60 {
         cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.update(1).unwrap();
     }
     assert_eq!(cluster.sent()[0].iter().sum::<u64>(), 60, "updates are not, by default");
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
     for round in 0..60 {
         cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.query(()).unwrap();
@@ -181,7 +181,7 @@ fn nearest_available_replica_answers_a_copied_query() {
     let cluster = cluster(3);
     cluster.delays([50, 4, 2]);
     cluster.cut_off(2);
-    let mut client = cluster.client(0, PATIENCE, RequestPolicy { query_copies: 3, ..PLAIN });
+    let mut client = cluster.client(0, TIMEOUT, RequestPolicy { query_copies: 3, ..PLAIN });
     let start = cluster.now();
     client.query(()).unwrap();
     assert_eq!(cluster.now() - start, 8 * MS);
@@ -190,7 +190,7 @@ fn nearest_available_replica_answers_a_copied_query() {
 
 /// Sends two updates to rm0 that no other replica receives. Returns the token of their session.
 fn phantom(cluster: &Shared<Counter>) -> SessionToken {
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
     client.update(1).unwrap();
@@ -204,7 +204,7 @@ const PHANTOM: [MissingUpdates; 1] = [MissingUpdates { origin: ReplicaId(0), fro
 fn query_with_lost_dependencies_ends_with_their_names() {
     let cluster = cluster(3);
     let token = phantom(&cluster);
-    for wait in [50 * MS, RETRY_AFTER, 1_000 * MS, PATIENCE] {
+    for wait in [50 * MS, RETRY_AFTER, 1_000 * MS, TIMEOUT] {
         let mut client = cluster.client(1, wait, RequestPolicy::default());
         client.merge_token(&token).unwrap();
         let start = cluster.now();
@@ -225,7 +225,7 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
     cluster.delays([1, 1, 1]);
     cluster.cut_off(1);
     cluster.sever(0, 2);
-    let mut client = cluster.client(2, PATIENCE, PLAIN);
+    let mut client = cluster.client(2, TIMEOUT, PLAIN);
     client.merge_token(&token).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
     assert!(matches!(client.query(()), Err(ClientError::TimedOut)), "rm0 holds it, rm1 is silent");
@@ -237,7 +237,7 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
 fn timeout_without_evidence_reports_no_lost_updates() {
     let cluster = cluster(2);
     let token = phantom(&cluster);
-    let mut client = cluster.client(1, PATIENCE, PLAIN);
+    let mut client = cluster.client(1, TIMEOUT, PLAIN);
     assert_eq!(client.query(()).unwrap(), 0);
     client.merge_token(&token).unwrap();
     cluster.cut_off(1);
@@ -251,7 +251,7 @@ fn update_with_lost_dependencies_names_them() {
     (0..3).for_each(|replica| {
         refusing.host(replica).set_missing_dependencies(MissingDependencies::Reject)
     });
-    let mut client = refusing.client(1, PATIENCE, PLAIN);
+    let mut client = refusing.client(1, TIMEOUT, PLAIN);
     client.merge_token(&token).unwrap();
     let error = client.update(1).unwrap_err();
     assert!(!error.had_no_effect(), "a copy may be on its way: {error}");
@@ -260,7 +260,7 @@ fn update_with_lost_dependencies_names_them() {
     assert_eq!(missing.unwrap().missing, PHANTOM);
 
     let accepting = cluster(3);
-    let mut client = accepting.client(1, PATIENCE, PLAIN);
+    let mut client = accepting.client(1, TIMEOUT, PLAIN);
     client.merge_token(&phantom(&accepting)).unwrap();
     client.update(1).unwrap();
     assert!(
@@ -273,7 +273,7 @@ fn update_with_lost_dependencies_names_them() {
 fn without_rm2() -> Shared<Counter> {
     let cluster = cluster(3);
     cluster.cut_off(2);
-    cluster.client(0, PATIENCE, PLAIN).update(1).unwrap();
+    cluster.client(0, TIMEOUT, PLAIN).update(1).unwrap();
     cluster.pass(SILENT_AFTER + 1_000 * MS);
     cluster
 }
@@ -282,7 +282,7 @@ fn without_rm2() -> Shared<Counter> {
 fn full_log_refuses_updates_until_absent_replica_returns() {
     let cluster = without_rm2();
     (0..3).for_each(|replica| cluster.host(replica).set_log_records_max(30));
-    let mut client = cluster.client(0, PATIENCE, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT, PLAIN);
 
     let error = (0..100).find_map(|_| client.update(1).err()).unwrap();
     let log = cluster.host(0).status().log;
@@ -302,7 +302,7 @@ fn update_fails_over_to_a_replica_with_log_space() {
     cluster.host(0).set_log_records_max(1);
     cluster.pass(100 * MS);
 
-    cluster.client(0, PATIENCE, PLAIN).update(1).unwrap();
+    cluster.client(0, TIMEOUT, PLAIN).update(1).unwrap();
 
     assert_eq!(cluster.sent()[0], [2, 1, 0], "the absent one gets no copy");
 }
@@ -312,12 +312,12 @@ fn update_fails_over_to_a_replica_with_log_space() {
 fn first_update_of_a_session_builds_on_all_updates() {
     let cluster = Shared::<Store>::new(3);
     for number in 0..300 {
-        let mut client = cluster.client(number % 3, PATIENCE, PLAIN);
+        let mut client = cluster.client(number % 3, TIMEOUT, PLAIN);
         client.build_on_latest(true);
         client.update(put(&number.to_string())).unwrap();
     }
 
-    let mut reader = cluster.client(0, PATIENCE, PLAIN);
+    let mut reader = cluster.client(0, TIMEOUT, PLAIN);
     reader.catch_up().unwrap();
     assert_eq!(reader.query(get()).unwrap(), StoreAnswer::Values(vec!["299".into()]));
 }
@@ -326,7 +326,7 @@ fn first_update_of_a_session_builds_on_all_updates() {
 fn first_update_needs_one_reachable_replica_and_none_else() {
     let cluster = Shared::<Store>::new(3);
     let client = |first| {
-        let mut client = cluster.client(first, PATIENCE, PLAIN);
+        let mut client = cluster.client(first, TIMEOUT, PLAIN);
         client.build_on_latest(true);
         client
     };
@@ -353,7 +353,7 @@ fn get() -> StoreQuery {
 #[test]
 fn token_is_valid_only_in_its_cluster() {
     let cluster = cluster(2);
-    let mut writer = cluster.client(0, PATIENCE, PLAIN);
+    let mut writer = cluster.client(0, TIMEOUT, PLAIN);
     writer.update(5).unwrap();
     let word = writer.token().to_string();
     assert!(word.chars().all(char::is_alphanumeric), "{word}");
@@ -362,11 +362,11 @@ fn token_is_valid_only_in_its_cluster() {
 
     let token: SessionToken = serde_json::from_str(&as_json).unwrap();
     assert_eq!(token, word.parse().unwrap());
-    let mut reader = cluster.client(1, PATIENCE, PLAIN);
+    let mut reader = cluster.client(1, TIMEOUT, PLAIN);
     reader.merge_token(&token).unwrap();
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
-    let mut other = Shared::<Counter>::new(3).client(0, PATIENCE, PLAIN);
+    let mut other = Shared::<Counter>::new(3).client(0, TIMEOUT, PLAIN);
     assert!(other.merge_token(&token).is_err());
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());
@@ -375,9 +375,9 @@ fn token_is_valid_only_in_its_cluster() {
 #[test]
 fn fresh_read_without_a_fence_needs_all_replicas() {
     let cluster = cluster(3);
-    cluster.client(0, PATIENCE, PLAIN).synchronize().unwrap();
+    cluster.client(0, TIMEOUT, PLAIN).synchronize().unwrap();
 
     cluster.cut_off(2);
 
-    assert!(matches!(cluster.client(1, PATIENCE, PLAIN).synchronize(), Err(ClientError::NoFence)));
+    assert!(matches!(cluster.client(1, TIMEOUT, PLAIN).synchronize(), Err(ClientError::NoFence)));
 }

@@ -3,27 +3,27 @@
 use crate::support::blocking::Shared;
 use chinwag::{
     AppliedUpdate, Order, RequestId, Service, Timestamp,
-    host::QUERY_PATIENCE,
-    protocol::{FrontEndId, Serial, Update},
+    host::QUERY_TIMEOUT,
+    protocol::{ClientId, Serial, Update},
     services::{BankAccount, BankOp},
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An update without dependencies that acknowledges all earlier ones of its client.
 fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end: FrontEndId(1_000 + client), serial };
+    let id = RequestId { front_end: ClientId(1_000 + client), serial };
     Update { id, acknowledged: serial, prev: Timestamp::zero(3), op }
 }
 
 /// Three replicas with a balance of 100. The leader is rm0.
 fn bank() -> Shared<BankAccount> {
     let cluster = Shared::new(3);
-    let mut client = cluster.client_of(0, PATIENCE);
+    let mut client = cluster.client_of(0, TIMEOUT);
     client.update(BankOp::Deposit(101)).unwrap();
     client.update(BankOp::Withdraw(1)).unwrap();
     cluster.pass(2_000 * MS);
@@ -52,7 +52,7 @@ fn repeated_immediate_update_does_not_keep_a_dead_leader() {
     cluster.pass(10 * MS);
 
     assert_eq!(cluster.host(1).state().sequencer.requests.len(), 1, "the reply waits for rm0");
-    cluster.client_of(1, PATIENCE).update(BankOp::Withdraw(5)).unwrap();
+    cluster.client_of(1, TIMEOUT).update(BankOp::Withdraw(5)).unwrap();
 }
 
 #[test]
@@ -96,9 +96,9 @@ fn forced_update_waits_for_few_declined_immediate_ones() {
     cluster.pass(10 * MS);
 
     cluster.send_update(0, update(40, 0, BankOp::Withdraw(5)));
-    cluster.pass(PATIENCE);
+    cluster.pass(TIMEOUT);
 
-    assert_eq!(cluster.client_of(0, PATIENCE).query(()).unwrap(), 95);
+    assert_eq!(cluster.client_of(0, TIMEOUT).query(()).unwrap(), 95);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn forced_updates_with_false_dependencies_expire() {
     let kept = || [0, 1].map(|replica| cluster.host(replica).state().sequencer.requests.len());
     assert_eq!(kept(), [1, 1]);
 
-    cluster.pass(2 * QUERY_PATIENCE + 1_000 * MS);
+    cluster.pass(2 * QUERY_TIMEOUT + 1_000 * MS);
 
     assert_eq!(kept(), [0, 0]);
 }
@@ -140,7 +140,7 @@ impl Service for Unfenced {
 #[test]
 fn immediate_update_without_a_fence_stops_nothing() {
     let cluster = Shared::<Unfenced>::new(3);
-    let mut client = cluster.client_of(0, PATIENCE);
+    let mut client = cluster.client_of(0, TIMEOUT);
     client.update(false).unwrap();
     cluster.cut_off(2);
 

@@ -7,22 +7,22 @@ use chinwag::{
 };
 use std::{str::FromStr, time::Duration};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn client(cluster: &Shared<Counter>) -> TestClient<Counter> {
-    cluster.client(0, PATIENCE, RequestPolicy::default())
+    cluster.client(0, TIMEOUT, RequestPolicy::default())
 }
 
 /// Returns a client that has made one update at this replica.
 fn writer(cluster: &Shared<Counter>, replica: u16) -> TestClient<Counter> {
-    let mut client = cluster.client_of(replica, PATIENCE);
+    let mut client = cluster.client_of(replica, TIMEOUT);
     client.update(1).unwrap();
     client
 }
 
 fn position(client: &mut TestClient<Counter>) -> Position {
     client.subscribe(&(), Since::Now).unwrap();
-    client.next_notification(PATIENCE).unwrap().unwrap().position
+    client.next_notification(TIMEOUT).unwrap().unwrap().position
 }
 
 /// Returns each readable value that differs from this one in a single character.
@@ -64,7 +64,7 @@ fn edited_position_is_refused() {
 
     for position in edits(&position(&mut writer(&cluster, 0))) {
         let begun = new.subscribe(&(), Since::Position(position.clone()));
-        assert!(begun.is_err() || is_unknown(new.next_notification(PATIENCE)), "{position}");
+        assert!(begun.is_err() || is_unknown(new.next_notification(TIMEOUT)), "{position}");
     }
 
     assert!(new.query(()).is_ok());
@@ -76,7 +76,7 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
     let mut old = writer(&cluster, 0);
     let position = position(&mut old);
     cluster.isolate(&[0, 1, 2]);
-    cluster.pass(PATIENCE);
+    cluster.pass(TIMEOUT);
 
     (0..3).for_each(|id| cluster.restart_on(id, None));
     cluster.isolate(&[]);
@@ -84,11 +84,11 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
 
     assert_eq!(new.seen(), old.seen());
     assert!(is_unknown(old.update(1)) && is_unknown(old.query(())) && is_unknown(old.catch_up()));
-    assert!(is_unknown(old.next_notification(PATIENCE)));
+    assert!(is_unknown(old.next_notification(TIMEOUT)));
     assert!(new.merge_token(&old.token()).is_err());
     let mut other = client(&cluster);
     other.subscribe(&(), Since::Position(position)).unwrap();
-    assert!(is_unknown(other.next_notification(PATIENCE)));
+    assert!(is_unknown(other.next_notification(TIMEOUT)));
     other.merge_token(&old.token()).unwrap();
     assert!(is_unknown(other.query(())));
 }
@@ -100,7 +100,7 @@ fn isolated_replica_verifies_merged_tokens_after_a_restart() {
     for replica in [0, 1] {
         offline.merge_token(&writer(&cluster, replica).token()).unwrap();
     }
-    cluster.pass(PATIENCE);
+    cluster.pass(TIMEOUT);
     cluster.cut_off(0);
     cluster.cut_off(1);
     cluster.restart(2);
@@ -117,7 +117,7 @@ fn first_replica_without_data_keeps_the_cluster_secret() {
     let cluster = Shared::new(3);
 
     cluster.restart_on(0, None);
-    let mut reader = cluster.client_of(1, PATIENCE);
+    let mut reader = cluster.client_of(1, TIMEOUT);
     reader.merge_token(&writer(&cluster, 0).token()).unwrap();
 
     assert_eq!(reader.query(()).unwrap(), 1);

@@ -3,8 +3,8 @@
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, Destination, Effects, Event, FrontEnd, FrontEndId, FrontEndState, Group, Input,
-        LogRecord, ManagerState, Message, Proposal, Replica, ReplicaManager, Request, Routing,
+        Ballot, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, LogRecord,
+        ManagerState, Membership, Message, Proposal, Replica, ReplicaManager, Request, Routing,
         Rules, Sender, Sequencing, Timer, Update, View, rules::STANDARD,
     },
 };
@@ -123,18 +123,18 @@ struct Cluster {
 
 impl Cluster {
     fn new(replicas: u16, clients: u64, rules: &'static Rules) -> Self {
-        let group = Group::of(replicas);
-        let node = |id| ReplicaManager::new(id, group).with_rules(rules);
+        let membership = Membership::of(replicas);
+        let node = |id| ReplicaManager::new(id, membership).with_rules(rules);
         let client = |id| {
-            let front_end = FrontEnd::new(FrontEndId(id), 0, group, Routing::Any);
-            let state = front_end.start(group.zero());
+            let front_end = FrontEnd::new(ClientId(id), 0, membership, Routing::Any);
+            let state = front_end.start(membership.zero());
             (front_end, state)
         };
         let mut cluster = Self {
-            nodes: group.members().map(node).collect(),
-            states: group.members().map(|_| None).collect(),
-            disks: group.members().map(|_| Replica::empty(replicas.into())).collect(),
-            timers: group.members().map(|_| BTreeSet::new()).collect(),
+            nodes: membership.members().map(node).collect(),
+            states: membership.members().map(|_| None).collect(),
+            disks: membership.members().map(|_| Replica::empty(replicas.into())).collect(),
+            timers: membership.members().map(|_| BTreeSet::new()).collect(),
             clients: (0..clients).map(client).collect(),
             network: Vec::new(),
             outcomes: BTreeMap::new(),
@@ -153,9 +153,9 @@ impl Cluster {
 
     /// Replaces a replica. All others record this at once, and its clients begin new sessions.
     fn replace(&mut self, old: usize, source: usize, replaces: Replaces) {
-        let group = self.nodes[old].group.replacing(ReplicaId(old as u16)).unwrap();
+        let membership = self.nodes[old].membership.replacing(ReplicaId(old as u16)).unwrap();
         let rules = self.nodes[old].rules();
-        let wide = |disk: &Replica<Cinema>| disk.widened(group.writable.into());
+        let wide = |disk: &Replica<Cinema>| disk.widened(membership.writable.into());
         self.disks = self.disks.iter().map(wide).collect();
         let mut copy = self.disks[source].clone();
         if replaces == Replaces::WithVotesOfAll {
@@ -163,16 +163,16 @@ impl Cluster {
             copy.add_votes(others.map(|(_, disk)| disk.votes()));
         }
         self.disks.push(copy);
-        let node = |id| ReplicaManager::new(id, group).with_rules(rules);
-        self.nodes = group.places().map(node).collect();
-        self.states = group.places().map(|_| None).collect();
-        self.timers = group.places().map(|_| BTreeSet::new()).collect();
+        let node = |id| ReplicaManager::new(id, membership).with_rules(rules);
+        self.nodes = membership.places().map(node).collect();
+        self.states = membership.places().map(|_| None).collect();
+        self.timers = membership.places().map(|_| BTreeSet::new()).collect();
         self.network.clear();
         for (id, (front_end, state)) in (0..).zip(&mut self.clients) {
-            *front_end = FrontEnd::new(FrontEndId(id), 1, group, Routing::Any);
-            *state = front_end.start(group.zero());
+            *front_end = FrontEnd::new(ClientId(id), 1, membership, Routing::Any);
+            *state = front_end.start(membership.zero());
         }
-        group.members().for_each(|id| self.start(id.index()));
+        membership.members().for_each(|id| self.start(id.index()));
     }
 
     fn carry_out(&mut self, id: usize, fx: Effects<Cinema>) {
@@ -194,16 +194,16 @@ impl Cluster {
         let (mut fx, (front_end, state)) = (Effects::default(), &mut self.clients[id]);
         front_end.handle(state, input, &mut fx);
         for event in fx.events {
-            if let Event::Stamped { id, decided: Some(decided), .. } = event {
-                let group = self.nodes[0].group;
+            if let Event::Acknowledged { id, decided: Some(decided), .. } = event {
+                let membership = self.nodes[0].membership;
                 let has =
                     |disk: &Replica<Cinema>| disk.value().counts.iter().any(|(at, _)| *at == id);
                 let has_count = |member: ReplicaId| has(&self.disks[member.index()]);
-                self.is_early |= decided == Ticket::Count && !group.members().all(has_count);
+                self.is_early |= decided == Ticket::Count && !membership.members().all(has_count);
                 self.outcomes.insert(id, decided);
             }
         }
-        let me = Sender::FrontEnd(FrontEndId(id as u64));
+        let me = Sender::FrontEnd(ClientId(id as u64));
         self.network.extend(fx.sends.into_iter().map(|(to, message)| (me, to, message)));
     }
 
@@ -235,7 +235,7 @@ impl Cluster {
             }
             25 if faults => self.states[replica] = None,
             26..29 if self.states[replica].is_none() => {
-                if self.nodes[replica].group.is_member(ReplicaId(replica as u16)) {
+                if self.nodes[replica].membership.is_member(ReplicaId(replica as u16)) {
                     self.start(replica);
                 }
             }
@@ -379,19 +379,19 @@ fn replacement_inherits_the_votes_of_all_members() {
 /// proposal whose dependencies it lacks, because they could be lost forever with the leader.
 #[test]
 fn missing_dependencies_delay_nothing_else() {
-    let group = Group::of(3);
-    let [leader, voter] = [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), group));
+    let membership = Membership::of(3);
+    let [leader, voter] = [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), membership));
     let [mut leads, mut votes] = [&leader, &voter]
         .map(|node| node.start(Replica::<Cinema>::empty(3), &mut Effects::default()));
-    let lost = group.zero().with(ReplicaId(2), 1);
+    let lost = membership.zero().with(ReplicaId(2), 1);
     let sell = |client, prev: &Timestamp| {
-        let id = RequestId { front_end: FrontEndId(client), serial: Default::default() };
+        let id = RequestId { front_end: ClientId(client), serial: Default::default() };
         let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: Ticket::Buy(1) };
         Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update))
     };
     let mut fx = Effects::default();
     leader.handle(&mut leads, sell(1, &lost), &mut fx);
-    leader.handle(&mut leads, sell(2, &group.zero()), &mut fx);
+    leader.handle(&mut leads, sell(2, &membership.zero()), &mut fx);
     let from = |id: &ReplicaManager| Sender::Replica(id.id);
     // Delivers the messages between the two replicas until there are none.
     let (mut sender, mut sends) = (0, fx.sends);
@@ -413,7 +413,7 @@ fn missing_dependencies_delay_nothing_else() {
 
     let ballot = Ballot { view: View { round: 9, leader: leader.id }, count: 1 };
     let prev = lost.with(ReplicaId::SEQUENCER, 1);
-    let id = RequestId { front_end: FrontEndId(3), serial: Default::default() };
+    let id = RequestId { front_end: ClientId(3), serial: Default::default() };
     let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
     let record = Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update));
@@ -427,11 +427,11 @@ fn missing_dependencies_delay_nothing_else() {
 
 #[test]
 fn a_single_replica_orders_alone() {
-    let node = ReplicaManager::new(ReplicaId(0), Group::of(1));
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
     let mut fx = Effects::default();
     let mut state = node.start(Replica::<Cinema>::empty(1), &mut fx);
-    let id = RequestId { front_end: FrontEndId(7), serial: Default::default() };
-    let prev = Group::of(1).zero();
+    let id = RequestId { front_end: ClientId(7), serial: Default::default() };
+    let prev = Membership::of(1).zero();
     let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(1) };
     let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
 

@@ -51,7 +51,7 @@ pub const BUSY: Model = Model {
 };
 
 /// Several requests in progress, which can all get lost.
-pub const PATIENCE: Model = Model {
+pub const TIMEOUT: Model = Model {
     name: "patience",
     purpose: "several requests of one client in progress, each repeated until its reply arrives",
     scripts: &["ii"],

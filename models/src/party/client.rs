@@ -287,7 +287,7 @@ impl Client {
     fn observe(&self, before: &ClientLocal, next: &mut ClientLocal, event: Event<Application>) {
         next.in_vain = 0;
         match event {
-            Event::Stamped { id, .. } => {
+            Event::Acknowledged { id, .. } => {
                 let request = before.state.in_flight.get(&id.serial.number).map(|r| &r.request);
                 if let Some(Request::Update(op) | Request::Independent(op)) = request {
                     next.stamped = next.stamped.with(op.tag);
@@ -362,7 +362,7 @@ impl Client {
                 let knows = local.own.or(local.read).or(local.told);
                 self.record(local, Happening::Told(to));
                 let body = knows.0.to_le_bytes().to_vec();
-                Some(Request::Tell { to: chinwag::protocol::FrontEndId(to), body })
+                Some(Request::Tell { to: chinwag::protocol::ClientId(to), body })
             }
             Line::Wait => None,
         }

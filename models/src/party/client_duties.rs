@@ -8,7 +8,7 @@ use crate::application::Application;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Destination, Effects, Event, FrontEnd, FrontEndState, Group, InFlight, Input, Message,
+        Destination, Effects, Event, FrontEnd, FrontEndState, InFlight, Input, Membership, Message,
         Refusal, Request, Routing, Sender, Serial, Timer,
     },
 };
@@ -111,7 +111,7 @@ impl ClientStep<'_> {
             _ => (None, 0),
         };
         let contact = match repeated {
-            Some(_) => next_member(self.node.group, self.before.contact),
+            Some(_) => next_member(self.node.membership, self.before.contact),
             None => self.before.contact,
         };
         let issued = self.issued();
@@ -142,7 +142,7 @@ impl ClientStep<'_> {
         let mut place = || match (self.node.routing, is_query) {
             (Routing::Home(_), _) => {
                 let place = Destination::Replica(at);
-                at = next_member(self.node.group, at);
+                at = next_member(self.node.membership, at);
                 place
             }
             (Routing::Any, true) => Destination::AnyReplica,
@@ -166,7 +166,7 @@ impl ClientStep<'_> {
         };
         let ended = self.before.in_flight.keys().filter(|n| !self.after.in_flight.contains_key(n));
         let told = self.fx.events.iter().filter_map(|event| match event {
-            Event::Stamped { id, .. } | Event::Answered { id, .. } => Some(*id),
+            Event::Acknowledged { id, .. } | Event::Answered { id, .. } => Some(*id),
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
         });
         told.eq(answered) && ended.copied().eq(answered.map(|id| id.serial.number))
@@ -244,7 +244,7 @@ impl ClientStep<'_> {
 }
 
 /// The next member, going round.
-fn next_member(group: Group, at: ReplicaId) -> ReplicaId {
-    let after = group.members().find(|member| *member > at);
-    after.or_else(|| group.members().next()).unwrap_or(at)
+fn next_member(membership: Membership, at: ReplicaId) -> ReplicaId {
+    let after = membership.members().find(|member| *member > at);
+    after.or_else(|| membership.members().next()).unwrap_or(at)
 }

@@ -115,7 +115,7 @@ impl ManagerLocal {
 impl Manager {
     /// The first state.
     pub fn start(&self) -> ManagerLocal {
-        let empty = Replica::empty(self.node.group.writable.into());
+        let empty = Replica::empty(self.node.membership.writable.into());
         let (state, broken) = self.boot(&self.node, empty.clone());
         ManagerLocal {
             state,
@@ -228,7 +228,7 @@ impl Manager {
                 && (!self.node.relays || was.known_by_peer == is.known_by_peer)
                 && was.pending_acks[to] >= is.pending_acks[to]
         };
-        let peers = self.node.group.places();
+        let peers = self.node.membership.places();
         peers.fold(0, |said, to| {
             let (index, says) = (to.index(), timer(to) || sent(to) && !pulled);
             let keeps = before.said >> index & 1 == 1 && same(index);
@@ -292,7 +292,7 @@ impl Manager {
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= broken::REPLY;
                     }
-                    if !self.node.group.is_writable(self.node.id)
+                    if !self.node.membership.is_writable(self.node.id)
                         && !before.state.replica.known(*id).executed
                         && !before.state.replica.known(*id).waiting
                     {

@@ -55,11 +55,11 @@ impl ManagerStep<'_> {
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         let me = self.node.id;
-        self.node.group.members().filter(move |peer| *peer != me)
+        self.node.membership.members().filter(move |peer| *peer != me)
     }
 
     fn is_writable(&self) -> bool {
-        self.node.group.is_writable(self.node.id)
+        self.node.membership.is_writable(self.node.id)
     }
 
     /// Returns whether the timestamp counts more updates of this replica than the replica has.
@@ -142,7 +142,7 @@ impl ManagerStep<'_> {
 
     /// Is the state one that a replica can have, with its index of waiting updates?
     fn is_sound(&self) -> bool {
-        self.after.replica.is_sound(self.node.group.writable.into())
+        self.after.replica.is_sound(self.node.membership.writable.into())
     }
 
     /// The records that were in the log before, or came in this step.
@@ -243,7 +243,7 @@ impl ManagerStep<'_> {
                 && keys.len() == lacking.min(max)
                 && gossip.complete
                 && gossip.ts == *held
-                && gossip.epoch == self.node.group.epoch
+                && gossip.epoch == self.node.membership.epoch
                 && (gossip.asks || knows_all)
                 && (!gossip.asks || !knows_all || self.node.relays)
                 && gossip.table.is_empty() != self.node.relays
@@ -254,7 +254,7 @@ impl ManagerStep<'_> {
     fn heard(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
         match self.input {
             Input::Message(Sender::Replica(from), Message::Gossip(gossip))
-                if gossip.epoch == self.node.group.epoch && !self.is_beyond(&gossip.ts) =>
+                if gossip.epoch == self.node.membership.epoch && !self.is_beyond(&gossip.ts) =>
             {
                 Some((*from, gossip))
             }
@@ -294,7 +294,7 @@ impl ManagerStep<'_> {
         };
         let shows_loss = match self.input {
             Input::Message(Sender::Replica(_), Message::Gossip(gossip)) => {
-                gossip.epoch == self.node.group.epoch && self.is_beyond(&gossip.ts)
+                gossip.epoch == self.node.membership.epoch && self.is_beyond(&gossip.ts)
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 !known(update.id) && self.is_beyond(&update.prev)
@@ -372,7 +372,8 @@ impl ManagerStep<'_> {
     /// read-only replica keeps nothing for another one.
     fn collects_all(&self) -> bool {
         let replica = &self.after.replica;
-        let matters = |peer: &ReplicaId| self.is_writable() || self.node.group.is_writable(*peer);
+        let matters =
+            |peer: &ReplicaId| self.is_writable() || self.node.membership.is_writable(*peer);
         replica.log().map(|record| record.key()).all(|key| {
             let lacks = |peer: ReplicaId| {
                 self.after.known_by_peer[peer.index()].get(key.origin) < key.seq
@@ -410,6 +411,6 @@ pub fn starts_its_timers(node: &ReplicaManager, state: &State, fx: &Effects<Appl
     if !starts_vote_timer(node, state, fx) {
         return broken::VOTE_TIMER;
     }
-    let mut peers = node.group.members().filter(|peer| *peer != node.id);
+    let mut peers = node.membership.members().filter(|peer| *peer != node.id);
     if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) { 0 } else { broken::TIMERS }
 }

@@ -69,7 +69,7 @@ impl Manager {
             (Part::Old, Life::Restored) => vec![Turn::Lost],
             (Part::Stays(_), Life::Up) => vec![Turn::Records],
             (Part::New, Life::Waits { confirmed, asked: false }) => {
-                let peers = self.node.group.members().filter(|peer| *peer != self.node.id);
+                let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
                 let peers: Vec<_> = peers.collect();
                 let confirmed = confirmed.count_ones() as usize;
                 match self.node.rules().may_copy(confirmed, peers.len()) {
@@ -102,7 +102,7 @@ impl Manager {
         match turn {
             Turn::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             Turn::Restored => {
-                let empty = || Replica::empty(self.node.group.writable.into());
+                let empty = || Replica::empty(self.node.membership.writable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
                 self.reboot(&mut next);
                 (next.life, next.said) = (Life::Restored, 0);
@@ -111,17 +111,18 @@ impl Manager {
             Turn::Records => {
                 next.life = Life::Recorded;
                 next.said = 0;
-                let starts_epoch = self.node_of(&next).group.epoch == self.node.group.epoch + 1;
+                let starts_epoch =
+                    self.node_of(&next).membership.epoch == self.node.membership.epoch + 1;
                 if self.duties && !(starts_epoch && widens_faithfully(&local.disk)) {
                     next.broken |= broken::UNSOUND;
                 }
                 self.reboot(&mut next);
-                let newcomers = self.node_of(&next).group;
+                let newcomers = self.node_of(&next).membership;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
                 return (next, newcomer.map(|to| self.says(to, RECORDED.to_vec())).collect());
             }
             Turn::Asks => {
-                let peers = self.node.group.members().filter(|peer| *peer != self.node.id);
+                let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
                 return (next, peers.map(|to| self.says(to, ASKS.to_vec())).collect());
             }
             Turn::Copies(from) => {
@@ -191,7 +192,7 @@ impl Manager {
     }
 
     fn says(&self, to: ReplicaId, body: Vec<u8>) -> Sent {
-        let ts = self.node.group.zero();
+        let ts = self.node.membership.zero();
         (Destination::Replica(to), Message::Tell { ts, body })
     }
 }

@@ -6,7 +6,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{Destination, FrontEndId, Group, Input, Message, Sender, Timer},
+    protocol::{ClientId, Destination, Input, Membership, Message, Sender, Timer},
     testing::actor::Sortable,
 };
 use stateright::actor::{Actor, Id, Out, model_timeout};
@@ -27,18 +27,18 @@ pub(super) const ANY_REPLICA: usize = 1_000;
 pub(super) const ANY_WRITABLE: usize = 1_001;
 
 impl Player {
-    fn group(&self) -> Group {
+    fn membership(&self) -> Membership {
         match &self.0 {
-            Party::Manager(manager) => manager.node.group,
-            Party::Client(client) => client.node.group,
+            Party::Manager(manager) => manager.node.membership,
+            Party::Client(client) => client.node.membership,
         }
     }
 
     fn sender(&self, id: Id) -> Sender {
         let id = usize::from(id);
-        match id.checked_sub(self.group().replicas.into()) {
+        match id.checked_sub(self.membership().replicas.into()) {
             None => Sender::Replica(ReplicaId(id as u16)),
-            Some(client) => Sender::FrontEnd(FrontEndId(client as u64)),
+            Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
     }
 
@@ -46,7 +46,9 @@ impl Player {
         for (to, message) in sends {
             let dst = match to {
                 Destination::Replica(id) => id.index(),
-                Destination::FrontEnd(id) => usize::from(self.group().replicas) + id.0 as usize,
+                Destination::FrontEnd(id) => {
+                    usize::from(self.membership().replicas) + id.0 as usize
+                }
                 Destination::AnyReplica => ANY_REPLICA,
                 Destination::AnyWritable => ANY_WRITABLE,
             };
@@ -92,7 +94,7 @@ impl Actor for Player {
         self.send(sends, o);
         match &local {
             Local::Manager(_) => {
-                let peers = self.group().members().filter(|to| to.index() != usize::from(id));
+                let peers = self.membership().members().filter(|to| to.index() != usize::from(id));
                 peers.for_each(|to| o.set_timer(Timer::Gossip { to }, model_timeout()));
             }
             Local::Client(client) => {

@@ -11,13 +11,13 @@ use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
 /// one row for each member, and the value agrees with the deduplication table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_in_good_shape(view: &View<'_>) -> bool {
-    let entries = usize::from(view.setting.group.writable);
+    let entries = usize::from(view.setting.membership.writable);
     kept(view, broken::UNSOUND)
         && view.managers.iter().all(|(_, m)| {
             let (replica, table) = (&m.state.replica, &m.state.known_by_peer);
             replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
-                && table.len() == usize::from(view.setting.group.replicas)
+                && table.len() == usize::from(view.setting.membership.replicas)
                 && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
                 && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         })
@@ -27,7 +27,7 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
 /// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn nothing_from_the_future(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
-        !view.setting.group.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
+        !view.setting.membership.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
     let honest = view.setting.honest;
     let managers = view.manager_pairs().all(|((_, a), (k, m))| {
@@ -115,9 +115,9 @@ pub fn knowledge_is_true(view: &View<'_>) -> bool {
 /// for each other.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
-    let group = view.setting.group;
+    let membership = view.setting.membership;
     view.manager_pairs().all(|((i, a), (j, b))| {
-        let matters = group.is_writable(i) || group.is_writable(j);
+        let matters = membership.is_writable(i) || membership.is_writable(j);
         !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
     })
 }

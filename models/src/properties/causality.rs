@@ -13,7 +13,7 @@ pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let (replica, ran) = (&m.state.replica, m.ran());
         let covered = || m.records().filter(|r| replica.value_ts().covers(&r.ts));
-        let mut merged = view.setting.group.zero();
+        let mut merged = view.setting.membership.zero();
         covered().for_each(|r| merged.merge(&r.ts));
         covered().all(|r| ran.has(r.update.op.tag)) && merged == *replica.value_ts()
     })

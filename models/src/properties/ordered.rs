@@ -19,7 +19,8 @@ pub fn one_outcome(view: &View<'_>) -> bool {
 /// See `docs/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
 pub fn survive_a_loss(view: &View<'_>) -> bool {
     // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
-    let mut voters = view.managers.iter().filter(|(id, _)| !view.setting.group.is_newcomer(*id));
+    let mut voters =
+        view.managers.iter().filter(|(id, _)| !view.setting.membership.is_newcomer(*id));
     kept(view, broken::UNCHOSEN) && voters.all(|(_, m)| unfounded_vote(m).is_none())
 }
 

@@ -21,7 +21,7 @@ pub fn an_update_ran_at_two(view: &View<'_>) -> bool {
 
 /// A timestamp table is not empty.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
-    let zero = view.setting.group.zero();
+    let zero = view.setting.membership.zero();
     view.manager_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
 }
 
@@ -98,7 +98,9 @@ pub fn recorded_twice(view: &View<'_>) -> bool {
 
 /// A log has been collected.
 pub fn a_record_is_discarded(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| *m.state.replica.discarded() != view.setting.group.zero())
+    view.managers
+        .iter()
+        .any(|(_, m)| *m.state.replica.discarded() != view.setting.membership.zero())
 }
 
 /// An identifier has left a deduplication table.

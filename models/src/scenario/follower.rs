@@ -4,7 +4,7 @@ use crate::{application::Application, party::Sent};
 use chinwag::{
     ReplicaId,
     host::{Host, HostError, Input as HostInput, Output},
-    protocol::{Destination, FrontEndId, Gossip, Input, ManagerState, Message, Sender, Timer},
+    protocol::{ClientId, Destination, Gossip, Input, ManagerState, Message, Sender, Timer},
     storage::Storage,
     wire::{Codec, Packet},
 };
@@ -18,7 +18,7 @@ pub const STEP: Duration = Duration::from_secs(1);
 
 /// The gossip interval of the hosts. This is longer than any scenario, because a host sends no gossip to a
 /// peer that has been silent for several intervals, and a scenario says itself when gossip is sent.
-pub const GOSSIP_EVERY: Duration = GRACE;
+pub const GOSSIP_INTERVAL: Duration = GRACE;
 
 /// One host for each replica, and the network between them. Parties have positions: replicas by their
 /// numbers, then clients.
@@ -171,7 +171,7 @@ fn carried<B: Beside>(
     };
     let place = match from {
         Sender::Replica(id) => id.index(),
-        Sender::FrontEnd(id) => usize::from(codec.group.replicas) + id.0 as usize,
+        Sender::FrontEnd(id) => usize::from(codec.membership.replicas) + id.0 as usize,
     };
     hosts.carry_in(id, place, bytes)
 }
@@ -192,9 +192,9 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
         if from != Sender::Replica(id) {
             return Err(format!("{id:?} sends under the name {from:?}"));
         }
-        let to = match place.checked_sub(codec.group.replicas.into()) {
+        let to = match place.checked_sub(codec.membership.replicas.into()) {
             None => Destination::Replica(ReplicaId(place as u16)),
-            Some(client) => Destination::FrontEnd(FrontEndId(client as u64)),
+            Some(client) => Destination::FrontEnd(ClientId(client as u64)),
         };
         sent.push((to, message));
     }

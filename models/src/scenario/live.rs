@@ -7,7 +7,7 @@
 use super::{
     Follower,
     command::CLIENTS_MAX,
-    follower::{self, Beside, GOSSIP_EVERY, GRACE, STEP, told},
+    follower::{self, Beside, GOSSIP_INTERVAL, GRACE, STEP, told},
 };
 use crate::{application::Application, party::Sent};
 use chinwag::{
@@ -24,7 +24,7 @@ use std::{
 };
 
 /// How long a datagram may take on loopback. It is there at once, unless the machine is very busy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Hosts with sockets, which take the same steps as the model.
 #[derive(Debug, Default)]
@@ -50,13 +50,13 @@ impl Follower for &mut Live {
         let config = HostConfig {
             node: node.clone(),
             // All hosts run in this program, so their versions are equal.
-            codec: Codec::new(ClusterId(1), node.group),
-            gossip_every: GOSSIP_EVERY,
+            codec: Codec::new(ClusterId(1), node.membership),
+            gossip_interval: GOSSIP_INTERVAL,
             grace: Duration::ZERO,
             durability: Durability::default(),
             ack_replicas: 1,
         };
-        let members = usize::from(node.group.replicas);
+        let members = usize::from(node.membership.replicas);
         while self.doors.len() < members + CLIENTS_MAX {
             self.doors.push(socket().map_err(told("a door"))?);
         }
@@ -170,7 +170,7 @@ impl Beside for Live {
 
 fn socket() -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 

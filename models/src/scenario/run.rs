@@ -161,7 +161,7 @@ impl<F: Follower> Run<F> {
     ) -> Result<(), Stop> {
         let node = self.stage.node(client)?;
         // After a timeout, a client turns to the next replica by itself.
-        let before = self.contact(via, self.stage.model.group().replicas - 1)?;
+        let before = self.contact(via, self.stage.model.membership().replicas - 1)?;
         if let (Some(contact), Local::Client(local)) = (before, &mut self.stage.locals[node]) {
             local.state.contact = contact;
         }
@@ -181,7 +181,7 @@ impl<F: Follower> Run<F> {
 
     /// Returns the replica at this distance from the named one.
     fn contact(&self, via: Option<u16>, later: u16) -> Result<Option<ReplicaId>, Stop> {
-        let replicas = self.stage.model.group().replicas;
+        let replicas = self.stage.model.membership().replicas;
         if via.is_some_and(|via| via >= replicas) {
             return Err(Stop::Unusable(format!("there are {replicas} replicas")));
         }

@@ -65,7 +65,7 @@ impl<F: Follower> Stage<F> {
                 (Party::Manager(party), Local::Manager(local)) => {
                     let speaker = party.node_of(local);
                     let is_peer = |to: &ReplicaId| *to != speaker.id && local.speaks();
-                    let peers = speaker.group.members().filter(is_peer);
+                    let peers = speaker.membership.members().filter(is_peer);
                     let due_to = |to: &ReplicaId| speaker.has_reason(&local.state, *to);
                     due.extend(peers.filter(due_to).map(|to| (node, Timer::Gossip { to })));
                     due.extend(speaker.awaits_order(&local.state).then_some((node, Timer::Order)));

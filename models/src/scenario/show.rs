@@ -125,7 +125,7 @@ fn manager<F: Follower>(stage: &Stage<F>, local: &ManagerLocal, out: &mut Vec<St
     out.push(format!("value timestamp {:?}", replica.value_ts()));
     out.push(format!("replica timestamp {:?}", replica.replica_ts()));
     let gone = replica.discarded();
-    if *gone != stage.model.group().zero() {
+    if *gone != stage.model.membership().zero() {
         out.push(format!("discarded up to {gone:?}"));
     }
     let waiting: Vec<_> = replica.pending().map(|record| record.key()).collect();

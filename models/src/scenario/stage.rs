@@ -15,7 +15,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId, Timestamp,
-    protocol::{FrontEnd, FrontEndId, Input, Message, Routing, Sender, Timer},
+    protocol::{ClientId, FrontEnd, Input, Message, Routing, Sender, Timer},
     services::StoreOp,
 };
 use std::ops::Range;
@@ -126,7 +126,7 @@ impl<F: Follower> Stage<F> {
     }
 
     pub fn managers(&self) -> usize {
-        self.model.group().replicas.into()
+        self.model.membership().replicas.into()
     }
 
     pub fn add_client(
@@ -143,15 +143,15 @@ impl<F: Follower> Stage<F> {
         if self.node(name).is_ok() {
             return Err(Stop::Unusable(format!("there is a {name:?} already")));
         }
-        let group = self.model.group();
-        let id = FrontEndId(self.clients.len() as u64);
+        let membership = self.model.membership();
+        let id = ClientId(self.clients.len() as u64);
         let routing = home.map_or(Routing::Any, |home| Routing::Home(ReplicaId(home)));
-        let mut node = FrontEnd::new(id, 0, group, routing);
+        let mut node = FrontEnd::new(id, 0, membership, routing);
         node.copies = copies;
         self.model.liar |= claims.is_some();
-        let seen = claims.unwrap_or(group.zero());
-        let is_there = home.is_none_or(|home| home < group.replicas);
-        if seen.len() != usize::from(group.writable) || !is_there {
+        let seen = claims.unwrap_or(membership.zero());
+        let is_there = home.is_none_or(|home| home < membership.replicas);
+        if seen.len() != usize::from(membership.writable) || !is_there {
             return Err(Stop::Unusable("the cluster has another number of replicas".into()));
         }
         let fills = self.fragments && self.follower.has_datagrams();
@@ -199,7 +199,7 @@ impl<F: Follower> Stage<F> {
     pub fn sender(&self, node: usize) -> Sender {
         match node.checked_sub(self.managers()) {
             None => Sender::Replica(ReplicaId(node as u16)),
-            Some(client) => Sender::FrontEnd(FrontEndId(client as u64)),
+            Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
     }
 

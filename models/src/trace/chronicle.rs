@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag::{
     Service,
-    protocol::{Destination, Group, ManagerState, Message, Sender, Timer},
+    protocol::{Destination, ManagerState, Membership, Message, Sender, Timer},
     telemetry::{
         TraceInput, TraceStep,
         live::{self, ROWS_MAX},
@@ -40,17 +40,17 @@ pub(super) struct Chronicle {
 
 impl Chronicle {
     /// Creates the chronicle of a new cluster.
-    pub fn new(group: Group) -> Self {
+    pub fn new(membership: Membership) -> Self {
         let mut recording = Recording::default();
-        recording.run.notation = story::notation(group.writable);
-        for id in group.members() {
+        recording.run.notation = story::notation(membership.writable);
+        for id in membership.members() {
             let (name, kind, start) = (format!("{id:?}"), LaneKind::Manager, Value::Null);
             recording.join(Lane { name, kind, start }, Value::Null);
         }
         let (name, kind, start) = ("clients".to_owned(), LaneKind::Other, Value::Null);
         recording.join(Lane { name, kind, start }, Value::Null);
-        let lines = vec![in_lines(&Value::Null); group.replicas.into()];
-        let (clients, ids) = (group.replicas.into(), HashMap::new());
+        let lines = vec![in_lines(&Value::Null); membership.replicas.into()];
+        let (clients, ids) = (membership.replicas.into(), HashMap::new());
         Self { recording, clients, ids, messages: 0, lines, idle: 0 }
     }
 
@@ -125,7 +125,7 @@ impl Chronicle {
             let many = self.idle;
             recording.notes.push(format!("Timer steps without an effect are omitted: {many}."));
         }
-        recording.run.model = format!("{} replicas", trace.group().replicas);
+        recording.run.model = format!("{} replicas", trace.membership().replicas);
         match ended {
             Ok(summary) => recording.accepted(summary),
             Err(refused) => recording.refused(refused),

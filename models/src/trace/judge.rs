@@ -7,7 +7,7 @@
 use super::{play::Player, witnessed::Witnessed};
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
-    protocol::{Change, Group, LogRecord, RecordKey},
+    protocol::{Change, LogRecord, Membership, RecordKey},
 };
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,7 +18,7 @@ type Record<S> = Arc<LogRecord<Witnessed<S>>>;
 
 /// The knowledge about the run so far.
 pub struct Judge<S: Service> {
-    group: Group,
+    membership: Membership,
     /// Every record that was ever made.
     records: BTreeMap<RecordKey, Record<S>>,
     /// The records of each update.
@@ -51,9 +51,9 @@ fn promise(holds: bool, broken: impl FnOnce() -> String) -> Judged {
 
 impl<S: Service> Judge<S> {
     /// Creates the judge of a new cluster.
-    pub fn new(group: Group) -> Self {
-        let seats = vec![Seat::default(); usize::from(group.replicas)];
-        Self { group, records: BTreeMap::new(), keys: HashMap::new(), seats, alike: S::eq }
+    pub fn new(membership: Membership) -> Self {
+        let seats = vec![Seat::default(); usize::from(membership.replicas)];
+        Self { membership, records: BTreeMap::new(), keys: HashMap::new(), seats, alike: S::eq }
     }
 
     /// Sets the function that compares values for equality.
@@ -110,9 +110,9 @@ impl<S: Service> Judge<S> {
     /// A record is discarded only after every replica that needs it has it.
     fn discarded(&self, players: &[Player<S>], me: ReplicaId, upto: &Timestamp) -> Judged {
         let needs = |peer: ReplicaId| {
-            peer != me && (self.group.is_writable(me) || self.group.is_writable(peer))
+            peer != me && (self.membership.is_writable(me) || self.membership.is_writable(peer))
         };
-        for peer in self.group.members().filter(|peer| needs(*peer)) {
+        for peer in self.membership.members().filter(|peer| needs(*peer)) {
             let held = replica_ts(&players[peer.index()]);
             promise(held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
@@ -157,9 +157,9 @@ impl<S: Service> Judge<S> {
     /// A peer has all updates that the timestamp table lists for it.
     fn table_is_true(&self, players: &[Player<S>], me: ReplicaId) -> Judged {
         let Some(state) = &players[me.index()].state else { return Ok(()) };
-        for (peer, row) in self.group.members().zip(&state.known_by_peer) {
+        for (peer, row) in self.membership.members().zip(&state.known_by_peer) {
             let held = replica_ts(&players[peer.index()]);
-            let nothing = self.group.zero();
+            let nothing = self.membership.zero();
             let is_true = held.unwrap_or(&nothing).covers(row);
             promise(is_true, || {
                 let held = held.unwrap_or(&nothing);
@@ -180,7 +180,7 @@ impl<S: Service> Judge<S> {
         if others.iter().any(|state| state.replica.replica_ts() != first.replica.replica_ts()) {
             return Ok(false);
         }
-        for (me, state) in self.group.members().zip(&states) {
+        for (me, state) in self.membership.members().zip(&states) {
             let none = state.replica.pending_count() == 0;
             promise(none, || format!("{me:?} has all records, but still blocks an update"))?;
             let seat = &self.seats[me.index()];

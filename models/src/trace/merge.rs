@@ -77,41 +77,41 @@ pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Conforma
 /// model.
 pub fn record<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Recording {
     let mut merge = Merge::new(trace, ways);
-    merge.chronicle = Some(Chronicle::new(trace.group()));
+    merge.chronicle = Some(Chronicle::new(trace.membership()));
     let ended = merge.run().map(|()| merge.summary);
     merge.chronicle.map(|chronicle| chronicle.end(trace, ended)).unwrap_or_default()
 }
 
 impl<'a, S: Service> Merge<'a, S> {
     fn new(trace: &'a Trace<Witnessed<S>>, ways: Ways<S>) -> Self {
-        let group = trace.group();
+        let membership = trace.membership();
         let cluster = trace.boots.first().map_or(0, |boot| boot.header.cluster);
-        let codec = Codec::new(ClusterId(cluster), group);
+        let codec = Codec::new(ClusterId(cluster), membership);
         let player = |id: ReplicaId| {
             let of = |boot: &&Boot<_>| boot.header.node == id.0;
             let header = trace.boots.iter().find(of).map(|boot| boot.header.manager());
             Player::new(
-                header.unwrap_or_else(|| chinwag::protocol::ReplicaManager::new(id, group)),
+                header.unwrap_or_else(|| chinwag::protocol::ReplicaManager::new(id, membership)),
                 codec,
             )
         };
-        let players: Vec<_> = group.members().map(player).collect();
-        let queues: Vec<_> = group.members().map(|id| places(trace, id)).collect();
+        let players: Vec<_> = membership.members().map(player).collect();
+        let queues: Vec<_> = membership.members().map(|id| places(trace, id)).collect();
         let shadow = Shadow::new(trace, players.iter().map(|player| player.node.clone()));
         let summary = Summary { all_properties: shadow.is_some(), ..summary_of(trace) };
         Self {
             trace,
-            judge: Judge::new(group).with_alike(ways.alike),
+            judge: Judge::new(membership).with_alike(ways.alike),
             shows: ways.shows,
             next: vec![0; queues.len()],
-            gave_up: group.members().map(|id| gave_up(trace, id)).collect(),
+            gave_up: membership.members().map(|id| gave_up(trace, id)).collect(),
             players,
             queues,
             sent: Sent::default(),
             arrived: HashSet::new(),
             asked: HashMap::new(),
             updates: HashSet::new(),
-            made: group.zero(),
+            made: membership.zero(),
             shadow,
             summary,
             chronicle: None,
@@ -362,7 +362,7 @@ fn places<S: Service>(trace: &Trace<S>, id: ReplicaId) -> Vec<Place> {
 /// Summarises a trace before its replay: its starts and ends, and missing parts.
 fn summary_of<S: Service>(trace: &Trace<S>) -> Summary {
     let mut summary = Summary { boots: trace.boots.len(), ..Summary::default() };
-    for id in trace.group().members() {
+    for id in trace.membership().members() {
         let boots: Vec<_> = trace.boots.iter().filter(|boot| boot.header.node == id.0).collect();
         let gap = (0..).zip(&boots).find(|(number, boot)| *number != boot.header.boot);
         if let Some((number, _)) = gap {

@@ -61,7 +61,7 @@ impl<S: Service> Player<S> {
     /// Saves the replica for the next start, because the following steps did not reach the journal.
     pub fn keep(&mut self) {
         if self.kept.is_none() {
-            let empty = || Replica::empty(self.node.group.writable.into());
+            let empty = || Replica::empty(self.node.membership.writable.into());
             let replica = self.state.as_ref().map_or_else(empty, |state| state.replica.clone());
             self.kept = Some(replica);
         }
@@ -102,7 +102,7 @@ impl<S: Service> Player<S> {
         recovered: Digest,
         fx: &mut Effects<Witnessed<S>>,
     ) -> Result<(), Objection> {
-        let empty = || Replica::empty(self.node.group.writable.into());
+        let empty = || Replica::empty(self.node.membership.writable.into());
         let now = self.state.take().map(|state| state.replica);
         let replica = self.kept.take().or(now).unwrap_or_else(empty);
         let found = Digest::of(&replica);
@@ -121,7 +121,7 @@ impl<S: Service> Player<S> {
         self.summary = None;
         let pull = Message::Pull { replica_ts: replica.replica_ts().clone() };
         let me = self.node.id;
-        let peers = self.node.group.members().filter(|peer| *peer != me);
+        let peers = self.node.membership.members().filter(|peer| *peer != me);
         // This is a request of the driver, not of the protocol: it asks all peers for missing updates.
         fx.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));
         self.state = Some(self.node.start(replica, fx));
@@ -142,7 +142,7 @@ impl<S: Service> Player<S> {
                 self.node.handle(state, Input::Message(*from, message.clone()), fx);
             }
             TraceInput::Timer(Timer::Gossip { to })
-                if to.0 < self.node.group.replicas && *to != self.node.id =>
+                if to.0 < self.node.membership.replicas && *to != self.node.id =>
             {
                 self.node.handle(state, Input::Timer(Timer::Gossip { to: *to }), fx);
             }

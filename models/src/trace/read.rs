@@ -3,7 +3,7 @@
 use chinwag::{
     Service,
     config::REPLICAS_MAX,
-    protocol::Group,
+    protocol::Membership,
     services::Counter,
     telemetry::{TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceStep, trace_file_name},
     wire::WRITABLE_MAX,
@@ -131,8 +131,8 @@ impl<S: Service> Trace<S> {
     }
 
     /// Returns the members of the cluster.
-    pub fn group(&self) -> Group {
-        self.boots.first().map_or(Group::of(0), |boot| boot.header.group())
+    pub fn membership(&self) -> Membership {
+        self.boots.first().map_or(Membership::of(0), |boot| boot.header.membership())
     }
 }
 

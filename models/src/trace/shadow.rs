@@ -14,7 +14,8 @@ use crate::{
 use chinwag::{
     Order, ReplicaId, RequestId, Service,
     protocol::{
-        Destination, Gossip, Group, Input, LogRecord, Message, ReplicaManager, Sequencing, Update,
+        Destination, Gossip, Input, LogRecord, Membership, Message, ReplicaManager, Sequencing,
+        Update,
     },
     telemetry::TraceInput,
 };
@@ -51,18 +52,18 @@ impl Shadow {
                 }
             }
         }
-        Some(Self::of(trace.group(), tags, nodes))
+        Some(Self::of(trace.membership(), tags, nodes))
     }
 
     /// Creates the shadow of a run that has only these updates.
     pub(super) fn of(
-        group: Group,
+        membership: Membership,
         tags: BTreeMap<RequestId, Tag>,
         nodes: impl Iterator<Item = ReplicaManager>,
     ) -> Self {
         let asked: Tags = tags.values().copied().collect();
         let (honest, whole, lawful, replaced) = (true, true, true, None);
-        let setting = Setting { group, honest, whole, lawful, asked, replaced };
+        let setting = Setting { membership, honest, whole, lawful, asked, replaced };
         let manager = |node| Manager {
             node,
             crashes: FOREVER,

@@ -2,7 +2,7 @@
 
 use chinwag::{
     ReplicaId, Service, Timestamp,
-    protocol::{Group, Message, Sender, Sequencing, Update},
+    protocol::{Membership, Message, Sender, Sequencing, Update},
     wire::{Codec, Packet},
 };
 
@@ -12,7 +12,7 @@ pub fn bytes_of<S: Service>(
     from: Sender,
     message: &Message<S>,
 ) -> Result<Vec<u8>, String> {
-    if !is_in_shape(codec.group, message) {
+    if !is_in_shape(codec.membership, message) {
         return Err("it refers to replicas that the cluster does not have".into());
     }
     let packet = Packet::Message(message.clone());
@@ -27,8 +27,8 @@ pub fn bytes_of<S: Service>(
 }
 
 /// Checks the conditions that the codec requires of a message.
-fn is_in_shape<S: Service>(group: Group, message: &Message<S>) -> bool {
-    let fits = |ts: &Timestamp| ts.len() == usize::from(group.writable);
+fn is_in_shape<S: Service>(membership: Membership, message: &Message<S>) -> bool {
+    let fits = |ts: &Timestamp| ts.len() == usize::from(membership.writable);
     let update_fits = |update: &Update<S>| fits(&update.prev);
     match message {
         Message::Update(update) => update_fits(update),
@@ -37,7 +37,7 @@ fn is_in_shape<S: Service>(group: Group, message: &Message<S>) -> bool {
             fits(&gossip.ts)
                 && gossip.table.iter().all(fits)
                 && gossip.log.iter().all(|r| {
-                    (group.is_writable(r.origin) || r.origin == ReplicaId::SEQUENCER)
+                    (membership.is_writable(r.origin) || r.origin == ReplicaId::SEQUENCER)
                         && fits(&r.ts)
                         && update_fits(&r.update)
                 })

@@ -96,8 +96,8 @@ fn value_can_have_a_megabyte() {
 #[test]
 fn replica_records_the_updates_of_its_own_api() {
     let cluster = Cluster::start::<Store>(3, &open_to_all());
-    let (config, name) = (&cluster.configs[0], (client::random_front_end().unwrap(), 0));
-    let (nothing, patience) = (config.group().zero(), Duration::from_secs(60));
+    let (config, name) = (&cluster.configs[0], (client::random_client_id().unwrap(), 0));
+    let (nothing, patience) = (config.membership().zero(), Duration::from_secs(60));
     let mut client = client::connect::<Store>(config, name, nothing, patience).unwrap();
     for at in 0..3 {
         client.set_route(Route::Only(ReplicaId(at)));

@@ -1,12 +1,12 @@
 //! A transport whose datagrams are encrypted, if there are keys.
 
 use super::SEALED_BYTES_MAX;
-use super::{KeyFile, Opened, SealError, Sealer};
+use super::{KeyFile, Opened, SealError, SecureChannel};
 use crate::{
     net::{Process, Transport},
-    protocol::FrontEndId,
+    protocol::ClientId,
     telemetry::Metrics,
-    wire::Obstacle,
+    wire::LinkError,
 };
 use std::{
     collections::BTreeMap,
@@ -27,11 +27,11 @@ const DROPPED_AT_ONCE: usize = 16;
 #[derive(Debug)]
 pub struct Channel<T> {
     inner: T,
-    sealer: Option<Sealer>,
+    sealer: Option<SecureChannel>,
     dropped: BTreeMap<SealError, u64>,
     metrics: Option<Metrics>,
     /// The reason for dropped datagrams, for each address to which this channel sends.
-    obstacles: BTreeMap<SocketAddr, Obstacle>,
+    obstacles: BTreeMap<SocketAddr, LinkError>,
     buffer: Vec<u8>,
     /// The only process that may use the channel of a client.
     owner: Option<Process>,
@@ -42,7 +42,7 @@ pub struct Channel<T> {
 
 impl<T: Transport> Channel<T> {
     /// Wraps a transport, and encrypts its datagrams if there is a sealer.
-    pub fn new(inner: T, sealer: Option<Sealer>) -> Self {
+    pub fn new(inner: T, sealer: Option<SecureChannel>) -> Self {
         let buffer = vec![0; SEALED_BYTES_MAX + 1];
         Self {
             inner,
@@ -68,8 +68,8 @@ impl<T: Transport> Channel<T> {
         self.reload = Some(asked);
     }
 
-    /// Begins a session of a client, and returns its identifier: see [`Sealer::begin_session`].
-    pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
+    /// Begins a session of a client, and returns its identifier: see [`SecureChannel::begin_session`].
+    pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
         self.update_keys();
         self.sealer.as_mut().map_or(seed, |sealer| sealer.begin_session(seed))
     }
@@ -167,7 +167,7 @@ impl<T: Transport> Transport for Channel<T> {
                 }
                 Err(why) => {
                     // Anyone can send datagrams, so only known addresses are remembered.
-                    let obstacle = Obstacle::of_seal(why).filter(|_| sealer.sends_to(from));
+                    let obstacle = LinkError::of_seal(why).filter(|_| sealer.sends_to(from));
                     self.obstacles.extend(obstacle.map(|obstacle| (from, obstacle)));
                     self.count(why);
                 }
@@ -177,7 +177,7 @@ impl<T: Transport> Transport for Channel<T> {
         Ok(None)
     }
 
-    fn obstacle(&mut self) -> Option<(SocketAddr, Obstacle)> {
+    fn obstacle(&mut self) -> Option<(SocketAddr, LinkError)> {
         self.obstacles.pop_first()
     }
 

@@ -1,6 +1,6 @@
 //! The current key ring of a process, which all of its sockets share. `key_ring.rs` has the file's format.
 
-use super::{KeyRing, KeyUse, Party};
+use super::{KeyRing, KeyUse, Role};
 use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
@@ -17,7 +17,7 @@ pub struct KeyFile(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
-    party: Party,
+    role: Role,
     ring: Mutex<KeyRing>,
     /// Rises after each change of `ring`, so that a socket needs no lock to notice it.
     version: AtomicU64,
@@ -25,14 +25,14 @@ struct Shared {
 
 impl KeyFile {
     /// Reads a key ring. Errors: the file is faulty, or lacks a key that this party needs.
-    pub fn open(path: &Path, party: Party) -> io::Result<Self> {
-        let ring = Mutex::new(read(path, party)?);
-        Ok(Self(Arc::new(Shared { path: path.into(), party, ring, version: AtomicU64::new(0) })))
+    pub fn open(path: &Path, role: Role) -> io::Result<Self> {
+        let ring = Mutex::new(read(path, role)?);
+        Ok(Self(Arc::new(Shared { path: path.into(), role, ring, version: AtomicU64::new(0) })))
     }
 
     /// Reads the file again, for all clients that use it. After an error, they keep their keys.
     pub fn reload(&self) -> io::Result<()> {
-        let ring = read(&self.0.path, self.0.party)?;
+        let ring = read(&self.0.path, self.0.role)?;
         *self.0.ring.lock().unwrap_or_else(PoisonError::into_inner) = ring;
         self.0.version.fetch_add(1, Ordering::Release);
         Ok(())
@@ -48,11 +48,11 @@ impl KeyFile {
     }
 }
 
-fn read(path: &Path, party: Party) -> io::Result<KeyRing> {
+fn read(path: &Path, role: Role) -> io::Result<KeyRing> {
     let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
-    let needed: &[KeyUse] = match party {
-        Party::Replica => &[KeyUse::Peer, KeyUse::Client],
-        Party::Client => &[KeyUse::Client],
+    let needed: &[KeyUse] = match role {
+        Role::Replica => &[KeyUse::Peer, KeyUse::Client],
+        Role::Client => &[KeyUse::Client],
     };
     if let Some(used_by) = needed.iter().find(|used_by| ring.primary(**used_by).is_none()) {
         let why = format!("{}: no {used_by} key; `chinwag keys add` makes one", path.display());

@@ -29,7 +29,7 @@ pub use senders::SENDERS_MAX;
 
 use crate::{
     net::socket::canonical,
-    protocol::FrontEndId,
+    protocol::ClientId,
     wire::{self, ClusterId, Direction, WIRE_VERSION, payload::direction},
 };
 use cipher::{Cipher, Class, HEADER, Header, NUMBER_MAX, ProofKey, TAG};
@@ -65,7 +65,7 @@ pub enum Opened {
 
 /// The sender of encrypted datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Party {
+pub enum Role {
     /// A replica.
     Replica,
     /// A client.
@@ -82,8 +82,8 @@ struct Route {
 }
 
 /// Seals and opens all datagrams of one process.
-pub struct Sealer {
-    party: Party,
+pub struct SecureChannel {
+    role: Role,
     cluster: ClusterId,
     ring: KeyRing,
     /// The keys that this process accepts, by number.
@@ -97,22 +97,22 @@ pub struct Sealer {
     senders: Senders,
 }
 
-impl fmt::Debug for Sealer {
+impl fmt::Debug for SecureChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "sealer of boot {:x} with {:?}", self.boot, self.ring)
     }
 }
 
-impl Sealer {
+impl SecureChannel {
     /// Creates a sealer. `random` must be unique, because it identifies this process start and provides its
     /// secret.
-    pub fn new(party: Party, cluster: ClusterId, ring: KeyRing, random: [u8; 40]) -> Self {
+    pub fn new(role: Role, cluster: ClusterId, ring: KeyRing, random: [u8; 40]) -> Self {
         let (secret, boot) = random.split_first_chunk::<32>().expect("40 bytes are more than 32");
         let boot = u64::from_le_bytes(boot.try_into().expect("8 bytes are left"));
         Self {
-            party,
+            role,
             cluster,
-            keys: accepted(party, &ring),
+            keys: accepted(role, &ring),
             seed: 0,
             ring,
             boot,
@@ -132,7 +132,7 @@ impl Sealer {
     ///
     /// With the shared key, this is `seed`. With a named key, it is a hash of the name and `seed`, and
     /// requests of all other sessions are refused from now on.
-    pub fn begin_session(&mut self, seed: FrontEndId) -> FrontEndId {
+    pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
         self.seed = seed.0;
         let name = self.ring.primary(KeyUse::Client).and_then(|key| key.name.as_ref());
         name.map_or(seed, |name| named::session(name, seed.0))
@@ -163,7 +163,7 @@ impl Sealer {
 
     /// Switches to this key ring.
     pub fn change_keys(&mut self, ring: KeyRing) {
-        let keys = accepted(self.party, &ring);
+        let keys = accepted(self.role, &ring);
         let kept = |id: u16| keys.get(&id).map(|key| key.secret);
         let gone = self.keys.values().filter(|key| kept(key.id) != Some(key.secret));
         let gone: Vec<_> = gone.map(|key| key.id).collect();
@@ -255,11 +255,11 @@ impl Sealer {
             return Err(SealError::Mine);
         }
         let key = self.keys.get(&header.key).ok_or(SealError::UnknownKey)?;
-        let class = match (self.party, key.used_by) {
-            (Party::Replica, KeyUse::Peer) => Class::Peer,
-            (Party::Replica, KeyUse::Client) => Class::Request,
-            (Party::Client, KeyUse::Client) => Class::Reply,
-            (Party::Client, KeyUse::Peer) => return Err(SealError::NotForUs),
+        let class = match (self.role, key.used_by) {
+            (Role::Replica, KeyUse::Peer) => Class::Peer,
+            (Role::Replica, KeyUse::Client) => Class::Request,
+            (Role::Client, KeyUse::Client) => Class::Reply,
+            (Role::Client, KeyUse::Peer) => return Err(SealError::NotForUs),
         };
         let name = (key.id, class, header.boot);
         if self.senders.has_come(name, header.number) {
@@ -355,8 +355,8 @@ impl Sealer {
 }
 
 /// A client never accepts the named keys of others, because their holders could then forge replies.
-fn accepted(party: Party, ring: &KeyRing) -> BTreeMap<u16, Key> {
-    let named = ring.named_keys().iter().filter(|_| party == Party::Replica);
+fn accepted(role: Role, ring: &KeyRing) -> BTreeMap<u16, Key> {
+    let named = ring.named_keys().iter().filter(|_| role == Role::Replica);
     let all = named.filter_map(|key| ring.derive(key)).chain(ring.keys().iter().cloned());
     all.map(|key| (key.id, key)).collect()
 }

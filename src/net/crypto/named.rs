@@ -5,7 +5,7 @@
 //! its session, and the replica computes the session as a hash of the name and the seed.
 
 use super::{Key, KeyRing, KeyUse, SealError, key_ring::NamedKey};
-use crate::{protocol::FrontEndId, wire::HEADER_BYTES};
+use crate::{protocol::ClientId, wire::HEADER_BYTES};
 use hkdf::Hkdf;
 use sha2::{Digest, Sha256};
 
@@ -66,10 +66,10 @@ impl KeyRing {
 }
 
 /// Returns the session for a seed. It does not depend on the secret, so sessions survive a key rotation.
-pub(super) fn session(name: &str, seed: u64) -> FrontEndId {
+pub(super) fn session(name: &str, seed: u64) -> ClientId {
     let digest = Sha256::new().chain_update(seed.to_le_bytes()).chain_update(name).finalize();
     let hash = u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"));
-    FrontEndId(hash | 1 << 63)
+    ClientId(hash | 1 << 63)
 }
 
 /// Replaces the session in a plain request by its seed. Fails for a request of another session.
@@ -93,7 +93,7 @@ fn sender(request: &mut [u8]) -> Result<&mut [u8; SESSION_BYTES], SealError> {
     request.get_mut(HEADER_BYTES + 1..).and_then(<[u8]>::first_chunk_mut).ok_or(SealError::Length)
 }
 
-fn encoded(session: FrontEndId) -> [u8; SESSION_BYTES] {
+fn encoded(session: ClientId) -> [u8; SESSION_BYTES] {
     let mut bytes = [0; SESSION_BYTES];
     postcard::to_slice(&session.0, &mut bytes).expect("every number of 64 bits fits");
     bytes

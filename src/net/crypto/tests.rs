@@ -1,11 +1,11 @@
 use super::*;
 use crate::{
-    protocol::{FrontEndId, Group, Message, Refusal, ReplicaId, RequestId, Sender, Serial},
+    protocol::{ClientId, Membership, Message, Refusal, ReplicaId, RequestId, Sender, Serial},
     services::Counter,
     wire::{Codec, Packet},
 };
 
-const GROUP: Group = Group::of(2);
+const GROUP: Membership = Membership::of(2);
 
 fn cluster() -> ClusterId {
     ClusterId::of("test", "counter", GROUP)
@@ -26,16 +26,16 @@ fn ring() -> KeyRing {
     ring
 }
 
-fn sealer(party: Party, ring: &KeyRing, boot: u8) -> Sealer {
-    Sealer::new(party, cluster(), ring.clone(), [boot; 40])
+fn sealer(role: Role, ring: &KeyRing, boot: u8) -> SecureChannel {
+    SecureChannel::new(role, cluster(), ring.clone(), [boot; 40])
 }
 
-fn replica(ring: &KeyRing, boot: u8) -> Sealer {
-    sealer(Party::Replica, ring, boot)
+fn replica(ring: &KeyRing, boot: u8) -> SecureChannel {
+    sealer(Role::Replica, ring, boot)
 }
 
-fn client(ring: &KeyRing, boot: u8) -> Sealer {
-    sealer(Party::Client, &ring.for_clients(), boot)
+fn client(ring: &KeyRing, boot: u8) -> SecureChannel {
+    sealer(Role::Client, &ring.for_clients(), boot)
 }
 
 fn encode(sender: Sender, packet: &Packet<Counter>) -> Vec<u8> {
@@ -43,11 +43,11 @@ fn encode(sender: Sender, packet: &Packet<Counter>) -> Vec<u8> {
 }
 
 fn status_request() -> Vec<u8> {
-    encode(Sender::FrontEnd(FrontEndId(1)), &Packet::StatusRequest { round: 0 })
+    encode(Sender::FrontEnd(ClientId(1)), &Packet::StatusRequest { round: 0 })
 }
 
 fn query(number: u64) -> Vec<u8> {
-    let id = RequestId { front_end: FrontEndId(1), serial: Serial { incarnation: 0, number } };
+    let id = RequestId { front_end: ClientId(1), serial: Serial { incarnation: 0, number } };
     let query = Message::Query { id, prev: GROUP.zero(), query: () };
     encode(Sender::FrontEnd(id.front_end), &Packet::Message(query))
 }
@@ -58,7 +58,7 @@ fn pull() -> Vec<u8> {
 }
 
 fn refused() -> Vec<u8> {
-    let id = RequestId { front_end: FrontEndId(1), serial: Serial::default() };
+    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
     let refused = Message::Refused { id, reason: Refusal::Overloaded };
     encode(Sender::Replica(ReplicaId(0)), &Packet::Message(refused))
 }
@@ -72,7 +72,7 @@ fn answer(opened: Result<Opened, SealError>) -> Vec<u8> {
 
 /// Sends a plain datagram from `a` at port 1 to `b` at port 2, including the handshake. Returns the datagram
 /// that arrived, encrypted.
-fn deliver(a: &mut Sealer, b: &mut Sealer, plain: &[u8]) -> Vec<u8> {
+fn deliver(a: &mut SecureChannel, b: &mut SecureChannel, plain: &[u8]) -> Vec<u8> {
     let sealed = a.seal(at(2), plain).unwrap();
     let opened = b.open(at(1), &sealed).unwrap();
     if opened == Opened::Plain(plain.to_vec()) {
@@ -189,7 +189,7 @@ fn foreign_keys_and_unencrypted_datagrams_are_distinguished() {
     let ring = ring();
     let mut b = replica(&ring, 2);
     let foreign = ClusterId::of("other", "counter", GROUP);
-    let mut other = Sealer::new(Party::Replica, foreign, ring.clone(), [3; 40]);
+    let mut other = SecureChannel::new(Role::Replica, foreign, ring.clone(), [3; 40]);
     let hello = other.seal(at(2), &pull()).unwrap();
     assert_eq!(b.open(at(1), &hello), Err(SealError::Forged));
     let hello = replica(&super::tests::ring(), 4).seal(at(2), &pull()).unwrap();
@@ -253,21 +253,21 @@ fn datagrams_of_an_evicted_sender_cannot_be_replayed() {
     deliver(&mut c, &mut b, &query(1));
 }
 
-fn request_of(session: FrontEndId) -> Vec<u8> {
+fn request_of(session: ClientId) -> Vec<u8> {
     encode(Sender::FrontEnd(session), &Packet::StatusRequest { round: 0 })
 }
 
 #[test]
 fn named_key_cannot_use_another_clients_session() {
     let mut ring = ring();
-    let mut alice = sealer(Party::Client, &ring.issue("alice").unwrap(), 3);
+    let mut alice = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
     let mut stolen_name = ring.issue("mallory").unwrap();
     stolen_name.keys[0].name = Some("alice".into());
-    let (mut mallory, mut b) = (sealer(Party::Client, &stolen_name, 4), replica(&ring, 2));
-    let request = request_of(alice.begin_session(FrontEndId(7)));
+    let (mut mallory, mut b) = (sealer(Role::Client, &stolen_name, 4), replica(&ring, 2));
+    let request = request_of(alice.begin_session(ClientId(7)));
     deliver(&mut alice, &mut b, &request);
 
-    mallory.begin_session(FrontEndId(7));
+    mallory.begin_session(ClientId(7));
     let challenge = answer(b.open(at(1), &mallory.seal(at(2), &request).unwrap()));
     let forged = b.open(at(1), &answer(mallory.open(at(2), &challenge)));
 
@@ -282,7 +282,7 @@ fn named_key_cannot_forge_a_reply() {
 
     for victim in [&alice, &ring.for_clients(), &ring] {
         for id in 2..=4 {
-            let (mut victim, mut keys) = (sealer(Party::Client, victim, 3), mallory.clone());
+            let (mut victim, mut keys) = (sealer(Role::Client, victim, 3), mallory.clone());
             keys.keys[0].id = id;
             let reply =
                 replica(&keys, 4).seal_as(Class::Reply, id, victim.boot, &refused()).unwrap();
@@ -296,17 +296,17 @@ fn named_key_cannot_forge_a_reply() {
 #[test]
 fn revoked_key_stays_invalid_after_a_new_one() {
     let mut ring = ring();
-    let mut old = sealer(Party::Client, &ring.issue("alice").unwrap(), 3);
-    let (request, mut b) = (request_of(old.begin_session(FrontEndId(7))), replica(&ring, 2));
+    let mut old = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
+    let (request, mut b) = (request_of(old.begin_session(ClientId(7))), replica(&ring, 2));
     deliver(&mut old, &mut b, &request);
 
     ring.revoke("alice").unwrap();
-    let mut new = sealer(Party::Client, &ring.issue("alice").unwrap(), 4);
+    let mut new = sealer(Role::Client, &ring.issue("alice").unwrap(), 4);
     b.change_keys(ring);
 
     assert_eq!(b.open(at(1), &old.seal(at(2), &request).unwrap()), Err(SealError::UnknownKey));
     assert_eq!(b.seal(at(1), &refused()), Err(SealError::Unsealable));
     assert_ne!(old.ring.keys[0].secret, new.ring.keys[0].secret);
-    new.begin_session(FrontEndId(7));
+    new.begin_session(ClientId(7));
     deliver(&mut new, &mut b, &request);
 }

@@ -15,11 +15,11 @@ impl ReplicaManager {
         gossip: Gossip<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.rules.accepts_epoch(gossip.epoch, self.group.epoch) {
+        if !self.rules.accepts_epoch(gossip.epoch, self.membership.epoch) {
             return;
         }
         let own = state.replica.count_of(self.id);
-        if self.group.is_writable(self.id) && gossip.ts.get(self.id) > own {
+        if self.membership.is_writable(self.id) && gossip.ts.get(self.id) > own {
             return self.report_loss(state, gossip.ts.get(self.id), fx);
         }
         let known = &state.known_by_peer[from.index()];
@@ -140,7 +140,7 @@ impl ReplicaManager {
     /// its peers can confirm that they have the records, and they may assume that they have done so.
     fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
         let (known, replica) = (self.known_through(state, to), &state.replica);
-        let drains = !self.group.is_writable(self.id)
+        let drains = !self.membership.is_writable(self.id)
             && self.keeps_records_for(to)
             && replica.log().len() > 0;
         (drains || self.partners.contains(&to))
@@ -208,7 +208,7 @@ impl ReplicaManager {
         let ts = replica.replica_ts().clone();
         let asks = !self.known_through(state, to).covers(&ts);
         let table = if self.relays { state.known_by_peer.clone() } else { Vec::new() };
-        let gossip = Gossip { log, ts, complete: true, asks, table, epoch: self.group.epoch };
+        let gossip = Gossip { log, ts, complete: true, asks, table, epoch: self.membership.epoch };
         fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
     }
 }

@@ -9,7 +9,7 @@ mod positions;
 mod sequencer;
 
 use super::{
-    Change, Destination, Effects, Event, Group, Limits, LogRecord, Message, Order, Refusal,
+    Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
     Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
     Update, View,
     panics::validate,
@@ -29,7 +29,7 @@ pub struct ReplicaManager {
     /// The number of this replica in the group.
     pub id: ReplicaId,
     /// The members of the cluster.
-    pub group: Group,
+    pub membership: Membership,
     /// Peers to which the replica sends gossip without being asked.
     pub partners: Vec<ReplicaId>,
     /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
@@ -91,13 +91,13 @@ impl ReplicaManager {
     /// Creates a replica that sends gossip to all others, one message for each peer and interval.
     ///
     /// A read-only replica sends gossip only when asked, because it has no updates of its own.
-    pub fn new(id: ReplicaId, group: Group) -> Self {
-        let partners = match group.is_writable(id) {
-            true => group.members().filter(|peer| *peer != id).collect(),
+    pub fn new(id: ReplicaId, membership: Membership) -> Self {
+        let partners = match membership.is_writable(id) {
+            true => membership.members().filter(|peer| *peer != id).collect(),
             false => Vec::new(),
         };
         let (limits, rules) = (Limits::STANDARD, &rules::STANDARD);
-        Self { id, group, partners, batch: 0, pulls: true, relays: false, limits, rules }
+        Self { id, membership, partners, batch: 0, pulls: true, relays: false, limits, rules }
     }
 
     /// Returns the same replica with other rules, to seed a bug.
@@ -120,18 +120,18 @@ impl ReplicaManager {
         if saved.votes().are_unfinished(saved.replica_ts().ordered()) {
             fx.start_timers.push(Timer::Order);
         }
-        let members = usize::from(self.group.replicas);
+        let members = usize::from(self.membership.replicas);
         // This is true only for replicas for which records were kept. Another read-only replica can still
         // lack them, and the table can be forwarded to replicas that keep records for it.
-        let known = |peer| match self.keeps_records_for(peer) && self.group.is_member(peer) {
+        let known = |peer| match self.keeps_records_for(peer) && self.membership.is_member(peer) {
             true => {
-                let newcomer = self.group.is_newcomer(peer);
+                let newcomer = self.membership.is_newcomer(peer);
                 self.rules.knows_at_start(saved.discarded(), saved.replica_ts(), newcomer)
             }
-            false => self.group.zero(),
+            false => self.membership.zero(),
         };
         ManagerState {
-            known_by_peer: self.group.places().map(known).collect(),
+            known_by_peer: self.membership.places().map(known).collect(),
             waiting: BTreeMap::new(),
             pending_acks: vec![false; members],
             unsent: 0,
@@ -165,7 +165,7 @@ impl ReplicaManager {
             }
             return self.reply(&state.replica, id, ts, fx);
         }
-        let Some(origin) = self.rules.own_entry(self.id, self.group.writable) else {
+        let Some(origin) = self.rules.own_entry(self.id, self.membership.writable) else {
             return fx.refuse(id, Refusal::ReadOnly);
         };
         if !self.rules.is_plausible(&update.prev, origin, state.replica.replica_ts()) {
@@ -300,7 +300,7 @@ impl ReplicaManager {
             (ReplicaId::SEQUENCER, view) => view.leader,
             (origin, _) => origin,
         };
-        if self.pulls && from != self.id && self.group.is_member(from) {
+        if self.pulls && from != self.id && self.membership.is_member(from) {
             let pull = Message::Pull { replica_ts: replica_ts.clone() };
             fx.sends.push((Destination::Replica(from), pull));
         }
@@ -322,14 +322,14 @@ impl ReplicaManager {
         &'a self,
         state: &'a ManagerState<S>,
     ) -> impl Iterator<Item = &'a Timestamp> {
-        let counts = |peer: &ReplicaId| self.rules.blocks_discard(*peer, self.group);
+        let counts = |peer: &ReplicaId| self.rules.blocks_discard(*peer, self.membership);
         let needy = self.peers().filter(|peer| self.keeps_records_for(*peer)).filter(counts);
         needy.map(|peer| &state.known_by_peer[peer.index()])
     }
 
     /// A read-only replica forwards nothing, so no other read-only replica depends on its log.
     fn keeps_records_for(&self, peer: ReplicaId) -> bool {
-        self.group.is_writable(self.id) || self.group.is_writable(peer)
+        self.membership.is_writable(self.id) || self.membership.is_writable(peer)
     }
 
     pub(super) fn answer_waiting<S: Service>(
@@ -373,7 +373,7 @@ impl ReplicaManager {
 
     pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         let me = self.id;
-        self.group.members().filter(move |peer| *peer != me)
+        self.membership.members().filter(move |peer| *peer != me)
     }
 }
 

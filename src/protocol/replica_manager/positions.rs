@@ -5,9 +5,9 @@ use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
     encoding,
     protocol::{
-        Ballot, Barrier, Change, Effects, Event, FrontEndId, LogRecord, Order, OrderedRequest,
-        Phase, Proposal, Replica, ReplicaId, RequestId, Sequencing, Serial, Service, ServicePanic,
-        Timer, Timestamp, Update,
+        Ballot, Barrier, Change, ClientId, Effects, Event, LogRecord, Order, OrderedRequest, Phase,
+        Proposal, Replica, ReplicaId, RequestId, Sequencing, Serial, Service, ServicePanic, Timer,
+        Timestamp, Update,
     },
 };
 use std::{collections::BTreeMap, iter, ops::Bound, sync::Arc};
@@ -60,8 +60,8 @@ impl ReplicaManager {
             None if replica.votes().is_barrier_open(ordered) => {
                 if let Some(fence) = S::fence() {
                     let serial = Serial { incarnation: 0, number: ordered + 1 };
-                    let id = RequestId { front_end: FrontEndId::LEADER, serial };
-                    let prev = self.group.zero();
+                    let id = RequestId { front_end: ClientId::LEADER, serial };
+                    let prev = self.membership.zero();
                     let update = Update { id, acknowledged: serial, prev, op: fence.clone() };
                     self.propose_updates(state, vec![update], Some(fence), fx);
                 }

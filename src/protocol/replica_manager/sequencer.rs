@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, sync::Arc};
 impl ReplicaManager {
     /// The other replicas that vote: all members that take updates.
     pub(super) fn voters(&self) -> impl Iterator<Item = ReplicaId> + use<> {
-        let group = self.group;
-        self.peers().filter(move |peer| group.is_writable(*peer))
+        let membership = self.membership;
+        self.peers().filter(move |peer| membership.is_writable(*peer))
     }
 
     /// Whether this many votes of other replicas, and that of this one, are a majority.
@@ -90,7 +90,7 @@ impl ReplicaManager {
         message: Sequencing<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.group.is_writable(self.id) {
+        if !self.membership.is_writable(self.id) {
             return;
         }
         match message {

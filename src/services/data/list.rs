@@ -195,10 +195,10 @@ impl<'de> Deserialize<'de> for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{FrontEndId, Serial, Timestamp};
+    use crate::protocol::{ClientId, Serial, Timestamp};
 
     fn id(number: u64) -> RequestId {
-        RequestId { front_end: FrontEndId(number % 7), serial: Serial { incarnation: 0, number } }
+        RequestId { front_end: ClientId(number % 7), serial: Serial { incarnation: 0, number } }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, ops::Bound};
 ///
 /// ```
 /// # use chinwag::{*, services::{Store, StoreOp, StoreQuery, StoreAnswer, StoreValue}};
-/// # let id = |number| RequestId { front_end: FrontEndId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
 /// # let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
 /// # let get = StoreQuery::Get("door".into());
 /// # let values = |v: &[&str]| StoreAnswer::Values(v.iter().map(|v| StoreValue::from(*v)).collect());
@@ -291,7 +291,7 @@ impl Other {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{FrontEndId, RequestId, Serial};
+    use crate::protocol::{ClientId, RequestId, Serial};
 
     #[test]
     fn long_list_of_keys_comes_in_pages() {
@@ -299,7 +299,7 @@ mod tests {
         let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
         for number in 0..10_000 {
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: FrontEndId(0), serial };
+            let id = RequestId { front_end: ClientId(0), serial };
             let op = StoreOp::Put { key: key(number), value: String::new() };
             let ts = Timestamp::from_iter([number + 1]);
             store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     protocol::{
-        FrontEndId, Group, Input, Message, Replica, ReplicaManager, Sender, Serial, Update,
+        ClientId, Input, Membership, Message, Replica, ReplicaManager, Sender, Serial, Update,
     },
     services::Counter,
 };
@@ -35,17 +35,17 @@ fn snapshots_are_on_demand_and_rate_limited() {
 }
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: FrontEndId(number), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 /// A replica with this number of updates from different clients. The last `waiting` ones depend on a
 /// missing update of rm1.
 fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
-    let group = Group::of(2);
-    let manager = ReplicaManager::new(ReplicaId(0), group);
+    let membership = Membership::of(2);
+    let manager = ReplicaManager::new(ReplicaId(0), membership);
     let mut state = manager.start(Replica::empty(2), &mut Default::default());
     for number in 1..=updates {
-        let mut prev = group.zero();
+        let mut prev = membership.zero();
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
         let id = id(number);
         let update = Update { id, acknowledged: id.serial, prev, op: 1 };
@@ -57,8 +57,13 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
 
 /// Returns the numbers of the shown records. Those of blocked records are negative.
 fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
-    let seen =
-        running((ReplicaId(0), Group::of(2)), state, &BTreeMap::new(), &BTreeMap::new(), ms(0));
+    let seen = running(
+        (ReplicaId(0), Membership::of(2)),
+        state,
+        &BTreeMap::new(),
+        &BTreeMap::new(),
+        ms(0),
+    );
     let rows = seen["log"].as_array().unwrap();
     let number = |row: &Value| -> i64 {
         let seq = row["id"].as_str().unwrap().trim_start_matches("rm0:").parse::<i64>().unwrap();
@@ -78,8 +83,13 @@ fn truncated_log_shows_blocked_records_first() {
     assert_eq!(shown(&mixed), (1..=30).chain((191..=200).map(|n| -n)).collect::<Vec<_>>());
     assert_eq!(shown(&sent(200, 100)), (101..=140).map(|n| -n).collect::<Vec<_>>());
 
-    let seen =
-        running((ReplicaId(0), Group::of(2)), &mixed, &BTreeMap::new(), &BTreeMap::new(), ms(0));
+    let seen = running(
+        (ReplicaId(0), Membership::of(2)),
+        &mixed,
+        &BTreeMap::new(),
+        &BTreeMap::new(),
+        ms(0),
+    );
     let notes = [
         "200 records in the log, of which 40 are shown",
         "190 updates in the deduplication table, of which 40 are shown",

@@ -2,9 +2,7 @@
 //! discards nothing, loses nothing and sends whole logs. It shares only the timestamps with the protocol.
 
 use super::{Replay, execute};
-use crate::protocol::{
-    AppliedUpdate, FrontEndId, ReplicaId, RequestId, Serial, Service, Timestamp,
-};
+use crate::protocol::{AppliedUpdate, ClientId, ReplicaId, RequestId, Serial, Service, Timestamp};
 use quickcheck::{Arbitrary, Gen};
 use std::{collections::BTreeSet, fmt, rc::Rc};
 
@@ -167,7 +165,7 @@ impl<S: Service> World<S> {
         let op = operations.swap_remove(usize::from(choice) % operations.len());
         asking.updates += 1;
         let serial = Serial { incarnation: 0, number: asking.updates };
-        let id = RequestId { front_end: FrontEndId(session as u64), serial };
+        let id = RequestId { front_end: ClientId(session as u64), serial };
         let prev = asking.ts.clone();
         for recorder in [Some(at), also].into_iter().flatten() {
             let manager = &mut self.managers[recorder];

@@ -4,7 +4,7 @@ use super::{
     Broken, Shows, compare, execute,
     history::{Operations, Record},
 };
-use crate::protocol::{FrontEndId, ReplicaId, RequestId, Serial, Service, Timestamp};
+use crate::protocol::{ClientId, ReplicaId, RequestId, Serial, Service, Timestamp};
 use std::{collections::BTreeSet, rc::Rc};
 
 /// The replica that records the history, and those that record the concurrent updates.
@@ -61,7 +61,7 @@ impl<S: Service> Past<S> {
         let prev: Timestamp = [seen as u64, 0, 0].into_iter().collect();
         let number = if client == 0 { seen as u64 + 1 } else { 1 };
         let id = RequestId {
-            front_end: FrontEndId(client as u64),
+            front_end: ClientId(client as u64),
             serial: Serial { incarnation: 0, number },
         };
         let ts = prev.with(REPLICAS[client], number);

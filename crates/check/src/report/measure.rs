@@ -6,7 +6,7 @@
 use chinwag::{
     ReplicaId, Service as _,
     protocol::{
-        Destination, Effects, FrontEnd, FrontEndId, FrontEndState, Group, Input, ManagerState,
+        ClientId, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Membership,
         Message, Replica, ReplicaManager, Request, Routing, Sender, Timer,
     },
     services::Counter,
@@ -29,20 +29,20 @@ struct Cluster {
 
 impl Cluster {
     fn new(replicas: u16, loaded: u16, configure: impl Fn(&mut ReplicaManager)) -> Self {
-        let group = Group::of(replicas);
+        let membership = Membership::of(replicas);
         let manager = |id| {
-            let mut party = ReplicaManager::new(id, group);
+            let mut party = ReplicaManager::new(id, membership);
             configure(&mut party);
             let state = party.start(Replica::empty(replicas.into()), &mut Effects::default());
             (party, state)
         };
         let client = |home: u16| {
-            let id = FrontEndId(home.into());
-            let party = FrontEnd::new(id, 0, group, Routing::Home(ReplicaId(home)));
-            let state = party.start(group.zero());
+            let id = ClientId(home.into());
+            let party = FrontEnd::new(id, 0, membership, Routing::Home(ReplicaId(home)));
+            let state = party.start(membership.zero());
             (party, state)
         };
-        let managers = group.members().map(manager).collect();
+        let managers = membership.members().map(manager).collect();
         let clients = (0..loaded).map(client).collect();
         Cluster { managers, clients, network: VecDeque::new(), messages: 0 }
     }

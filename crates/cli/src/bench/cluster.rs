@@ -5,7 +5,7 @@ use chinwag::{
     client::{self, UdpClient},
     host::{Counters, Host, HostConfig},
     net::{self, Channel, SystemClock, Transport, UdpTransport},
-    protocol::{Group, ReplicaManager},
+    protocol::{Membership, ReplicaManager},
     server,
     services::Store,
     session::{ClientSetup, RequestPolicy},
@@ -27,7 +27,7 @@ use std::{
 };
 
 /// How long a client waits for anything.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size and the gossip settings of the cluster.
 #[derive(Clone, Copy, Debug)]
@@ -60,11 +60,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the replicas, without the addresses of their peers.
     pub fn start(gossip: Gossiping, directory: &Path) -> Result<Self, Box<dyn Error>> {
-        let group = Group::of(gossip.replicas);
+        let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
-        let codec = Codec::new(ClusterId::of("bench", "kv", group), group);
+        let codec = Codec::new(ClusterId::of("bench", "kv", membership), membership);
         let bind = |_| UdpTransport::bind("127.0.0.1:0");
-        let sockets = (0..group.replicas).map(bind).collect::<io::Result<Vec<_>>>()?;
+        let sockets = (0..membership.replicas).map(bind).collect::<io::Result<Vec<_>>>()?;
         let addresses = sockets.iter().map(UdpTransport::local_addr).collect::<io::Result<_>>()?;
         let counts = Arc::default();
         let mut cluster = Self {
@@ -75,7 +75,7 @@ impl Cluster {
             tell: Vec::new(),
             running: Vec::new(),
         };
-        for (replica, socket) in group.members().zip(sockets) {
+        for (replica, socket) in membership.members().zip(sockets) {
             cluster.run(replica, socket, gossip, directory)?;
         }
         Ok(cluster)
@@ -88,13 +88,13 @@ impl Cluster {
         gossip: Gossiping,
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
-        let Codec { cluster, group, .. } = self.codec;
-        let mut node = ReplicaManager::new(replica, group);
+        let Codec { cluster, membership, .. } = self.codec;
+        let mut node = ReplicaManager::new(replica, membership);
         node.batch = gossip.batch;
         let config = HostConfig {
             node,
             codec: self.codec,
-            gossip_every: gossip.every,
+            gossip_interval: gossip.every,
             // The directory was made a moment ago: nothing can have been lost.
             grace: Duration::ZERO,
             durability: Durability::Fsync,
@@ -105,7 +105,7 @@ impl Cluster {
             cluster: name,
             service,
             cluster_id: cluster,
-            group,
+            membership,
             replica,
             types: Default::default(),
         };
@@ -122,7 +122,7 @@ impl Cluster {
     /// Gives each replica the addresses of its peers.
     pub fn connect(&self) {
         for tell in &self.tell {
-            for (peer, address) in self.codec.group.members().zip(&self.addresses) {
+            for (peer, address) in self.codec.membership.members().zip(&self.addresses) {
                 // A stopped replica reports its error at the end.
                 let _ = tell.send((peer, *address));
             }
@@ -132,13 +132,13 @@ impl Cluster {
     /// A client that has seen nothing.
     pub fn client(&self) -> io::Result<UdpClient<Store>> {
         let setup = ClientSetup {
-            front_end: client::random_front_end()?,
+            front_end: client::random_client_id()?,
             incarnation: 0,
             codec: self.codec,
             earlier: Vec::new(),
             replicas: self.addresses.iter().copied().map(Some).collect(),
             retry_after: Duration::from_millis(200),
-            give_up_after: PATIENCE,
+            give_up_after: TIMEOUT,
             sending: RequestPolicy::default(),
         };
         let transport = net::client_transport(&self.addresses)?;
@@ -149,13 +149,13 @@ impl Cluster {
     pub fn settle(&self) -> Result<(), Box<dyn Error>> {
         let (mut client, clock) = (self.client()?, std::time::Instant::now());
         loop {
-            let ask = |replica| client.status(replica, PATIENCE);
-            let all: Option<Vec<_>> = self.codec.group.members().map(ask).collect();
+            let ask = |replica| client.status(replica, TIMEOUT);
+            let all: Option<Vec<_>> = self.codec.membership.members().map(ask).collect();
             let all = all.ok_or("a replica does not answer")?;
             if all.iter().all(|one| one.value_ts == all[0].replica_ts && one.log == 0) {
                 return Ok(());
             }
-            if clock.elapsed() > PATIENCE {
+            if clock.elapsed() > TIMEOUT {
                 return Err("the replicas do not agree in time".into());
             }
             thread::sleep(Duration::from_millis(10));

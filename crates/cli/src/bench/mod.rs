@@ -12,7 +12,7 @@ use chinwag::{
     Config, client,
     command::{Services, Syntax, WithService},
     config,
-    net::{self, Party},
+    net::{self, Role},
     protocol::Request,
 };
 use clap::{Args, Subcommand};
@@ -244,8 +244,8 @@ impl WithService for LoadCluster<'_> {
         let name = if updates { "update" } else { "query" };
         cases(&args.load, name, |load| {
             let socket = net::client_transport(&addresses).map_err(io)?;
-            let mut transport = config::sealed(&config, Party::Client, socket).map_err(io)?;
-            let first = client::random_front_end().map_err(io)?;
+            let mut transport = config::sealed(&config, Role::Client, socket).map_err(io)?;
+            let first = client::random_client_id().map_err(io)?;
             if transport.begin_session(first) != first {
                 let why = "a named key has one session for each socket: use the shared client key";
                 return Err(Failure::operator(why));
@@ -260,8 +260,8 @@ impl WithService for LoadCluster<'_> {
 
 /// The addresses of the replicas that the load is spread over.
 fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<SocketAddr>, Failure> {
-    let group = config.group();
-    let count = if updates { group.writable } else { group.replicas };
+    let membership = config.membership();
+    let count = if updates { membership.writable } else { membership.replicas };
     if let Some(at) = at.filter(|at| *at >= count) {
         return Err(Failure::operator(format!("--replica: use 0 to {}, not {at}", count - 1)));
     }

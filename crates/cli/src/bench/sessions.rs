@@ -4,8 +4,7 @@ use super::load::Target;
 use chinwag::{
     Service,
     protocol::{
-        Effects, Event, FrontEnd, FrontEndId, FrontEndState, Input, Message, Request, Routing,
-        Sender,
+        ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Request, Routing, Sender,
     },
     wire::{Codec, Packet},
 };
@@ -28,9 +27,9 @@ impl<S: Service> Sessions<S> {
         first: u64,
     ) -> Self {
         let client = |(i, work): (u64, Request<S>)| {
-            let id = FrontEndId(first.wrapping_add(i));
-            let front_end = FrontEnd::new(id, 0, codec.group, Routing::Any);
-            let state = front_end.start(codec.group.zero());
+            let id = ClientId(first.wrapping_add(i));
+            let front_end = FrontEnd::new(id, 0, codec.membership, Routing::Any);
+            let state = front_end.start(codec.membership.zero());
             (front_end, state, work)
         };
         let clients = (0..).zip(work).map(client).collect();
@@ -61,7 +60,7 @@ impl<S: Service> Target for Sessions<S> {
         let mut fx = Effects::default();
         front_end.handle(state, Input::Message(sender, message), &mut fx);
         let done = fx.events.iter().any(|event| match event {
-            Event::Stamped { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
+            Event::Acknowledged { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => false,
         });
         done.then_some(client)

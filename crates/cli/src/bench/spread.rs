@@ -106,7 +106,7 @@ fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dy
         let start = Instant::now();
         client.set_route(Route::Only(ReplicaId(0)));
         client.update(put(0))?;
-        for replica in cluster.codec.group.members().skip(1) {
+        for replica in cluster.codec.membership.members().skip(1) {
             client.set_route(Route::Only(replica));
             client.query(StoreQuery::Get("key-00000".into()))?;
         }
@@ -130,7 +130,7 @@ fn converge(gossip: Gossiping, updates: u64, directory: &Path) -> Result<Duratio
     cluster.connect();
     let see = |replica| see_all(&cluster, replica, &everything).map_err(|e| e.to_string());
     thread::scope(|scope| {
-        let others = cluster.codec.group.members().skip(1);
+        let others = cluster.codec.membership.members().skip(1);
         let all: Vec<_> = others.map(|replica| scope.spawn(move || see(replica))).collect();
         all.into_iter().try_for_each(|one| one.join().map_err(|_| "a client panicked")?)
     })?;
@@ -175,7 +175,7 @@ fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
     let mut transport = net::client_transport(&cluster.addresses)?;
     let work = (0..CLIENTS).map(|client| Request::Update(put(client))).collect();
     let to = vec![cluster.addresses[0]];
-    let first = client::random_front_end()?.0;
+    let first = client::random_client_id()?.0;
     let mut sessions: Sessions<Store> = Sessions::new(cluster.codec, to, work, first);
     let mut under_way: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
     let mut asked = CLIENTS as u64;

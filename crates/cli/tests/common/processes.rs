@@ -20,15 +20,15 @@ use std::{
 };
 
 /// The time limit for every expected event. After it, the test fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between gossip messages, unless a test sets another one.
 const GOSSIP_INTERVAL_MS: u64 = 20;
 
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(2));
     }
 }
@@ -146,12 +146,12 @@ impl Cluster {
     }
 
     pub fn client<S: Service>(&self, patience: Duration) -> UdpClient<S> {
-        let name = (client::random_front_end().unwrap(), 0);
-        client::connect(&self.config, name, self.config.group().zero(), patience).unwrap()
+        let name = (client::random_client_id().unwrap(), 0);
+        client::connect(&self.config, name, self.config.membership().zero(), patience).unwrap()
     }
 
     pub fn status<S: Service>(&self, id: u16) -> Option<Status> {
-        self.client::<S>(PATIENCE).status(ReplicaId(id), Duration::from_millis(300))
+        self.client::<S>(TIMEOUT).status(ReplicaId(id), Duration::from_millis(300))
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {
@@ -170,7 +170,7 @@ impl Cluster {
 
     pub fn answers<S: Service>(&self, query: &S::Query) -> Vec<S::Answer> {
         let ask = |id| {
-            let mut client = self.client::<S>(PATIENCE);
+            let mut client = self.client::<S>(TIMEOUT);
             client.set_route(Route::Only(ReplicaId(id)));
             client.query(query.clone()).unwrap()
         };

@@ -15,7 +15,7 @@ use super::{
     clients::{self, Client, Kind, Reply, Request},
     deployment::{Deployment, PUBLIC, SECRET},
 };
-use crate::failures::{chance::Chance, cluster::PATIENCE};
+use crate::failures::{chance::Chance, cluster::TIMEOUT};
 use chinwag::services::{Page, StoreOp, StoreQuery};
 use std::{
     panic::{self, AssertUnwindSafe},
@@ -235,7 +235,7 @@ impl Worker {
                 return;
             }
             assert!(
-                waited < PATIENCE,
+                waited < TIMEOUT,
                 "{action:?} of {:?} fails without faults: {reply:?}",
                 self.kind
             );

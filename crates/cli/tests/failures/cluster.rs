@@ -24,7 +24,7 @@ use std::{
 };
 
 /// The time limit for every expected event. After it, the test fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of replicas in a cluster.
 pub const REPLICAS: u16 = 3;
@@ -40,9 +40,9 @@ pub const CLIENTS: usize = 3;
 const FIRST_PORT: u16 = 21_000;
 
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -207,7 +207,7 @@ impl<S: Service> Cluster<S> {
 
     /// Returns a client that bypasses the network and its faults.
     pub fn client(&self) -> UdpClient<S> {
-        connect(&self.direct, PATIENCE)
+        connect(&self.direct, TIMEOUT)
     }
 
     pub fn status(&self, id: u16) -> Option<Status> {
@@ -219,7 +219,7 @@ impl<S: Service> Cluster<S> {
     pub fn wait_until_settled(&self) -> Timestamp {
         let mut client = self.client();
         let mut last = String::new();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let all: Vec<_> = client.statuses(Duration::from_millis(500)).into_iter().collect();
             let is_quiet =
@@ -235,7 +235,7 @@ impl<S: Service> Cluster<S> {
                 return first.expect("all replicas have answered");
             }
             all.iter().for_each(|status| last = format!("{last}\n{status:?}"));
-            assert!(Instant::now() < end, "not quiet within {PATIENCE:?}:{last}");
+            assert!(Instant::now() < end, "not quiet within {TIMEOUT:?}:{last}");
             last.clear();
             thread::sleep(Duration::from_millis(20));
         }
@@ -293,8 +293,8 @@ pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
 
 /// Starts a new session.
 pub fn connect<S: Service>(config: &Config, patience: Duration) -> UdpClient<S> {
-    let name = (client::random_front_end().unwrap(), 0);
-    client::connect(config, name, config.group().zero(), patience).unwrap()
+    let name = (client::random_client_id().unwrap(), 0);
+    client::connect(config, name, config.membership().zero(), patience).unwrap()
 }
 
 /// Returns the start of a command that runs `script` and then a program in separate namespaces. The

@@ -6,7 +6,7 @@
 
 use super::{
     chance::Chance,
-    cluster::{CLIENTS, Cluster, PATIENCE, REPLICAS, connect, read_at},
+    cluster::{CLIENTS, Cluster, REPLICAS, TIMEOUT, connect, read_at},
     proxy::End,
 };
 use chinwag::{
@@ -25,10 +25,10 @@ use std::{
 };
 
 /// The time limit of an update. After it, the client continues without knowing the outcome.
-const UPDATE_PATIENCE: Duration = Duration::from_secs(5);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit of a query. It is short, because the replica may be unreachable.
-const READ_PATIENCE: Duration = Duration::from_millis(250);
+const READ_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An operation of a session, with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub fn under_load(
 }
 
 fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<Event> {
-    let mut client = connect::<OrSet>(config, UPDATE_PATIENCE);
+    let mut client = connect::<OrSet>(config, UPDATE_TIMEOUT);
     let mut chance = Chance::of([seed, 77, number as u64]);
     let mut events = Vec::new();
     for count in 0.. {
@@ -119,7 +119,7 @@ fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<E
         let counted = usize::from(outcome == Outcome::Committed);
         progress.acknowledged[number].fetch_add(counted, SeqCst);
         if chance.permille(400) {
-            client.set_timeout(READ_PATIENCE);
+            client.set_timeout(READ_TIMEOUT);
             client.set_route(Route::Only(ReplicaId(
                 chance.between(0, u64::from(REPLICAS) - 1) as u16
             )));
@@ -128,11 +128,11 @@ fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<E
                 progress.read[number].fetch_add(1, SeqCst);
             }
             client.set_route(Route::Fastest);
-            client.set_timeout(UPDATE_PATIENCE);
+            client.set_timeout(UPDATE_TIMEOUT);
         }
         thread::sleep(Duration::from_millis(chance.between(2, 8)));
     }
-    client.set_timeout(PATIENCE);
+    client.set_timeout(TIMEOUT);
     events.extend((0..REPLICAS).map(|id| Event::Read(read_at(&mut client, id))));
     events
 }

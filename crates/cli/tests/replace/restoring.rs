@@ -1,6 +1,6 @@
 //! Real processes: backups of running clusters, and new clusters that start from them.
 
-use crate::processes::{Cluster, PATIENCE, chinwag, text, toml_of, wait_until};
+use crate::processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag::{
     ClientError, Config, ReplicaId, Route, SessionToken,
     client::UdpClient,
@@ -105,7 +105,7 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
     let mut when = None;
     thread::scope(|scope| {
         for (own, steps) in all.iter().enumerate() {
-            let (client, stop) = (cluster.client(PATIENCE), &stop);
+            let (client, stop) = (cluster.client(TIMEOUT), &stop);
             scope.spawn(move || work(client, own, steps, stop));
         }
         wait_until("all clients have done something", || least(OPERATIONS));
@@ -153,7 +153,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         }
 
         // The session continues from the token that the client had when the backup began.
-        let mut client = cluster.client::<Store>(PATIENCE);
+        let mut client = cluster.client::<Store>(TIMEOUT);
         client.set_route(Route::Only(ReplicaId(own as u16 % 3)));
         client.merge_token(&before.expect("each client did something before")).unwrap();
         for key in 0..CLIENTS {
@@ -164,14 +164,14 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         recorder.begin(&name, Outcome::Committed, 0).write(&format!("k{own}"), "restored");
 
         // The token from after the backup contains lost updates, and the client gets an error.
-        let mut client = cluster.client::<Store>(PATIENCE);
+        let mut client = cluster.client::<Store>(TIMEOUT);
         client.merge_token(&steps.last().unwrap().seen).unwrap();
         let query = client.query(StoreQuery::Keys(Page::default()));
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));
         assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
         client.subscribe(&StoreQuery::Get("k0".into()), chinwag::Since::Now).unwrap();
-        let next = client.next_notification(PATIENCE);
+        let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }
     let judgement = judge(&recorder.finish().unwrap(), &Question::ALL);

@@ -1,7 +1,7 @@
 //! Subscribers that reach their replicas over the network.
 
 use super::Site;
-use crate::processes::{Cluster, PATIENCE, chinwag, wait_until};
+use crate::processes::{Cluster, TIMEOUT, chinwag, wait_until};
 use chinwag::{
     ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
     client::UdpClient,
@@ -19,7 +19,7 @@ use std::{
 };
 
 fn next<S: Service>(client: &mut UdpClient<S>) -> Notification<S> {
-    client.next_notification(PATIENCE).unwrap().expect("a notification")
+    client.next_notification(TIMEOUT).unwrap().expect("a notification")
 }
 
 fn subscribed<S: Service>(mut client: UdpClient<S>, query: &S::Query) -> UdpClient<S> {
@@ -34,9 +34,9 @@ fn killed_replicas_lose_and_repeat_no_event() {
     const KILLS: u16 = 6;
     const SUBSCRIBERS: usize = 6;
     let mut cluster = Cluster::start_sealed::<Counter>(3);
-    let mut writer = cluster.client::<Counter>(PATIENCE);
+    let mut writer = cluster.client::<Counter>(TIMEOUT);
     let subscribers = [(); SUBSCRIBERS].map(|()| {
-        let mut client = subscribed(cluster.client::<Counter>(PATIENCE), &());
+        let mut client = subscribed(cluster.client::<Counter>(TIMEOUT), &());
         thread::spawn(move || {
             let mut seen = Vec::new();
             while seen.last() != Some(&0) {
@@ -82,7 +82,7 @@ fn killed_replicas_lose_and_repeat_no_event() {
 #[test]
 fn subscriber_leaves_a_dead_replica() {
     let mut cluster = Cluster::start::<Counter>(2, 0);
-    let [mut client, mut writer] = [(); 2].map(|()| cluster.client::<Counter>(PATIENCE));
+    let [mut client, mut writer] = [(); 2].map(|()| cluster.client::<Counter>(TIMEOUT));
     // A new replica accepts updates only after it has heard from its peer.
     writer.set_route(Route::Only(ReplicaId(1)));
     writer.update(0).unwrap();
@@ -135,7 +135,7 @@ fn watch_command_resumes_after_a_position() {
     };
     let started = first_line(&[]);
 
-    let id = cluster.client::<Counter>(PATIENCE).update(5).unwrap().id;
+    let id = cluster.client::<Counter>(TIMEOUT).update(5).unwrap().id;
     let changed = first_line(&["--since", started["position"].as_str().unwrap()]);
 
     assert_eq!(changed["updates"], json!([{ "id": id, "op": 5 }]));
@@ -156,9 +156,8 @@ fn named_key_carries_long_updates_and_notifications() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let news = runtime.block_on(async {
-        let (name, zero) = ((client::random_front_end().unwrap(), 0), config.group().zero());
-        let mut client =
-            AsyncClient::<Store>::connect(&config, name, zero, PATIENCE).await.unwrap();
+        let (name, zero) = ((client::random_client_id().unwrap(), 0), config.membership().zero());
+        let mut client = AsyncClient::<Store>::connect(&config, name, zero, TIMEOUT).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.restart();

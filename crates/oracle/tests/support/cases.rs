@@ -3,14 +3,14 @@
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Effects, FrontEndId, Gossip, Group, Input, ManagerState, Message, Replica, ReplicaManager,
-        Sender, Serial, Timer, Update,
+        ClientId, Effects, Gossip, Input, ManagerState, Membership, Message, Replica,
+        ReplicaManager, Sender, Serial, Timer, Update,
     },
     services::Transcript,
 };
 
-pub const CLIENT: FrontEndId = FrontEndId(0);
-pub const OTHER: FrontEndId = FrontEndId(1);
+pub const CLIENT: ClientId = ClientId(0);
+pub const OTHER: ClientId = ClientId(1);
 
 /// A replica, with its constants and its state.
 #[derive(Clone)]
@@ -19,12 +19,12 @@ pub struct Rm(pub ReplicaManager, pub ManagerState<Transcript>);
 impl Rm {
     /// Creates a replica of a group of three.
     pub fn new(id: u16) -> Rm {
-        Rm::of(Group::of(3), id)
+        Rm::of(Membership::of(3), id)
     }
 
-    pub fn of(group: Group, id: u16) -> Rm {
-        let node = ReplicaManager::new(ReplicaId(id), group);
-        let replica = Replica::empty(group.writable.into());
+    pub fn of(membership: Membership, id: u16) -> Rm {
+        let node = ReplicaManager::new(ReplicaId(id), membership);
+        let replica = Replica::empty(membership.writable.into());
         let state = node.start(replica, &mut Effects::default());
         Rm(node, state)
     }
@@ -82,7 +82,7 @@ pub fn serial(number: u64) -> Serial {
 
 /// Returns an update of this client. It acknowledges all requests before `acknowledged`.
 pub fn update<const N: usize>(
-    of: FrontEndId,
+    of: ClientId,
     number: u64,
     acknowledged: u64,
     prev: [u64; N],
@@ -238,20 +238,20 @@ pub fn receipt() -> Case {
 
 /// `kept_and_waiting`, in a group of two: a query waits at rm1 for an update, and the update arrives.
 pub fn asked_before() -> Case {
-    let group = Group::of(2);
-    let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
+    let membership = Membership::of(2);
+    let mut rm0 = Rm::of(membership, 0).after(update(CLIENT, 1, 0, [0; 2]));
     let query = Message::Query {
         id: RequestId { front_end: OTHER, serial: serial(1) },
         prev: ts([1, 0]),
         query: (),
     };
-    let rm1 = Rm::of(group, 1).after(Input::Message(Sender::FrontEnd(OTHER), query));
+    let rm1 = Rm::of(membership, 1).after(Input::Message(Sender::FrontEnd(OTHER), query));
     (rm1, heard(0, rm0.tells(1)))
 }
 
 /// `taken_by_reader`: an update arrives at a read-only replica.
 pub fn at_a_reader() -> Case {
-    (Rm::of(Group::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
+    (Rm::of(Membership::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
 }
 
 // ---- cases for the controls of the solvers ----
@@ -291,9 +291,9 @@ pub fn waits_already() -> Case {
 
 /// One of two read-only replicas has discarded a record.
 pub fn reader() -> Rm {
-    let group = Group::of(2).and_read_only(2);
-    let mut rm0 = Rm::of(group, 0).after(update(CLIENT, 1, 0, [0; 2]));
-    let (mut rm1, mut rm2) = (Rm::of(group, 1), Rm::of(group, 2));
+    let membership = Membership::of(2).and_read_only(2);
+    let mut rm0 = Rm::of(membership, 0).after(update(CLIENT, 1, 0, [0; 2]));
+    let (mut rm1, mut rm2) = (Rm::of(membership, 1), Rm::of(membership, 2));
     rm1.hears(&mut rm0);
     rm2.hears(&mut rm0);
     rm2.hears(&mut rm1);
@@ -303,8 +303,8 @@ pub fn reader() -> Rm {
 
 // ---- replacement: rm0 of three replicas is lost, and rm3 replaces it ----
 
-pub const BEFORE: Group = Group { writable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
-pub const AFTER: Group = Group { writable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
+pub const BEFORE: Membership = Membership { writable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
+pub const AFTER: Membership = Membership { writable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
 
 /// `rm_0`, `rm_1` and `rm_2`: rm0 and rm1 have recorded update 1. At rm1 the update is also acknowledged, and
 /// rm2 has the record of rm1.

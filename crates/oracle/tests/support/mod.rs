@@ -163,7 +163,7 @@ fn compared(
         What::Start(disk, _) => oracle.start(party.node_of(after), (**disk).clone()),
         What::Copy(of, copy) => oracle.start_with_copy(&party.node, *of, (**copy).clone()),
         What::Asks(confirmed) => {
-            let others = party.node.group.members().count() - 1;
+            let others = party.node.membership.members().count() - 1;
             assert!(oracle.may_copy(party.node.rules(), *confirmed, others)?, "it asks");
             Ok(after.state.clone())
         }
@@ -183,7 +183,7 @@ fn is_cut(
             && gossip.log.len() > max
         {
             let pieces = gossip.clone().fragments(max, |_| 1);
-            oracle.is_cut(node.group, gossip, &pieces)?;
+            oracle.is_cut(node.membership, gossip, &pieces)?;
         }
     }
     Ok(())

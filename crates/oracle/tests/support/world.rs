@@ -3,8 +3,8 @@
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Change, Destination, Effects, FrontEnd, FrontEndId, FrontEndState, Group, Input,
-        ManagerState, Message, Replica, ReplicaManager, Request, Routing, Rules, Sender, Serial,
+        Change, ClientId, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState,
+        Membership, Message, Replica, ReplicaManager, Request, Routing, Rules, Sender, Serial,
         Timer, Update,
     },
     services::{Store, StoreOp, StoreQuery},
@@ -98,7 +98,7 @@ struct Packet<S: chinwag::protocol::Hashable> {
 /// Replicas, clients and a network.
 pub struct World<'a, S: chinwag::protocol::Hashable> {
     oracle: &'a Oracle,
-    group: Group,
+    membership: Membership,
     managers: Vec<Manager<S>>,
     clients: Vec<(FrontEnd, FrontEndState<S>)>,
     network: Vec<Packet<S>>,
@@ -118,37 +118,37 @@ impl<'a, S: Numbered> World<'a, S> {
         setting: &Setting,
         rules: &'static Rules,
     ) -> Result<Self, Mismatch> {
-        let group = Group::of(setting.writable).and_read_only(setting.read_only);
+        let membership = Membership::of(setting.writable).and_read_only(setting.read_only);
         let manager = |id| {
-            let node = node(id, group, setting).with_rules(rules);
-            let checkpoint = replica_at(group, setting.first);
+            let node = node(id, membership, setting).with_rules(rules);
+            let checkpoint = replica_at(membership, setting.first);
             let state = oracle.start(&node, checkpoint.clone())?;
             Ok(Manager { node, state, checkpoint, journal: Vec::new() })
         };
         let client = |n: usize| {
-            let home = Routing::Home(ReplicaId(n as u16 % group.replicas));
-            let mut node = FrontEnd::new(FrontEndId(n as u64), 0, group, home).with_rules(rules);
+            let home = Routing::Home(ReplicaId(n as u16 % membership.replicas));
+            let mut node = FrontEnd::new(ClientId(n as u64), 0, membership, home).with_rules(rules);
             node.copies = setting.copies;
-            let mut state = node.start(timestamp_at(group, setting.first));
+            let mut state = node.start(timestamp_at(membership, setting.first));
             state.next = setting.first;
             (node, state)
         };
         Ok(Self {
             oracle,
-            group,
+            membership,
             first: setting.first,
-            managers: group.members().map(manager).collect::<Result<_, Mismatch>>()?,
+            managers: membership.members().map(manager).collect::<Result<_, Mismatch>>()?,
             clients: (0..setting.clients).map(client).collect(),
             network: Vec::new(),
             next: 0,
-            compared: group.replicas.into(),
+            compared: membership.replicas.into(),
             tape: None,
         })
     }
 
     /// Performs a step.
     pub fn play(&mut self, step: &Step) -> Result<(), Mismatch> {
-        let (replicas, clients) = (self.group.replicas, self.clients.len());
+        let (replicas, clients) = (self.membership.replicas, self.clients.len());
         let manager = |n: u16| ReplicaId(n % replicas);
         match *step {
             Step::Any(choice) => return self.any(choice),
@@ -209,10 +209,10 @@ impl<'a, S: Numbered> World<'a, S> {
             let independent = Step::Independent(client);
             let again = Step::Retry(client);
             steps.extend([Step::Update(client), independent, Step::Query(client), again]);
-            steps.extend((0..self.group.replicas).map(|to| Step::Turn(client, to)));
+            steps.extend((0..self.membership.replicas).map(|to| Step::Turn(client, to)));
         }
-        for a in 0..self.group.replicas {
-            steps.extend((0..self.group.replicas).map(|b| Step::Tick(a, b)));
+        for a in 0..self.membership.replicas {
+            steps.extend((0..self.membership.replicas).map(|b| Step::Tick(a, b)));
             steps.push(Step::Crash(a));
         }
         self.play(&steps.swap_remove(choice % steps.len()))
@@ -240,7 +240,7 @@ impl<'a, S: Numbered> World<'a, S> {
     fn restart(&mut self, client: usize) {
         let (node, state) = &mut self.clients[client];
         node.incarnation += 1;
-        *state = node.start(timestamp_at(self.group, self.first));
+        *state = node.start(timestamp_at(self.membership, self.first));
     }
 
     fn client(&mut self, client: usize, input: Input<S>) {
@@ -254,10 +254,10 @@ impl<'a, S: Numbered> World<'a, S> {
     fn lie(&mut self, at: ReplicaId, claim: u64) -> Result<(), Mismatch> {
         self.next += 1;
         let counts =
-            (0..self.group.writable).map(|origin| self.first + (claim >> (2 * origin) & 3));
+            (0..self.membership.writable).map(|origin| self.first + (claim >> (2 * origin) & 3));
         let prev: Timestamp = counts.collect();
         let serial = Serial { incarnation: 7, number: self.first + (claim >> 32 & 15) };
-        let id = RequestId { front_end: FrontEndId(u64::MAX), serial };
+        let id = RequestId { front_end: ClientId(u64::MAX), serial };
         let message = match claim >> 36 & 3 {
             0 => Message::Query { id, prev, query: S::query(self.next) },
             _ => {
@@ -315,7 +315,7 @@ impl<'a, S: Numbered> World<'a, S> {
         let input = Input::Message(packet.from, packet.message);
         match packet.to {
             Sender::Replica(to) => self.manager(to, input),
-            Sender::FrontEnd(FrontEndId(u64::MAX)) => Ok(()),
+            Sender::FrontEnd(ClientId(u64::MAX)) => Ok(()),
             Sender::FrontEnd(to) => {
                 self.client(to.0 as usize, input);
                 Ok(())
@@ -382,28 +382,29 @@ impl<S: chinwag::protocol::Hashable> Packet<S> {
     }
 }
 
-pub fn node(id: ReplicaId, group: Group, setting: &Setting) -> ReplicaManager {
-    let mut node = ReplicaManager::new(id, group);
+pub fn node(id: ReplicaId, membership: Membership, setting: &Setting) -> ReplicaManager {
+    let mut node = ReplicaManager::new(id, membership);
     (node.batch, node.pulls, node.relays) = (setting.batch, setting.pulls, setting.relays);
-    if setting.ring && group.is_writable(id) {
-        let read_only = group.members().filter(|peer| !group.is_writable(*peer));
-        let next = ReplicaId((id.0 + 1) % group.writable);
+    if setting.ring && membership.is_writable(id) {
+        let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
+        let next = ReplicaId((id.0 + 1) % membership.writable);
         node.partners = [next].into_iter().filter(|peer| *peer != id).chain(read_only).collect();
     }
     node
 }
 
-fn timestamp_at(group: Group, count: u64) -> Timestamp {
-    group.members().filter(|id| group.is_writable(*id)).map(|_| count).collect()
+fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
+    membership.members().filter(|id| membership.is_writable(*id)).map(|_| count).collect()
 }
 
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
 /// deduplication table.
-fn replica_at<S: chinwag::protocol::Hashable>(group: Group, count: u64) -> Replica<S> {
-    let empty = Replica::<S>::empty(group.writable.into());
+fn replica_at<S: chinwag::protocol::Hashable>(membership: Membership, count: u64) -> Replica<S> {
+    let empty = Replica::<S>::empty(membership.writable.into());
     let mut fields = serde_json::to_value(empty).expect("an empty replica is JSON");
     for field in ["value_ts", "replica_ts", "discarded"] {
-        let ts = serde_json::to_value(timestamp_at(group, count)).expect("a timestamp is JSON");
+        let ts =
+            serde_json::to_value(timestamp_at(membership, count)).expect("a timestamp is JSON");
         *fields.get_mut(field).expect("the replica has this field") = ts;
     }
     serde_json::from_value(fields).expect("the replica has the same fields")

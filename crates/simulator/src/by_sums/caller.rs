@@ -8,7 +8,7 @@ use crate::{
     plan::Task,
 };
 use chinwag::{
-    protocol::{Event, FrontEndId, FrontEndState, Request},
+    protocol::{ClientId, Event, FrontEndState, Request},
     session::ClientSetup,
 };
 use chinwag_models::model::Serves;
@@ -52,7 +52,7 @@ pub(super) enum Happening {
 impl BySumsCaller {
     fn observe(&mut self, event: Event<Ledger>, before: &FrontEndState<Ledger>) {
         match event {
-            Event::Stamped { id, .. } => {
+            Event::Acknowledged { id, .. } => {
                 let request = before.in_flight.get(&id.serial.number).map(|r| &r.request);
                 if let Some(Request::Update(op) | Request::Independent(op)) = request {
                     self.stamped.add(op.tag);
@@ -119,7 +119,7 @@ impl Caller<Ledger> for BySumsCaller {
             Task::Tell(to) => {
                 // Outstanding requests are included later.
                 let body = self.knows(&self.own).bytes().to_vec();
-                Request::Tell { to: FrontEndId(to.into()), body }
+                Request::Tell { to: ClientId(to.into()), body }
             }
         };
         self.driver.request(now, request);

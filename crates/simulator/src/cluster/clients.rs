@@ -48,15 +48,15 @@ impl Seat {
 
     /// Returns the settings of its session.
     pub fn setup(&self, plan: &Plan, common: &Common) -> ClientSetup {
-        let group = common.group(self.knows);
-        let address = |id| group.is_member(id).then(|| node_address(id));
+        let membership = common.membership(self.knows);
+        let address = |id| membership.is_member(id).then(|| node_address(id));
         let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
         ClientSetup {
-            front_end: FrontEndId(self.client.into()),
+            front_end: ClientId(self.client.into()),
             incarnation: self.incarnation,
             codec: common.codec(self.knows),
             earlier: self.knows.then(|| common.codec(false)).into_iter().collect(),
-            replicas: group.places().map(address).collect(),
+            replicas: membership.places().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: RETRY_AFTER * 50,
             sending: RequestPolicy {
@@ -68,11 +68,11 @@ impl Seat {
     }
 
     /// Chooses mostly the fastest replica, and sometimes any other, so that sessions move between replicas.
-    fn route(&mut self, group: Group) -> Route {
+    fn route(&mut self, membership: Membership) -> Route {
         if self.dice.chance(700) {
             return Route::Fastest;
         }
-        let all: Vec<_> = group.members().collect();
+        let all: Vec<_> = membership.members().collect();
         Route::Only(self.dice.one(&all))
     }
 }
@@ -94,7 +94,7 @@ impl<J: Judge> Cluster<J> {
             return;
         }
         let seat = &mut self.clients[client];
-        let route = seat.route(self.common.group(seat.knows));
+        let route = seat.route(self.common.membership(seat.knows));
         self.callers[client].driver().set_route(route);
         let sent = self.callers[client].driver().state().next;
         self.callers[client].ask(now, errand.what);
@@ -147,12 +147,12 @@ impl<J: Judge> Cluster<J> {
 
     /// Sends the datagrams of a client's session, and schedules its next check of the timers.
     pub(super) fn send_from_client(&mut self, client: usize) {
-        let me = Sender::FrontEnd(FrontEndId(client as u64));
+        let me = Sender::FrontEnd(ClientId(client as u64));
         let Seat { address: from, knows, .. } = self.clients[client];
         let driver = self.callers[client].driver();
         let (mut datagrams, told) = (driver.take_datagrams(), driver.take_told());
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
-        for (FrontEndId(other), message) in told {
+        for (ClientId(other), message) in told {
             let Ok(encoded) = self.common.codec(knows).datagrams(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };

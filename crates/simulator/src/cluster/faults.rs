@@ -141,17 +141,17 @@ impl<J: Judge> Cluster<J> {
     /// replica must reject it and not change.
     fn boast(&mut self, id: ReplicaId, more: u64) {
         let knows = self.nodes[id.index()].knows;
-        let (group, codec) = (self.common.group(knows), self.common.codec(knows));
+        let (membership, codec) = (self.common.membership(knows), self.common.codec(knows));
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
-        if !group.is_writable(id) {
+        if !membership.is_writable(id) {
             return;
         }
-        let front_end = FrontEndId(u64::MAX - self.counts.events);
+        let front_end = ClientId(u64::MAX - self.counts.events);
         let (serial, op) = (Serial::default(), self.judge.boast());
         // Otherwise, blocked updates could create that many records first, and the false claim would become
         // true.
         let ahead = INBOX_MAX as u64 + more;
-        let prev = group.zero().with(id, host.state().replica.count_of(id) + ahead);
+        let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
         let request = RequestId { front_end, serial };
         let update = Update::<J::Service> { id: request, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));

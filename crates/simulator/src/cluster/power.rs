@@ -108,7 +108,7 @@ impl<J: Judge> Cluster<J> {
         }
         node.was_up = true;
         let (waits, is_sound) = (node.waits, node.suspect.is_none());
-        let is_newcomer = common.group(true).is_newcomer(id);
+        let is_newcomer = common.membership(true).is_newcomer(id);
         match first.is_none() && !waited {
             // With this seeded bug, the new replica does not wait for a copy at its first start.
             false if is_newcomer && !waits => self.has_copy(id),
@@ -171,6 +171,6 @@ impl<J: Judge> Cluster<J> {
         let knows = self.nodes[id.index()].knows;
         let peers = self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
         let peers = peers.filter(|node| node.knows == knows && !node.waits);
-        self.common.group.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
+        self.common.membership.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
     }
 }

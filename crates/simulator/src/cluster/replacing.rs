@@ -20,7 +20,8 @@ impl<J: Judge> Cluster<J> {
         }
         let mut dice = Random::of(&[self.plan.seed, fault.at_ms, 0x4e7]);
         let power_lost = Some(fault.much / 2).filter(|step| *step > 0);
-        let members = self.common.group(true).members().map(|id| Starts::Replica(id, power_lost));
+        let members =
+            self.common.membership(true).members().map(|id| Starts::Replica(id, power_lost));
         let clients = (0..self.clients.len() as u16).map(Starts::Client);
         for who in members.chain(clients) {
             let at = self.now + dice.between(1, fault.for_ms.max(1)) * 1_000;
@@ -51,7 +52,7 @@ impl<J: Judge> Cluster<J> {
         }
         match who {
             Starts::Client(client) => self.renew(client, true),
-            Starts::Replica(id, _) if self.common.group(true).is_newcomer(id) => {
+            Starts::Replica(id, _) if self.common.membership(true).is_newcomer(id) => {
                 self.nodes[id.index()].knows = true;
                 let slip = self.disk_slip();
                 self.start(id, SimDisk { slip, ..SimDisk::default() }, Some(u64::from(id.0) + 1));

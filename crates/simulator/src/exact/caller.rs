@@ -7,7 +7,7 @@ use crate::{
     plan::{Plan, Task},
 };
 use chinwag::{
-    protocol::{FrontEnd, FrontEndId, Request, Routing},
+    protocol::{ClientId, FrontEnd, Request, Routing},
     services::{OrSetOp, Post, StoreOp},
     session::ClientSetup,
 };
@@ -29,7 +29,7 @@ pub struct ExactCaller {
     pub(super) is_new: Cell<bool>,
     /// Messages of other clients that arrived while it waited for an answer: sender, content and datagram. It
     /// takes them after the answer, because it did not know of them when it asked.
-    held: VecDeque<(FrontEndId, Vec<u8>, Vec<u8>)>,
+    held: VecDeque<(ClientId, Vec<u8>, Vec<u8>)>,
     /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Tags,
     /// In a run with a replacement: the length of timestamps after it, and the client's state with such
@@ -63,13 +63,13 @@ impl Caller<Application> for ExactCaller {
         self.look(now);
     }
 
-    fn hear(&mut self, now: Duration, from: FrontEndId, body: &[u8], datagram: &[u8]) {
+    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], datagram: &[u8]) {
         self.held.push_back((from, body.into(), datagram.into()));
         self.look(now);
     }
 
     fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common) {
-        let entries = setup.codec.group.writable.into();
+        let entries = setup.codec.membership.writable.into();
         let left = self.driver.renew(setup, common);
         left.iter().rev().for_each(|request| self.abandon(request));
         self.local.state = self.driver.state().clone();
@@ -95,12 +95,12 @@ impl ExactCaller {
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
         let client = Client {
             // This value only describes the session, which runs a client of its own.
-            node: FrontEnd::new(FrontEndId(client.into()), 0, common.group, Routing::Any),
+            node: FrontEnd::new(ClientId(client.into()), 0, common.membership, Routing::Any),
             script: Vec::new(),
             route: None,
             retries: 0,
             restarts: 0,
-            seen: common.group.zero(),
+            seen: common.membership.zero(),
             op: operation(*serves),
             // The history checker assumes that all updates of a session are ordered, but independent updates
             // are not.
@@ -111,7 +111,7 @@ impl ExactCaller {
         };
         let (local, _) = client.start();
         let (tags, held) = (tags.collect(), VecDeque::new());
-        let entries = common.replaced.map(|_| usize::from(common.group(true).writable));
+        let entries = common.replaced.map(|_| usize::from(common.membership(true).writable));
         let wide = entries.map(|entries| (entries, local.clone()));
         let (is_new, abandoned) = (Cell::new(true), Tags::default());
         let mut caller = Self { client, driver, local, tags, is_new, held, abandoned, wide };
@@ -162,9 +162,9 @@ impl ExactCaller {
     }
 
     /// Processes the results of the session, and a message of another client.
-    fn takes(&mut self, now: Duration, told: Option<(FrontEndId, &[u8])>) {
+    fn takes(&mut self, now: Duration, told: Option<(ClientId, &[u8])>) {
         let (mut next, driver) = (self.local.clone(), &mut self.driver);
-        if let Some((FrontEndId(from), body)) = told {
+        if let Some((ClientId(from), body)) = told {
             self.client.hear(&mut next, from, body);
         }
         next.state = driver.state().clone();
@@ -201,7 +201,7 @@ pub(super) fn operation(serves: Serves) -> Operations {
             Op { tag, act: Act::Register(op) }
         },
         Serves::Board => |tag| {
-            let first = chinwag::RequestId { front_end: FrontEndId(0), serial: Default::default() };
+            let first = chinwag::RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = Post::new(name(tag));
             let reply = Post::reply(first, name(tag));
             Op { tag, act: Act::Post(if tag % 2 == 0 { post } else { reply }) }

@@ -4,7 +4,7 @@ use super::{Exact, ExactCaller, Snapshot};
 use crate::{node::Common, widen};
 use chinwag::{
     ReplicaId, Timestamp,
-    protocol::{Group, ManagerState, RecordKey},
+    protocol::{ManagerState, Membership, RecordKey},
 };
 use chinwag_models::{
     application::{Application, Tags},
@@ -14,7 +14,7 @@ use chinwag_models::{
 
 /// Returns the first stage of a replica. A new replica waits for its copy.
 pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
-    match common.group.is_member(id) {
+    match common.membership.is_member(id) {
         true => Life::Up,
         false => Life::Waits { confirmed: 0, asked: false },
     }
@@ -27,8 +27,8 @@ impl Exact {
         clients: &[&'a ClientLocal],
         which: impl Fn(ReplicaId) -> bool,
     ) -> View<'a> {
-        let group: Group = self.setting.group;
-        let places = group.places().zip(&self.locals).filter(|(id, _)| which(*id));
+        let membership: Membership = self.setting.membership;
+        let places = membership.places().zip(&self.locals).filter(|(id, _)| which(*id));
         let there = places.filter(|(_, local)| !local.waits_for_copy());
         let (lost, managers) = there.partition(|(_, local)| local.is_lost());
         View { setting: &self.setting, managers, lost, clients: clients.to_vec() }
@@ -37,7 +37,7 @@ impl Exact {
     /// Other replicas received the records of a new replica first, for each origin up to its timestamp. An
     /// update that it has applied but not remembered was already forgotten in the copy.
     pub(super) fn take_copy(&mut self, me: ReplicaId, state: &ManagerState<Application>) {
-        let state = widen::state(state, self.setting.group);
+        let state = widen::state(state, self.setting.membership);
         let held: &Timestamp = state.replica.replica_ts();
         let is_held = |key: &RecordKey| key.seq <= held.get(key.origin);
         let all = self.locals.iter().flat_map(|local: &ManagerLocal| &local.received);

@@ -5,7 +5,7 @@ use chinwag::{
     net::{Clock, Transport},
     protocol::{Message, Sender, Update},
     session::{ClientSetup, RequestPolicy},
-    storage::Level,
+    storage::DurabilityLevel,
     wire::{Packet, Transfer},
 };
 use chinwag_models::model::Serves;
@@ -64,7 +64,7 @@ impl<S: Service> Shared<S> {
             delay_ms: 1,
             ..Setting::default()
         };
-        let (serves, level) = (Serves::Transcript, Level::Fsync);
+        let (serves, level) = (Serves::Transcript, DurabilityLevel::Fsync);
         let plan = Plan { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
         let cluster = Cluster::new(&plan, None, false, None);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);

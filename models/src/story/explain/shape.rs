@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub fn bad_shape(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    let entries = usize::from(view.setting.group.writable);
+    let entries = usize::from(view.setting.membership.writable);
     for (id, m) in &view.managers {
         let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
         let beyond = replica.executed().iter().find(|(_, ts)| !value_ts.covers(ts));
@@ -33,7 +33,7 @@ pub fn bad_shape(view: &View<'_>) -> Vec<String> {
 
 pub fn from_the_future(view: &View<'_>) -> Vec<String> {
     let made = |ts: &Timestamp, k: ReplicaId, m: &ManagerLocal| {
-        if !view.setting.group.is_writable(k) {
+        if !view.setting.membership.is_writable(k) {
             return None; // It has no entry.
         }
         let (says, made) = (ts.get(k), m.state.replica.replica_ts().get(k));

@@ -15,7 +15,7 @@ pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
         let replica = &m.state.replica;
         let covered = |r: &&Record| replica.value_ts().covers(&r.ts);
         let unrun = m.records().filter(covered).find(|r| !m.ran().has(r.update.op.tag));
-        let mut merged = view.setting.group.zero();
+        let mut merged = view.setting.membership.zero();
         m.records().filter(covered).for_each(|r| merged.merge(&r.ts));
         if let Some(record) = unrun {
             found.push(format!(

@@ -2,7 +2,7 @@
 
 use chinwag::{
     RequestId,
-    protocol::{FrontEndId, Serial},
+    protocol::{ClientId, Serial},
     services::Transcript,
 };
 use chinwag_models::consistency::{
@@ -49,5 +49,5 @@ where
 /// The name of an update.
 pub fn id(number: u8) -> RequestId {
     let serial = Serial { incarnation: 0, number: u64::from(number) };
-    RequestId { front_end: FrontEndId(0), serial }
+    RequestId { front_end: ClientId(0), serial }
 }

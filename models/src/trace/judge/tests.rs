@@ -10,7 +10,7 @@ use crate::{
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Destination, Effects, FrontEndId, Group, Input, Message, Replica, ReplicaManager, Rules,
+        ClientId, Destination, Effects, Input, Membership, Message, Replica, ReplicaManager, Rules,
         Sender, Serial, Timer, Update,
     },
     services::Counter,
@@ -42,21 +42,21 @@ struct Run {
 
 impl Run {
     fn new(rules: &'static Rules, seed: u64) -> Self {
-        let group = Group::of(REPLICAS);
-        let codec = Codec::new(ClusterId::of("judge", "counter", group), group);
+        let membership = Membership::of(REPLICAS);
+        let codec = Codec::new(ClusterId::of("judge", "counter", membership), membership);
         let player = |id| {
-            let node = ReplicaManager::new(id, group).with_rules(rules);
+            let node = ReplicaManager::new(id, membership).with_rules(rules);
             let mut player = Player::new(node, codec);
             let replica = Replica::empty(REPLICAS.into());
             player.state = Some(player.node.start(replica, &mut Effects::default()));
             player
         };
         Self {
-            players: group.members().map(player).collect(),
-            judge: Judge::new(group),
+            players: membership.members().map(player).collect(),
+            judge: Judge::new(membership),
             shadow: None,
             flying: Vec::new(),
-            clients: [(); CLIENTS].map(|()| group.zero()),
+            clients: [(); CLIENTS].map(|()| membership.zero()),
             outstanding: [(); CLIENTS].map(|()| None),
             asked: [0; CLIENTS],
             asks_max: u64::MAX,
@@ -70,7 +70,7 @@ impl Run {
         let each = (TAGS_MAX / CLIENTS) as u64;
         let ids = (0..CLIENTS as u64).flat_map(|client| (1..=each).map(move |n| id(client, n)));
         let nodes = run.players.iter().map(|player| player.node.clone());
-        run.shadow = Some(Shadow::of(Group::of(REPLICAS), ids.zip(0..).collect(), nodes));
+        run.shadow = Some(Shadow::of(Membership::of(REPLICAS), ids.zip(0..).collect(), nodes));
         run.asks_max = each;
         run
     }
@@ -180,7 +180,7 @@ impl Run {
 
 fn id(client: u64, number: u64) -> RequestId {
     let serial = Serial { incarnation: 0, number };
-    RequestId { front_end: FrontEndId(client), serial }
+    RequestId { front_end: ClientId(client), serial }
 }
 
 /// Returns the first complaint of the judge about many runs with these rules.

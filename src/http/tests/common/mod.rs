@@ -5,7 +5,7 @@ use crate::{
     command::Syntax,
     config::Config,
     net,
-    server::{Server, Start},
+    server::{Server, ServerOptions},
 };
 use serde_json::Value;
 use std::{
@@ -58,7 +58,7 @@ impl Cluster {
             );
             fs::write(&path, text).unwrap();
             let config = Config::read(&path).unwrap();
-            let start = Start { init: true, ..Start::default() };
+            let start = ServerOptions { init: true, ..ServerOptions::default() };
             let server = Server::<S>::start(config.clone(), start).unwrap();
             stop.push(server.stop_flag());
             let subscriptions = Some(server.subscriptions());

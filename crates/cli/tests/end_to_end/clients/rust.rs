@@ -1,7 +1,7 @@
 //! The blocking and the asynchronous client of the library.
 
 use super::{Client, Reply, Request};
-use crate::failures::{chance::Chance, cluster::PATIENCE};
+use crate::failures::{chance::Chance, cluster::TIMEOUT};
 use chinwag::{
     AsyncClient, ClientError, Config,
     client::{self, UdpClient},
@@ -60,8 +60,8 @@ impl Async {
         let mut config = Config::read(config).unwrap();
         config.client.update_copies = 2;
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let name = (client::random_front_end().unwrap(), 0);
-        let connecting = AsyncClient::connect(&config, name, config.group().zero(), PATIENCE);
+        let name = (client::random_client_id().unwrap(), 0);
+        let connecting = AsyncClient::connect(&config, name, config.membership().zero(), TIMEOUT);
         Self { client: runtime.block_on(connecting).unwrap(), runtime, chance }
     }
 }
@@ -84,7 +84,7 @@ impl Client for Async {
         let cancel_after = if chance.permille(200) {
             Duration::from_millis(chance.between(0, 20))
         } else {
-            PATIENCE
+            TIMEOUT
         };
         match runtime.block_on(async { tokio::time::timeout(cancel_after, call).await }) {
             Ok(result) => result.unwrap_or_else(failure),

@@ -1,7 +1,7 @@
 //! The clients for Python and JavaScript, each in a process that exchanges lines of JSON with the test.
 
 use super::{Client, FULL_TOKEN, Reply, Request};
-use crate::failures::{chance::Chance, cluster::PATIENCE};
+use crate::failures::{chance::Chance, cluster::TIMEOUT};
 use serde::Serialize;
 use serde_json::json;
 use std::{
@@ -92,7 +92,7 @@ impl Client for Script {
             Request::Query { query, .. } => order["query"] = json!(query),
         }
         let socket = self.socket.get_mut();
-        socket.set_read_timeout(Some(timeout + PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(timeout + TIMEOUT)).unwrap();
         socket.write_all(format!("{order}\n").as_bytes()).expect("the driver runs");
         let mut line = String::new();
         self.socket.read_line(&mut line).expect("the client obeys its time limit");

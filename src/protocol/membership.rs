@@ -4,7 +4,7 @@ use super::{ReplicaId, Timestamp};
 
 /// The members of the cluster. They are fixed while a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Group {
+pub struct Membership {
     /// Number of replicas that accept updates, from `rm0` on. Timestamps have one entry for each.
     pub writable: u16,
     /// Number of all replicas. Those from `writable` on are read-only.
@@ -17,10 +17,10 @@ pub struct Group {
     pub epoch: u16,
 }
 
-/// Maximum number of replicas in a cluster in which replicas can be replaced: the bits of [`Group::absent`].
+/// Maximum number of replicas in a cluster in which replicas can be replaced: the bits of [`Membership::absent`].
 pub const REPLACEABLE_MAX: u16 = 16;
 
-impl Group {
+impl Membership {
     /// Returns a cluster in which every replica accepts updates.
     pub const fn of(replicas: u16) -> Self {
         Self { writable: replicas, replicas, absent: 0, epoch: 0 }
@@ -78,8 +78,8 @@ impl Group {
 
     /// Returns all present members.
     pub fn members(&self) -> impl Iterator<Item = ReplicaId> + use<> {
-        let group = *self;
-        self.places().filter(move |replica| group.is_member(*replica))
+        let membership = *self;
+        self.places().filter(move |replica| membership.is_member(*replica))
     }
 
     /// Returns all present and former members, which are the rows of a timestamp table.
