@@ -16,7 +16,8 @@ const UPDATES: i128 = 10;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 async fn session(config: Config) -> Result<i128> {
-    let (name, seen) = ((random_client_id()?, 0), config.membership().zero());
+    let name = (random_client_id()?, 0);
+    let seen = config.membership().zero();
     let mut client = AsyncClient::<Counter>::connect(&config, name, seen, REQUEST_TIMEOUT).await?;
     for _ in 0..UPDATES {
         client.update(1).await?;

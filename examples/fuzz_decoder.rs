@@ -11,7 +11,7 @@
 
 use chinwag::{
     Service,
-    net::{KeyRing, KeyUse, Opened, Party, SecureChannel},
+    net::{KeyRing, KeyUse, Opened, Role, SecureChannel},
     services::{BulletinBoard, Counter, OrSet, Store},
     wire::{DecodeError, Packet},
 };
@@ -34,12 +34,14 @@ fn main() {
         at.and_then(|at| arguments.get(at + 1))
     };
     let number = |name, default| option(name).map_or(default, |n| n.parse().expect("a number"));
-    let (inputs, seed) = (number("--inputs", 1_000_000), number("--seed", 1));
+    let inputs = number("--inputs", 1_000_000);
+    let seed = number("--seed", 1);
     println!("{inputs} inputs, seed {seed}");
 
     let mut corpus: Vec<Vec<u8>> = seeds().into_iter().map(|(_, bytes)| bytes).collect();
     corpus.extend(kept());
-    let (mut chance, mut sealed) = (Chance(seed), Sealed::new());
+    let mut chance = Chance(seed);
+    let mut sealed = Sealed::new();
     let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     let start = Instant::now();
     for n in 1..=inputs {
@@ -108,9 +110,10 @@ impl Sealed {
         let mut ring = KeyRing::default();
         ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).expect("there is room");
         let cluster = codec().cluster;
-        let mut replica = SecureChannel::new(Party::Replica, cluster, ring.clone(), [1; 40]);
-        let mut client = SecureChannel::new(Party::Client, cluster, ring, [2; 40]);
-        let (here, there) = (address(1), address(2));
+        let mut replica = SecureChannel::new(Role::Replica, cluster, ring.clone(), [1; 40]);
+        let mut client = SecureChannel::new(Role::Client, cluster, ring, [2; 40]);
+        let here = address(1);
+        let there = address(2);
         let (_, query) =
             seeds().into_iter().find(|(name, _)| name == "query").expect("it is there");
         let hello = client.seal(there, &query).expect("there is a key");

@@ -96,7 +96,8 @@ impl Service for Todo {
 
     fn models() -> Vec<Model<Self>> {
         let update = Request::Update;
-        let (read, milk) = (|| Request::Query(()), RequestId::in_model(0, 0));
+        let read = || Request::Query(());
+        let milk = RequestId::in_model(0, 0);
         let rename = |text: &str| update(Op::Rename { item: milk, text: text.into() });
         let is_removed = |todo: &Self, id| todo.items.get(&id).is_some_and(|item| item.removed);
         vec![

@@ -29,7 +29,8 @@ fn check<Old: Service, New: MigrateFrom<Old, Query = ()>>(
         let updates: Vec<_> = replica.order.iter().map(|k| world.records[*k].applied()).collect();
         let old_ops: Vec<_> = updates.iter().map_while(|update| as_old(update.op)).collect();
         for point in 0..=old_ops.len() {
-            let (mut old, mut applied) = (Old::default(), BTreeSet::new());
+            let mut old = Old::default();
+            let mut applied = BTreeSet::new();
             for (update, op) in updates.iter().zip(&old_ops[..point]) {
                 execute(&mut old, &mut applied, *update, op);
             }

@@ -49,7 +49,8 @@ fn reading_a_datagram_allocates_in_proportion_to_it() {
     let mut inputs: Vec<Vec<u8>> = corpus().into_values().collect();
     inputs.extend(seeds().into_iter().map(|(_, bytes)| bytes));
     inputs.push(many_strings());
-    let (mut chance, kept) = (Chance(1), inputs.clone());
+    let mut chance = Chance(1);
+    let kept = inputs.clone();
     for _ in 0..100_000 {
         let mut bytes = kept[chance.below(kept.len())].clone();
         damage(&mut bytes, &kept[chance.below(kept.len())], &mut chance);

@@ -215,7 +215,8 @@ impl Service for Tree {
 fn a_step() -> impl Strategy<Value = Step> {
     // Most steps meet in one leaf.
     let key = || select(&[0_u8, 0, 0, 0, 1][..]);
-    let (value, index) = (any::<u8>, || 0..60_usize);
+    let value = any::<u8>;
+    let index = || 0..60_usize;
     let edit = prop_oneof![
         2 => value().prop_map(Edit::Set),
         2 => any::<i64>().prop_map(Edit::Add),
@@ -385,7 +386,8 @@ fn updates_with_many_changes_obey_the_law() {
 #[test]
 fn concurrent_runs_stay_whole_and_have_short_places() {
     const LENGTH: u64 = 20_000;
-    let (nothing, mut list) = (Timestamp::zero(2), List::default());
+    let nothing = Timestamp::zero(2);
+    let mut list = List::default();
 
     for (number, ts) in [(1, [0, 1]), (0, [1, 0])] {
         let ts = Timestamp::from_iter(ts);
@@ -406,8 +408,13 @@ fn early_element_inside_a_run_moves_no_other_place() {
     let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
     let pushing = AppliedUpdate { op: &(), id: request(0), prev: &nothing, ts: &ts0 };
     let inserting = AppliedUpdate { id: request(1), ts: &ts1, ..pushing };
-    let push = |list: &mut List<u8>| (0..3).for_each(|value| list.push(pushing, value));
-    let (mut one, mut other) = (List::default(), List::default());
+    let push = |list: &mut List<u8>| {
+        for value in 0..3 {
+            list.push(pushing, value);
+        }
+    };
+    let mut one = List::default();
+    let mut other = List::default();
     push(&mut one);
     let places: Vec<_> = one.iter().map(|(place, _)| place.clone()).collect();
 

@@ -141,7 +141,8 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
     let choices = disk.choices(PIECE);
     let all = choices <= CHOICES_MAX;
     let left = (0..1u64 << choices.min(CHOICES_MAX)).map(|mask| {
-        let (mut at, mut draw) = (0, Draw(mask));
+        let mut at = 0;
+        let mut draw = Draw(mask);
         disk.lose_power(PIECE, || {
             at += 1;
             if all { mask >> (at - 1) & 1 == 1 } else { draw.bit() }
@@ -157,7 +158,8 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
 fn power_loss_keeps_synced_data_and_invents_nothing() {
     let mut whole = FaultyDisk::default();
     assert_eq!(run(&mut whole, &SCRIPT).synced, 8);
-    let (mut judged, mut sampled) = (0, 0);
+    let mut judged = 0;
+    let mut sampled = 0;
     for fails_at in 1..=whole.steps() {
         let mut disk = failing(FaultyDisk::default(), fails_at);
         let progress = run(&mut disk, &SCRIPT);
@@ -175,7 +177,8 @@ fn power_loss_keeps_synced_data_and_invents_nothing() {
 fn power_loss_while_recovering_from_power_loss_changes_nothing() {
     let mut whole = FaultyDisk::default();
     run(&mut whole, &SCRIPT);
-    let (mut draw, mut judged) = (Draw(1), 0);
+    let mut draw = Draw(1);
+    let mut judged = 0;
     for first in 1..=whole.steps() {
         let mut disk = failing(FaultyDisk::default(), first);
         let progress = run(&mut disk, &SCRIPT);

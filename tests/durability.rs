@@ -33,8 +33,10 @@ fn config(id: u16) -> HostConfig {
 }
 
 fn identity() -> Identity {
-    let (cluster, service) = ("test".into(), "counter".into());
-    let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
+    let cluster = "test".into();
+    let service = "counter".into();
+    let cluster_id = ClusterId(7);
+    let replica = ReplicaId(0);
     Identity { cluster, service, cluster_id, membership: GROUP, replica, types: Default::default() }
 }
 
@@ -146,7 +148,8 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
 
     let held = Timestamp::from_iter([1, 0]);
-    let (log, table) = (Vec::new(), Vec::new());
+    let log = Vec::new();
+    let table = Vec::new();
     let gossip =
         chinwag::protocol::Gossip { log, ts: held, complete: true, asks: false, table, epoch: 0 };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));

@@ -301,7 +301,8 @@ data! {
 }
 
 fn ready_made<T: Datum>(value: T) -> ReadyMade<T> {
-    let (prev, ts) = (Timestamp::from_iter([1, 0]), Timestamp::from_iter([2, 0]));
+    let prev = Timestamp::from_iter([1, 0]);
+    let ts = Timestamp::from_iter([2, 0]);
     let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts };
     let (map, list, set, sum) = Default::default();
     let mut all = ReadyMade { map, list, set, sum };
@@ -387,14 +388,16 @@ fn ordinary_types_survive_the_command_line() {
 /// `postcard` cannot measure a flattened field.
 #[test]
 fn flattened_answers_count_towards_the_limit_of_a_step() {
-    let (manager, mut fx) = (ReplicaManager::new(ReplicaId(0), GROUP), Effects::<Shelf>::default());
+    let manager = ReplicaManager::new(ReplicaId(0), GROUP);
+    let mut fx = Effects::<Shelf>::default();
     let mut state = manager.start(Replica::empty(2), &mut fx);
     for number in 1..100 {
         let query = WaitingQuery { prev: Timestamp::from_iter([1, 0]), query: None };
         manager.on_query(&mut state, hosts::request(number), query, &mut fx);
     }
     let op = Item::Flat { details: Details { note: Some("a".repeat(1 << 20)), ..details() } };
-    let (id, prev) = (hosts::request(0), Timestamp::zero(2));
+    let id = hosts::request(0);
+    let prev = Timestamp::zero(2);
 
     manager.on_update(
         &mut state,

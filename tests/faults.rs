@@ -95,9 +95,10 @@ fn the_runtime_reads_no_wall_clock() {
     fn walk(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("the repository can be read");
         let paths = entries.map(|entry| entry.expect("it can be read").path());
-        let found = paths.flat_map(|path| match path.is_dir() {
-            true => walk(&path),
-            false => {
+        let found = paths.flat_map(|path| {
+            if path.is_dir() {
+                walk(&path)
+            } else {
                 let text = fs::read_to_string(&path).expect("sources are text");
                 let name = path.display().to_string();
                 // Backups have a date, and random tests a seed.

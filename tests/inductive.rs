@@ -33,9 +33,10 @@ struct Run {
 impl Testable for Run {
     fn result(&self, g: &mut Gen) -> TestResult {
         let case = Case::arbitrary(g);
-        match holds_after(self.invariant, self.rules, &case) {
-            true => TestResult::passed(),
-            false => TestResult::error(format!("not \"{}\": {case:?}", self.invariant.name)),
+        if holds_after(self.invariant, self.rules, &case) {
+            TestResult::passed()
+        } else {
+            TestResult::error(format!("not \"{}\": {case:?}", self.invariant.name))
         }
     }
 }

@@ -25,7 +25,8 @@ const OVERHEAD: usize = 24;
 const FIRST: usize = HEADER + OVERHEAD;
 
 pub fn identity() -> Identity {
-    let (cluster, service) = ("test".into(), "counter".into());
+    let cluster = "test".into();
+    let service = "counter".into();
     let membership = Membership::of(2);
     Identity {
         cluster,

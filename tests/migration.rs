@@ -123,8 +123,10 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
     let mut host = open::<first::List>(directory.path(), true).unwrap();
     for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
     {
-        let (front_end, serial) = (ClientId(5), Serial { incarnation: 0, number: number as u64 });
-        let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
+        let front_end = ClientId(5);
+        let serial = Serial { incarnation: 0, number: number as u64 };
+        let id = RequestId { front_end, serial };
+        let prev = Membership::of(1).zero();
         let update = Update::<first::List> { id, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));
         let config = config(directory.path());
@@ -254,8 +256,10 @@ fn older_data_migrate_once_and_newer_are_refused() {
 fn updates_of_other_versions_are_converted_or_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let codec = config(directory.path()).codec();
-    let (front_end, serial) = (ClientId(5), Serial::default());
-    let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
+    let front_end = ClientId(5);
+    let serial = Serial::default();
+    let id = RequestId { front_end, serial };
+    let prev = Membership::of(1).zero();
     let old = Update::<first::List> {
         id,
         acknowledged: serial,
@@ -280,8 +284,8 @@ fn updates_of_other_versions_are_converted_or_rejected() {
 fn changed_types_without_a_new_version_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let plain = config(directory.path()).codec();
-    let (ours, theirs) =
-        (plain.of_service::<first::List>(), plain.of_service::<field_in_the_value::List>());
+    let ours = plain.of_service::<first::List>();
+    let theirs = plain.of_service::<field_in_the_value::List>();
     let types = ServiceTypes::of::<field_in_the_value::List>();
     let both = [types, ServiceTypes::of::<first::List>()].map(|types| types.to_string());
 
@@ -296,8 +300,10 @@ fn changed_types_without_a_new_version_are_rejected() {
     let text = LinkError::OtherTypes { theirs: found, ours: own }.to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
 
-    let (front_end, serial) = (ClientId(5), Serial::default());
-    let (id, prev) = (RequestId { front_end, serial }, Membership::of(1).zero());
+    let front_end = ClientId(5);
+    let serial = Serial::default();
+    let id = RequestId { front_end, serial };
+    let prev = Membership::of(1).zero();
     let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
     let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
     let read = ours.decode::<first::List>(&bytes).unwrap().1;

@@ -73,7 +73,8 @@ fn held(host: &MemoryHost) -> u64 {
 
 #[test]
 fn records_in_flight_are_not_repeated() {
-    let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
 
     let mut sent = 0;
     for number in 1..=50 {
@@ -88,7 +89,8 @@ fn records_in_flight_are_not_repeated() {
 
 #[test]
 fn lost_records_are_repeated_without_a_request() {
-    let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
     update(&mut rm0, MS, 1);
 
     let mut rounds = 0;
@@ -104,8 +106,11 @@ fn lost_records_are_repeated_without_a_request() {
 
 #[test]
 fn silent_peer_gets_few_records_until_it_asks() {
-    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
-    (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=1_000 {
+        update(&mut rm0, LATER, number);
+    }
     let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_INTERVAL * count));
 
     let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
@@ -124,7 +129,8 @@ fn silent_peer_gets_few_records_until_it_asks() {
 
 #[test]
 fn gap_is_requested_and_filled_at_once() {
-    let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
     update(&mut rm0, LATER, 1);
 
     let second = update(&mut rm0, LATER, 2);
@@ -140,7 +146,8 @@ fn gap_is_requested_and_filled_at_once() {
 /// pile up.
 #[test]
 fn gap_is_not_requested_twice_at_once() {
-    let (mut rm0, mut rm1) = (host(0, 1), host(1, 1));
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
     update(&mut rm0, LATER, 1);
 
     let mut asked = 0;
@@ -155,7 +162,8 @@ fn gap_is_not_requested_twice_at_once() {
 /// The backlog is longer than one gossip message. The clock stands still, so no timer fires.
 #[test]
 fn long_backlog_needs_no_timer() {
-    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
     for number in 1..=10_000 {
         update(&mut rm0, LATER, number);
     }
@@ -179,7 +187,8 @@ fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> D
 }
 
 fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
-    let (id, prev) = (request(number), builds_on.into_iter().collect());
+    let id = request(number);
+    let prev = builds_on.into_iter().collect();
     let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
     let bytes = codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
     host.handle(now, Input::Datagram { from: address(9), bytes: &bytes }).unwrap()
@@ -188,7 +197,8 @@ fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u
 /// Clients write to one replica and read from the other. None of them waits for a timer.
 #[test]
 fn each_query_pulls_its_dependencies_at_once() {
-    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
     for number in 1..=20 {
         update(&mut rm0, LATER, number);
         let asked = query(&mut rm1, LATER, number, number);
@@ -201,8 +211,11 @@ fn each_query_pulls_its_dependencies_at_once() {
 
 #[test]
 fn gap_is_not_requested_during_a_long_message() {
-    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
-    (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=1_000 {
+        update(&mut rm0, LATER, number);
+    }
     let message = tick(&mut rm0, GOSSIP_INTERVAL);
     let (first, rest) = message.split_at(message.len() / 2);
 
@@ -218,8 +231,11 @@ fn gap_is_not_requested_during_a_long_message() {
 /// them are in flight.
 #[test]
 fn lost_end_of_a_message_is_requested_later() {
-    let (mut rm0, mut rm1) = (host(0, 0), host(1, 0));
-    (1..=1_000).for_each(|number| drop(update(&mut rm0, LATER, number)));
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=1_000 {
+        update(&mut rm0, LATER, number);
+    }
     let mut message = tick(&mut rm0, GOSSIP_INTERVAL);
     message.pop();
     deliver(&mut rm1, GOSSIP_INTERVAL, 0, &message);

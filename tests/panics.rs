@@ -494,7 +494,8 @@ fn reload_keeps_other_updates_of_the_batch() {
     let mut host = open(true);
 
     for (number, amount) in [(1, 7), (2, 300), (3, 1), (4, 20), (5, 300), (6, 100)] {
-        let (from, bytes) = (address(CLIENT + number), &datagram(number.into(), Op::Add(amount)));
+        let from = address(CLIENT + number);
+        let bytes = &datagram(number.into(), Op::Add(amount));
         host.take(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
         if number % 3 == 0 {
             host.commit(Duration::ZERO).unwrap();
@@ -512,7 +513,8 @@ fn slow_reload_delays_only_its_own_client() {
     let zero = network.membership.zero();
     let stored = network.send(0, update(9, zero.clone(), Op::Add(4)));
     let mut give = |at, port, number, amount| {
-        let (from, bytes) = (address(port), &datagram(number, Op::Add(amount)));
+        let from = address(port);
+        let bytes = &datagram(number, Op::Add(amount));
         network.hosts[0].take(at, Input::Datagram { from, bytes }).unwrap();
     };
 

@@ -24,7 +24,8 @@ fn give(host: &mut MemoryHost, bytes: &[u8]) {
 
 /// The poll of a client that has seen the empty counter.
 fn poll(client: usize, version: u32) -> Vec<u8> {
-    let (id, types) = (request(client as u64), ServiceTypes { version, fingerprint: 0 });
+    let id = request(client as u64);
+    let types = ServiceTypes { version, fingerprint: 0 };
     let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), proof: 0, query: Vec::new() };
     codec(GROUP).encode(Sender::FrontEnd(id.front_end), &Packet::<Counter>::Poll(poll)).unwrap()
 }

@@ -60,7 +60,8 @@ fn every_scenario_has_its_expected_output() {
         }
         if env::var_os(UPDATE).is_some() {
             // The file is replaced as a whole, because other tests may read it at the same time.
-            let (new, place) = (directory().join(format!("{name}.new")), directory().join(&name));
+            let new = directory().join(format!("{name}.new"));
+            let place = directory().join(&name);
             let written = fs::write(&new, printed.write()).and_then(|()| fs::rename(new, place));
             written.expect("scenarios can be written");
         } else if let Some(difference) = script.difference(&printed) {
@@ -74,7 +75,8 @@ fn every_scenario_has_its_expected_output() {
 fn every_scenario_runs_alike_on_hosts_over_udp() {
     let mut complaints = Vec::new();
     for (name, text) in scenarios() {
-        let (script, mut live) = (read(&name, &text), Live::default());
+        let script = read(&name, &text);
+        let mut live = Live::default();
         match script.run(PROTOCOL, &mut live) {
             Ok((_, Some(Stop::Differs(why)))) | Err(why) => {
                 complaints.push(format!("{name}: {why}"))
@@ -121,9 +123,10 @@ fn unexplained(name: &str, script: &Script, mutant: &str, by: By) -> Option<Stri
     let played = script.played(by, name).ok()?;
     let recording = played.recording;
     let says_nothing = recording.why.iter().any(|why| why.ends_with(": not so here."));
-    let is_explained = match played.broken.is_empty() {
-        true => !recording.beside.rows.is_empty(),
-        false => recording.why.len() >= played.broken.len() && !says_nothing,
+    let is_explained = if played.broken.is_empty() {
+        !recording.beside.rows.is_empty()
+    } else {
+        recording.why.len() >= played.broken.len() && !says_nothing
     };
     let is_told = recording.judged == Judged::Bad && !recording.headline.is_empty();
     let why = || format!("{name}: with {mutant:?} it says only {:?}", recording.why);
@@ -291,7 +294,8 @@ fn host_that_differs_from_the_model_is_found() {
     let empty = || {
         node.start(chinwag::protocol::Replica::empty(2), &mut chinwag::protocol::Effects::default())
     };
-    let (mut live, input) = (Live::default(), Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
+    let mut live = Live::default();
+    let input = Input::Timer(Timer::Gossip { to: ReplicaId(1) });
     let mut host = &mut live;
     host.begin(&node).expect("loopback works");
     assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));

@@ -58,7 +58,8 @@ fn setting() -> impl Strategy<Value = Setting> {
 
 fn happening() -> impl Strategy<Value = Happening> {
     use Happening::*;
-    let (n, m) = (0..64usize, 0..8u16);
+    let n = 0..64usize;
+    let m = 0..8u16;
     prop_oneof![
         5 => n.clone().prop_map(Update),
         1 => n.clone().prop_map(Independent),
@@ -89,10 +90,11 @@ fn build(setting: &Setting) -> Cluster {
         let me = manager.id.0;
         if setting.ring {
             let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
-            manager.partners = match membership.is_writable(manager.id) {
-                true => std::iter::once(ReplicaId((me + 1) % writable)).chain(read_only).collect(),
+            manager.partners = if membership.is_writable(manager.id) {
+                std::iter::once(ReplicaId((me + 1) % writable)).chain(read_only).collect()
+            } else {
                 // This replica must ask for the tables that the ring relays.
-                false => vec![ReplicaId(0)],
+                vec![ReplicaId(0)]
             };
         }
         if setting.relays && !setting.ring && !membership.is_writable(manager.id) {
@@ -147,15 +149,21 @@ impl Run {
             Happening::Retry(n) => self.cluster.retry(n % clients),
             Happening::Restart(n) => self.cluster.restart_client(n % clients),
             Happening::Deliver(n) => {
-                self.packet(n).into_iter().for_each(|i| self.cluster.deliver(i))
+                if let Some(i) = self.packet(n) {
+                    self.cluster.deliver(i);
+                }
             }
             Happening::DeliverRecent(n) => {
                 let flying = self.cluster.network.len();
                 let recent = self.packet(n % 4).map(|i| flying - 1 - i);
-                recent.into_iter().for_each(|i| self.cluster.deliver(i));
+                if let Some(i) = recent {
+                    self.cluster.deliver(i);
+                }
             }
             Happening::Drop(n) => {
-                self.packet(n).into_iter().for_each(|i| drop(self.cluster.network.remove(i)));
+                if let Some(i) = self.packet(n) {
+                    self.cluster.network.remove(i);
+                }
             }
             Happening::Duplicate(n) => {
                 if let Some(i) = self.packet(n) {
@@ -164,7 +172,9 @@ impl Run {
                 }
             }
             Happening::Fragment(n, size) => {
-                self.packet(n).into_iter().for_each(|i| self.fragment(i, size));
+                if let Some(i) = self.packet(n) {
+                    self.fragment(i, size);
+                }
             }
             Happening::Tick(a, b) if manager(a) != manager(b) => {
                 self.cluster.tick(manager(a), manager(b));
@@ -208,7 +218,9 @@ impl Run {
             if busy.is_empty() {
                 return;
             }
-            busy.into_iter().for_each(|client| self.cluster.retry(client));
+            for client in busy {
+                self.cluster.retry(client);
+            }
         }
         panic!("a client is never answered");
     }
@@ -225,7 +237,9 @@ proptest! {
     ) {
         let mut run = Run { cluster: build(&setting), texts: 0 };
 
-        happenings.iter().for_each(|happening| run.play(happening));
+        for happening in &happenings {
+            run.play(happening);
+        }
         run.heal();
 
         let may_overlap =

@@ -34,7 +34,8 @@ fn texts() -> Vec<StoreOp> {
 
 /// Returns operations of all kinds on one key.
 fn mixed(store: &Store) -> Vec<StoreOp> {
-    let (key, x) = ("a".to_owned(), "x".to_owned());
+    let key = "a".to_owned();
+    let x = "x".to_owned();
     let StoreAnswer::Values(values) = store.answer(&StoreQuery::Get("a".into())) else { panic!() };
     let items = values.into_iter().filter_map(|value| match value {
         StoreValue::List(items) => Some(items),
@@ -343,11 +344,13 @@ impl Service for OneStampSet {
 fn removal_covers_all_records_of_an_addition() {
     let [nothing, at_rm0, at_rm1, later] =
         [[0, 0], [1, 0], [0, 1], [0, 2]].map(Timestamp::from_iter);
-    let (add, remove) = (OrSetOp::Add("x".into()), OrSetOp::Remove("x".into()));
+    let add = OrSetOp::Add("x".into());
+    let remove = OrSetOp::Remove("x".into());
     let added = |ts| AppliedUpdate { op: &add, id: id(0), prev: &nothing, ts };
     let removed = || AppliedUpdate { op: &remove, id: id(1), prev: &at_rm1, ts: &later };
 
-    let (mut rm0, mut rm1) = (OrSet::default(), OrSet::default());
+    let mut rm0 = OrSet::default();
+    let mut rm1 = OrSet::default();
     rm0.apply(added(&at_rm0));
     rm0.merge_duplicate(added(&at_rm1));
     rm0.apply(removed());
@@ -363,7 +366,9 @@ fn removal_covers_all_records_of_an_addition() {
 fn concurrent_values_stay_until_a_client_has_seen_them() {
     let [nothing, ts0, ts1, both, ts2] =
         [[0, 0], [1, 0], [0, 1], [1, 1], [2, 1]].map(Timestamp::from_iter);
-    let (a, b, delete) = (put("k", "a"), put("k", "b"), StoreOp::Delete("k".into()));
+    let a = put("k", "a");
+    let b = put("k", "b");
+    let delete = StoreOp::Delete("k".into());
     let get = |map: &Store| map.answer(&StoreQuery::Get("k".into()));
 
     let mut map = Store::default();
@@ -382,7 +387,8 @@ fn concurrent_values_stay_until_a_client_has_seen_them() {
 #[test]
 fn reply_is_hidden_until_its_post_arrives() {
     let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-    let (post, reply) = (Post::new("question"), Post::reply(id(0), "answer"));
+    let post = Post::new("question");
+    let reply = Post::reply(id(0), "answer");
 
     let mut board = BulletinBoard::default();
     board.apply(AppliedUpdate { op: &reply, id: id(1), prev: &nothing, ts: &ts1 });
@@ -409,7 +415,8 @@ fn compare_and_set_requires_the_expected_text() {
         assert!(decided == *op || decided == refused);
         decided == *op
     };
-    let (create, replace) = (set(None, Some("a")), set(Some("a"), Some("b")));
+    let create = set(None, Some("a"));
+    let replace = set(Some("a"), Some("b"));
     assert!(is_set(&store, &[], &create) && !is_set(&store, &[], &replace));
     assert!(!is_set(&store, std::slice::from_ref(&create), &create), "the other one comes first");
     assert!(is_set(&store, &[create.clone(), refused.clone()], &replace));

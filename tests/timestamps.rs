@@ -22,7 +22,8 @@ fn meet(a: &Timestamp, b: &Timestamp) -> Timestamp {
 }
 
 fn laws_of_two(a: &Timestamp, b: &Timestamp) {
-    let (join_ab, meet_ab) = (join(a, b), meet(a, b));
+    let join_ab = join(a, b);
+    let meet_ab = meet(a, b);
     assert_eq!(join_ab, join(b, a), "merging commutes");
     assert_eq!(meet_ab, meet(b, a), "meeting commutes");
     assert_eq!(join(a, &meet_ab), *a, "absorption");
@@ -55,7 +56,9 @@ fn small_timestamps_form_a_lattice_that_weight_extends() {
         assert_eq!(meet(a, a), *a, "meeting is idempotent");
         for b in &all {
             laws_of_two(a, b);
-            all.iter().for_each(|c| laws_of_three(a, b, c));
+            for c in all.iter() {
+                laws_of_three(a, b, c);
+            }
         }
     }
 }

@@ -173,7 +173,8 @@ fn limited_gossip_ends_with_a_complete_fragment() {
 
 #[test]
 fn gossip_with_long_records_is_one_limited_message() {
-    let (log, ts) = (record_of_lengths(&[1, 600_000, 1, 600_000]), Timestamp::from_iter([4, 0, 0]));
+    let log = record_of_lengths(&[1, 600_000, 1, 600_000]);
+    let ts = Timestamp::from_iter([4, 0, 0]);
     let mut gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
     let sender = Sender::Replica(ReplicaId(2));
 
@@ -207,7 +208,8 @@ fn upload(host: &mut Host<Store, MemoryStorage, Counters>, transfer: Transfer) {
 
 #[test]
 fn offer_allocates_little_and_has_a_limit() {
-    let (mut host, limit) = (host(), codec().request_bytes_max() as u64);
+    let mut host = host();
+    let limit = codec().request_bytes_max() as u64;
 
     for (total, dropped) in [(limit, 0), (limit + 1, 1)] {
         let offer = TransferOffer {
@@ -226,12 +228,15 @@ fn offer_allocates_little_and_has_a_limit() {
 #[test]
 fn client_cannot_send_gossip_inside_a_transfer() {
     let update = record_of_lengths(&[1_500])[0].update.clone();
-    let (origin, ts) = (ReplicaId(1), Timestamp::from_iter([0, 1, 0]));
+    let origin = ReplicaId(1);
+    let ts = Timestamp::from_iter([0, 1, 0]);
     let log = vec![Arc::new(LogRecord::new(origin, ts.clone(), update.clone()))];
     let gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
     let records_after = |sender, message| {
-        let (mut host, whole) = (host(), codec().datagrams(sender, &message).unwrap().remove(0));
-        let (digest, total) = (*Sha256::digest(&whole).first_chunk().unwrap(), whole.len() as u64);
+        let mut host = host();
+        let whole = codec().datagrams(sender, &message).unwrap().remove(0);
+        let digest = *Sha256::digest(&whole).first_chunk().unwrap();
+        let total = whole.len() as u64;
         upload(
             &mut host,
             Transfer::Offer(TransferOffer { digest, total, topic: Topic::Other, is_eager: false }),
@@ -258,7 +263,8 @@ fn deeply_nested_request_is_malformed() {
         fn apply(&mut self, _: chinwag::AppliedUpdate<'_, ()>) {}
         fn answer(&self, _: &Self) {}
     }
-    let (id, prev) = (hosts::request(1), GROUP.zero());
+    let id = hosts::request(1);
+    let prev = GROUP.zero();
     let query = Packet::<Nest>::Message(Message::Query { id, prev, query: Nest(None) });
     let flat = codec().encode(Sender::FrontEnd(id.front_end), &query).unwrap();
     let (head, query_and_types) = flat.split_at(flat.len() - 5);
@@ -342,7 +348,8 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
 
 #[test]
 fn datagram_of_a_later_version_is_only_counted() {
-    let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
+    let mut host = host();
+    let from = ([127, 0, 0, 1], 7).into();
     let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
     let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
     bytes[2] = 0x11;
@@ -366,7 +373,8 @@ fn wire_format_is_unchanged() {
         hex(sender, &Packet::Message(Message::Update(update))),
         "435722003f26958b871bc2b001070001000100000000016b02767600000000"
     );
-    let (log, ts) = (record_of_lengths(&[2, 0, 1]), Timestamp::from_iter([3, 0, 0]));
+    let log = record_of_lengths(&[2, 0, 1]);
+    let ts = Timestamp::from_iter([3, 0, 0]);
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
@@ -400,7 +408,8 @@ fn record_with_an_invalid_reference_is_rejected() {
 
 #[test]
 fn query_with_false_dependencies_expires() {
-    let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
+    let mut host = host();
+    let from = ([127, 0, 0, 1], 7).into();
     let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);
     let packet =
@@ -418,7 +427,8 @@ fn query_with_false_dependencies_expires() {
 #[test]
 fn pieces_outside_of_a_copy_are_rejected() {
     let read = |total, offset| {
-        let (digest, bytes) = ([1; COPY_DIGEST_BYTES], vec![0; 10]);
+        let digest = [1; COPY_DIGEST_BYTES];
+        let bytes = vec![0; 10];
         let part = CopyPart { digest, total, offset, bytes };
         let packet = Packet::<Store>::CopyPart(part);
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();

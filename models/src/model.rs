@@ -167,7 +167,8 @@ pub const PLAIN: Model = Model {
 impl Model {
     /// Returns the members of the cluster, including a future replacement replica.
     pub fn membership(&self) -> Membership {
-        let (writable, replicas) = (self.writable, self.writable + self.read_only);
+        let writable = self.writable;
+        let replicas = self.writable + self.read_only;
         Membership { writable, replicas, ..self.standing() }
     }
 
@@ -283,7 +284,8 @@ impl Model {
             Asks::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
         let mut node = FrontEnd::new(ClientId(index as u64), 0, self.membership(), routing);
-        (node.copies, node.limits) = (self.copies, self.limits);
+        node.copies = self.copies;
+        node.limits = self.limits;
         let lies = self.liar && index + 1 == self.scripts.len();
         let seen = if lies {
             self.membership().zero().with(ReplicaId(0), 1)

@@ -161,7 +161,7 @@ pub const BUGS: &[Bug] = bugs! {
     "discards records that peers lack", "this replica has applied it",
         { discardable: |_, held, _| held.clone() } => dies("pair", "a log record is discarded only after every replica has it");
     "discards records that a majority has", "the others catch up",
-        { discardable: |known, held, _| { let mut floor = held.clone(); known.iter().skip(1).for_each(|k| floor.meet(k)); floor } } => dies("mesh", "a log record is discarded only after every replica has it");
+        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known.iter().skip(1) { floor.meet(k); } floor } } => dies("mesh", "a log record is discarded only after every replica has it");
     "discards records before it applies them", "every replica has it",
         { leaves_log: |_| true } => dies("phantom", "a log record is discarded only after it is applied");
     "stops collection at a blocked record", "its dependencies will arrive",
@@ -177,7 +177,7 @@ pub const BUGS: &[Bug] = bugs! {
     "forgets the last one, too", "it is acknowledged",
         { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => dies("pair", "discarding a record removes the identifiers that it acknowledges");
     "discards in pairs", "one at a time is slow",
-        { discardable: |known, held, _| { let mut floor = held.clone(); known.iter().for_each(|k| floor.meet(k)); floor.entries().map(|(_, n)| n & !1).collect() } } => dies("alone", "a log record is discarded once every replica is known to have it");
+        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known { floor.meet(k); } floor.entries().map(|(_, n)| n & !1).collect() } } => dies("alone", "a log record is discarded once every replica is known to have it");
     "never discards", "disk is cheap",
         { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => dies("pair", "logs are eventually empty");
 

@@ -65,7 +65,9 @@ impl Plain {
             .init_network(network)
             .lossy_network(lossy)
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
-        let (net, membership, setting) = (model.net, model.membership(), model.setting());
+        let net = model.net;
+        let membership = model.membership();
+        let setting = model.setting();
         Self { inner, net, membership, setting, asks_on: model.asks_on() }
     }
 
@@ -87,7 +89,9 @@ impl Plain {
             Network::UnorderedDuplicating(_, last) => *last = None,
             Network::UnorderedNonDuplicating(_) if self.net == Net::Copies => {}
             Network::UnorderedNonDuplicating(copies) => {
-                copies.values_mut().for_each(|n| *n = 1);
+                for n in copies.values_mut() {
+                    *n = 1;
+                }
             }
             Network::Ordered(_) => unreachable!("no model's network keeps an order"),
         }
@@ -214,7 +218,9 @@ impl stateright::Model for Plain {
 
     fn init_states(&self) -> Vec<PlainState> {
         let mut states = self.inner.init_states();
-        states.iter_mut().for_each(|state| self.tidy(&mut state.network));
+        for state in states.iter_mut() {
+            self.tidy(&mut state.network);
+        }
         states
     }
 

@@ -134,7 +134,8 @@ impl Recording {
         if let Some(step) = self.run.steps.last_mut() {
             step.violates = Some(why.first().unwrap_or(&first).clone());
         }
-        (self.violated, self.why) = (promises, why);
+        self.violated = promises;
+        self.why = why;
     }
 
     /// Returns the state of every party after this number of steps.
@@ -171,7 +172,8 @@ mod tests {
     fn counting(steps: usize) -> Recording {
         let mut recording = Recording::default();
         for name in ["a", "b"] {
-            let (name, kind) = (name.to_owned(), crate::render::LaneKind::Manager);
+            let name = name.to_owned();
+            let kind = crate::render::LaneKind::Manager;
             recording.join(Lane { name, kind, start: Value::Null }, json!(0));
         }
         for count in 1..=steps {

@@ -54,7 +54,8 @@ pub(crate) fn operation(serves: Serves) -> Operations {
             Op { tag, act: Act::Set(op) }
         },
         Serves::Registers => |tag| {
-            let (key, value) = (REGISTER.to_owned(), crate::application::name(tag));
+            let key = REGISTER.to_owned();
+            let value = crate::application::name(tag);
             Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
         },
         Serves::Board => |tag| {

@@ -53,7 +53,8 @@ pub(crate) fn is_spent(
 
 /// Returns whether the replica ignores this step of the vote forever.
 fn is_old(local: &ManagerLocal, vote: &Sequencing<Application>) -> bool {
-    let (votes, phase) = (local.state.replica.votes(), &local.state.sequencer.phase);
+    let votes = local.state.replica.votes();
+    let phase = &local.state.sequencer.phase;
     match vote {
         Sequencing::Forward(update) => local.state.replica.known(update.id).finished,
         Sequencing::NewView { .. } => false,
@@ -87,7 +88,8 @@ fn is_finished(party: &Manager, local: &ManagerLocal, id: RequestId) -> bool {
 
 /// Has the request been answered?
 pub(crate) fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
-    let (state, number) = (&client.state, id.serial.number);
+    let state = &client.state;
+    let number = id.serial.number;
     id.serial.incarnation < client.restarts.into()
         || number < state.next && !state.in_flight.contains_key(&number)
 }

@@ -348,7 +348,8 @@ impl System {
 
     /// Returns whether the timer of the vote may fire before the faults end.
     fn is_impatient(&self, local: &ManagerLocal) -> bool {
-        let (sequencer, view) = (&local.state.sequencer, local.state.replica.votes().view);
+        let sequencer = &local.state.sequencer;
+        let view = local.state.replica.votes().view;
         let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
         match sequencer.phase {
             Phase::Follower => has_reason && view.round < self.model.views.into(),

@@ -182,7 +182,9 @@ fn comes_back<S: Service>(what: &str, value: &impl Datum) -> Result<(), String> 
 /// A message for the author of the service.
 pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> {
     let chinwag::Model { name, replicas, crashes, losses, .. } = &described;
-    let (replicas, crashes, losses) = (*replicas, *crashes, *losses);
+    let replicas = *replicas;
+    let crashes = *crashes;
+    let losses = *losses;
     let name: &'static str = name.clone().leak();
     let wrong = |what: &str| Err(format!("model {name:?}: {what}"));
     if !(1..=REPLICAS_MAX).contains(&replicas) {

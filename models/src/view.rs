@@ -47,7 +47,9 @@ pub type Record = LogRecord<crate::application::Application>;
 impl<'a> View<'a> {
     /// The view of these nodes; replicas come first in the numbering of nodes.
     pub fn of(setting: &'a Setting, nodes: impl IntoIterator<Item = (usize, &'a Local)>) -> Self {
-        let (managers, lost, clients) = (Vec::new(), Vec::new(), Vec::new());
+        let managers = Vec::new();
+        let lost = Vec::new();
+        let clients = Vec::new();
         let mut view = Self { setting, managers, lost, clients };
         for (node, local) in nodes {
             match local {

@@ -107,9 +107,10 @@ impl<S: Service> AsyncClient<S> {
         }
         let mut setup = super::client_setup(config, name, &found, give_up_after)?;
         let is_ipv6 = !setup.replicas.iter().flatten().all(SocketAddr::is_ipv4);
-        let socket = match is_ipv6 {
-            false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
-            true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+        let socket = if is_ipv6 {
+            UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?
+        } else {
+            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?
         };
         // Until then, tokio would refuse to send, and the first request would be lost.
         socket.writable().await?;
@@ -123,7 +124,9 @@ impl<S: Service> AsyncClient<S> {
         let mut core = Session::new(setup, seen);
         core.builds_on_latest = true;
         lookups.is_ipv6 = is_ipv6;
-        found.into_iter().for_each(|found| core.found(clock.now(), found));
+        for found in found {
+            core.found(clock.now(), found);
+        }
         Ok(Self {
             core,
             transport,

@@ -28,8 +28,10 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
 
     fn image(&mut self, of: ReplicaId, patience: Duration) -> Option<Vec<u8>> {
         let address = self.core.setup.replicas[of.index()]?;
-        let (codec, me) = (self.core.setup.codec, self.core.me());
-        let (mut pieces, mut had) = (Pieces::default(), 0);
+        let codec = self.core.setup.codec;
+        let me = self.core.me();
+        let mut pieces = Pieces::default();
+        let mut had = 0;
         let mut until = self.clock.now() + patience;
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         while self.clock.now() < until {
@@ -57,7 +59,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
             }
             let has = pieces.progress();
             if has > had {
-                (had, until) = (has, now + patience);
+                had = has;
+                until = now + patience;
             }
         }
         None

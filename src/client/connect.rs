@@ -66,7 +66,9 @@ pub(crate) fn client_setup(
     give_up_after: Duration,
 ) -> io::Result<ClientSetup> {
     let mut replicas = vec![None; config.replicas.len()];
-    found.iter().for_each(|found| replicas[found.replica.index()] = found.address);
+    for found in found.iter() {
+        replicas[found.replica.index()] = found.address;
+    }
     let outside = replicas.iter().flatten().find(|address| !address.ip().is_loopback());
     if let (Some(address), None) = (outside, &config.key_file) {
         return Err(io::Error::other(format!(
@@ -74,7 +76,8 @@ pub(crate) fn client_setup(
              one by `key_file` in the configuration, or by --keys"
         )));
     }
-    let (codec, retry_after) = (config.codec(), config.retry_after());
+    let codec = config.codec();
+    let retry_after = config.retry_after();
     let sending = config.client.sending();
     let earlier = config.earlier_codecs();
     Ok(ClientSetup {

@@ -91,7 +91,9 @@ macro_rules! session_methods {
         /// Selects the replicas for all further requests.
         pub fn set_route(&mut self, route: Route) {
             self.core.set_route(route);
-            self.poster.iter_mut().for_each(|poster| poster.configure(&self.core));
+            if let Some(poster) = &mut self.poster {
+                poster.configure(&self.core);
+            }
         }
 
         /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
@@ -112,7 +114,9 @@ macro_rules! session_methods {
         /// Sets the total time after which the client gives up a request.
         pub fn set_timeout(&mut self, give_up_after: Duration) {
             self.core.setup.give_up_after = give_up_after;
-            self.poster.iter_mut().for_each(|poster| poster.configure(&self.core));
+            if let Some(poster) = &mut self.poster {
+                poster.configure(&self.core);
+            }
         }
 
         /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
@@ -193,7 +197,9 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// Looks names up again while a replica does not answer. `found` are the results so far.
     pub(crate) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
         self.lookups = lookups;
-        found.into_iter().for_each(|found| self.core.found(self.clock.now(), found));
+        for found in found {
+            self.core.found(self.clock.now(), found);
+        }
     }
 
     /// Lets [`Client::post`] open a further socket to the cluster with this configuration.

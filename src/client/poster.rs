@@ -214,7 +214,9 @@ impl<S: Service> Shared<S> {
             let waker = state.waker.take();
             drop(state);
             self.changed.notify_all();
-            waker.into_iter().for_each(Waker::wake);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
         }
     }
 

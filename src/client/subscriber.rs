@@ -138,8 +138,12 @@ impl<S: Service> Session<S> {
         self.nearest.answered(replica, None);
         self.must_look_up = false;
         let Subscriber { poll, asked, failures, refused, told, .. } = subscriber;
-        (poll.id, poll.ts, poll.answer) = (self.next_poll_id(), place.ts, Some(place.answer));
-        (*asked, *failures, *refused) = (None, 0, None);
+        poll.id = self.next_poll_id();
+        poll.ts = place.ts;
+        poll.answer = Some(place.answer);
+        *asked = None;
+        *failures = 0;
+        *refused = None;
         let is_near = poll.ts.weight() < *told + u128::from(PROGRESS_EVERY_MIN);
         if news.kind == NotificationKind::Progress && is_near {
             return Ok(None);
@@ -162,11 +166,14 @@ impl<S: Service> Session<S> {
             if now < at + patience {
                 return ControlFlow::Continue(at + patience);
             }
-            replica.into_iter().for_each(|replica| self.nearest.silent(replica));
+            if let Some(replica) = replica {
+                self.nearest.silent(replica);
+            }
             self.must_look_up = true;
             // The first failure does not count, because the caller may not have waited for the reply.
             if patience * subscriber.failures > self.setup.give_up_after {
-                (subscriber.asked, subscriber.failures) = (None, 0);
+                subscriber.asked = None;
+                subscriber.failures = 0;
                 let error =
                     subscriber.refused.take().map(ClientError::Refused).or(self.no_address());
                 return ControlFlow::Break(Err(error.unwrap_or(ClientError::TimedOut)));

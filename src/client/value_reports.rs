@@ -21,7 +21,8 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     ) -> BTreeMap<ReplicaId, ValueReport> {
         // A new round tells the replies from late ones, which belong to another timestamp.
         self.core.forget_statuses();
-        let (codec, round) = (self.core.setup.codec, self.core.status_round);
+        let codec = self.core.setup.codec;
+        let round = self.core.status_round;
         let mut reports = BTreeMap::new();
         let request = Packet::<S>::ValueRequest { round, at: at.cloned() };
         let Ok(request) = codec.encode(self.core.me(), &request) else { return reports };

@@ -26,7 +26,8 @@ update JSON | query JSON";
                 StoreOp::CompareAndSet { key, expected: None, value: Some(text(value)) }
             }
             ["replace", _, expected, value] => {
-                let (expected, value) = (Some(text(expected)), Some(text(value)));
+                let expected = Some(text(expected));
+                let value = Some(text(value));
                 StoreOp::CompareAndSet { key, expected, value }
             }
             ["unlock", _, holder] => {

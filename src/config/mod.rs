@@ -197,7 +197,8 @@ impl Config {
     fn problem(&self) -> Option<(String, String)> {
         let found = |key: &str, problem: String| Some((key.to_string(), problem));
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        let (name, count) = (&self.cluster, self.replicas.len());
+        let name = &self.cluster;
+        let count = self.replicas.len();
         if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
             let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
             return found("cluster", format!("{what}, not {name:?}"));
@@ -251,7 +252,8 @@ impl Config {
 
     /// Returns the identity of a replica's data directory, with the types of this service.
     pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
-        let (cluster, service) = (self.cluster.clone(), self.service.clone());
+        let cluster = self.cluster.clone();
+        let service = self.service.clone();
         Identity {
             cluster,
             service,

@@ -6,7 +6,8 @@ impl Config {
     /// An error in `replaced`: the key and the reason.
     pub(crate) fn replacement_problem(&self) -> Option<(String, String)> {
         let found = |problem: &str| Some(("replaced".to_string(), problem.to_string()));
-        let (count, membership) = (self.replicas.len(), self.membership());
+        let count = self.replicas.len();
+        let membership = self.membership();
         let first = count.saturating_sub(self.replaced.len());
         if self.replaced.is_empty() {
             return None;

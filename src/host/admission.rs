@@ -95,7 +95,8 @@ impl Space {
             self.retry_at = now + SPACE_RETRY_INTERVAL;
         }
         if self.is_full {
-            (self.was_full, self.full_at) = (true, now);
+            self.was_full = true;
+            self.full_at = now;
         }
         Ok(!self.is_full)
     }
@@ -232,7 +233,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns the space for the open proposals, because a short message can complete them.
     fn vote_bytes_max(&self) -> usize {
-        let (replica, sequencer) = (&self.state.replica, &self.state.sequencer);
+        let replica = &self.state.replica;
+        let sequencer = &self.state.sequencer;
         let own = match &sequencer.phase {
             Phase::Leader { proposal, .. } => proposal,
             Phase::Follower | Phase::Candidate { .. } => &None,
@@ -262,7 +264,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         message: &Message<S>,
     ) -> Result<(), HostError> {
         if let Message::Update(update) = message {
-            let (id, reason) = (update.id, Refusal::DiskFull);
+            let id = update.id;
+            let reason = Refusal::DiskFull;
             let refused = Message::Refused { id, reason };
             let mut fx = Effects::default();
             fx.sends.push((Destination::FrontEnd(id.front_end), refused));

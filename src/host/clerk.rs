@@ -2,7 +2,7 @@
 
 use crate::{
     protocol::{Feed, Rules, Service, ServicePanic, Timestamp, Unseen},
-    wire::{Codec, From, Notification, NotificationKind, Place, Position, SeenUpdate, digest},
+    wire::{Codec, Cursor, Notification, NotificationKind, Place, Position, SeenUpdate, digest},
 };
 use std::{rc::Rc, sync::Arc};
 
@@ -71,7 +71,7 @@ impl<'a, S: Service> Clerk<'a, S> {
     }
 
     /// Returns the notification for a subscriber.
-    pub fn due(&mut self, query: &S::Query, from: &From) -> Due<S> {
+    pub fn due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
         // The service only reads its value here, mostly in `answer`.
         ServicePanic::catch("answer", query, || self.find_due(query, from)).unwrap_or_else(
             |panic| {
@@ -82,13 +82,13 @@ impl<'a, S: Service> Clerk<'a, S> {
         )
     }
 
-    fn find_due(&mut self, query: &S::Query, from: &From) -> Due<S> {
+    fn find_due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
         let place = match from {
-            From::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
+            Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
             }
-            From::Session(_) => return self.state(NotificationKind::Started, query),
-            From::Place(place) => place,
+            Cursor::Session(_) => return self.state(NotificationKind::Started, query),
+            Cursor::Place(place) => place,
         };
         let after = self.after(&place.ts);
         let all = match &*after {
@@ -96,7 +96,8 @@ impl<'a, S: Service> Clerk<'a, S> {
             After::TooOld => return self.state(NotificationKind::TooOld, query),
             After::Updates(all) => all,
         };
-        let (mut updates, mut is_certain) = (Vec::new(), false);
+        let mut updates = Vec::new();
+        let mut is_certain = false;
         let mut bytes = 0;
         self.work += all.len();
         for (update, size) in all {
@@ -126,7 +127,8 @@ impl<'a, S: Service> Clerk<'a, S> {
 
     /// Returns the notification of a new position.
     pub fn progress(&self, place: &Place) -> News<S> {
-        let (kind, position) = (NotificationKind::Progress, Position::new(self.codec, place));
+        let kind = NotificationKind::Progress;
+        let position = Position::new(self.codec, place);
         let notification =
             Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
         News { notification, bytes: NOTIFICATION_BYTES }

@@ -111,7 +111,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         changes: &[Change<S>],
         tells_peers: bool,
     ) -> Result<(), HostError> {
-        (self.room.reserved, self.room.for_votes) = (0, 0);
+        self.room.reserved = 0;
+        self.room.for_votes = 0;
         if !changes.is_empty() {
             let batch = encode_changes(changes)
                 .map_err(|error| HostError::Unwritable(DataError::new(error)))?;
@@ -133,7 +134,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn notify_subscribers(&mut self, now: Duration) -> bool {
-        let (rules, codec) = (self.config.node.rules(), self.config.codec);
+        let rules = self.config.node.rules();
+        let codec = self.config.codec;
         let has_more = self.subscribers.publish(now, rules, codec, self.state.replica.value());
         for panic in self.subscribers.take_panics() {
             self.note_panic(panic);
@@ -167,7 +169,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn release_held(&mut self, now: Duration, datagrams: &mut Vec<(SocketAddr, Vec<u8>)>) {
-        let (count, me) = (self.config.ack_replicas, self.config.node.id);
+        let count = self.config.ack_replicas;
+        let me = self.config.node.id;
         let state = &self.state;
         let ready = self.held_replies.release(now, |ts| is_held_by(count, state, me, ts));
         for (id, ts) in ready {
@@ -280,7 +283,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn store_checkpoint(&mut self, image: &[u8]) -> Result<(), HostError> {
         assert!(self.queued.journal.is_empty(), "an image would be ahead of its journal");
         self.storage.checkpoint(image)?;
-        (self.image_bytes, self.journal_bytes, self.sync_at) = (image.len(), 0, None);
+        self.image_bytes = image.len();
+        self.journal_bytes = 0;
+        self.sync_at = None;
         self.note_checkpoint();
         self.observer.checkpointed(image.len());
         Ok(())

@@ -85,7 +85,9 @@ impl Contacts {
     /// The peer answered a question.
     pub fn answered(&mut self, peer: ReplicaId, now: Duration) {
         if let Some(link) = self.link(peer) {
-            (link.answered_at, link.ask_at, link.unanswered) = (now, now + ASK_INTERVAL, 0);
+            link.answered_at = now;
+            link.ask_at = now + ASK_INTERVAL;
+            link.unanswered = 0;
         }
     }
 
@@ -177,7 +179,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let is_there = |at: &Option<SocketAddr>| at.map(canonical) == Some(canonical(address));
         let places = self.config.node.membership.places().zip(&self.peers);
         let found: Vec<_> = places.filter(|(_, at)| is_there(at)).map(|(place, _)| place).collect();
-        found.into_iter().for_each(|peer| self.contacts.met(peer, obstacle, now));
+        for peer in found {
+            self.contacts.met(peer, obstacle, now);
+        }
     }
 }
 
@@ -195,7 +199,9 @@ mod tests {
     /// The reason that is given 60 s after the start, when `event` has happened just before.
     fn reason(configured: Option<SocketAddr>, event: impl FnOnce(&mut Contacts)) -> Vec<LinkError> {
         let mut contacts = Contacts::new(ReplicaId(0), Membership::of(2), Duration::ZERO);
-        (0..60).for_each(|second| drop(contacts.ask(second * SECOND)));
+        for second in 0..60 {
+            contacts.ask(second * SECOND);
+        }
         event(&mut contacts);
         let lost = contacts.lost(|_| configured, 60 * SECOND);
         lost.into_iter().map(|lost| lost.obstacle).collect()
@@ -203,7 +209,8 @@ mod tests {
 
     #[test]
     fn reason_for_lost_contact_is_named() {
-        let (now, at) = (59 * SECOND, Some(address(1)));
+        let now = 59 * SECOND;
+        let at = Some(address(1));
         assert_eq!(reason(at, |_| {}), [LinkError::Silent]);
         assert_eq!(reason(None, |_| {}), [LinkError::NoAddress]);
         assert_eq!(reason(at, |c| c.heard(PEER, address(1), now)), [LinkError::OneWay]);

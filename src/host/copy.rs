@@ -35,7 +35,8 @@ impl<S: Service> Copying<S> {
             return None;
         }
         if self.pieces.is_hopeless() {
-            (self.turn, self.pieces) = (self.turn + 1, Pieces::default());
+            self.turn = self.turn + 1;
+            self.pieces = Pieces::default();
         }
         let wanted = self.pieces.ask(now)?;
         Some((members[self.turn % members.len()], Packet::CopyRequest(wanted)))
@@ -96,7 +97,8 @@ mod tests {
     fn only_the_requested_member_may_send_the_copy() {
         let whole = replica(100);
         let mut given = Given::new(image::encode_with_types(&whole).unwrap(), Duration::ZERO);
-        let (mut copying, mut now) = (Copying::<Counter>::new(Duration::ZERO), Duration::ZERO);
+        let mut copying = Copying::<Counter>::new(Duration::ZERO);
+        let mut now = Duration::ZERO;
         let copy = loop {
             now += COPY_ASK_INTERVAL;
             let asked = copying.ask(now, &MEMBERS);
@@ -132,14 +134,17 @@ mod tests {
     #[test]
     fn altered_image_is_rejected_or_well_formed() {
         let image = image::encode(&replica(3)).unwrap();
-        let (mut read, mut sound, mut strangers) = (0, 0, 0);
+        let mut read = 0;
+        let mut sound = 0;
+        let mut strangers = 0;
         for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             let mut altered = image.clone();
             altered[place] = byte;
             let Ok(replica) = image::decode::<Counter>(&altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
             assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
-            (read, sound) = (read + 1, sound + usize::from(replica.is_sound(3)));
+            read = read + 1;
+            sound = sound + usize::from(replica.is_sound(3));
             strangers += usize::from(foreign);
         }
         assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");
@@ -152,7 +157,8 @@ mod tests {
             let mut given = Given::new(image::encode_with_types(&replica(updates)).unwrap(), now);
             given.answer(now, Wanted { digest: given.name(), first: 0, mask: u64::MAX })
         };
-        let (old, new) = (pieces(300), pieces(301));
+        let old = pieces(300);
+        let new = pieces(301);
         assert!(old.len() > 3 && old[0].bytes.len() == COPY_PART_BYTES);
         let mut copying = Copying::<Counter>::new(now);
         let take = |copying: &mut Copying<Counter>, part: &CopyPart| {

@@ -136,7 +136,8 @@ fn slot(origin: ReplicaId) -> usize {
 /// The hash omits the operation, because migrations change it and equal operations can have different bytes.
 /// It omits zeros in timestamps, because a replacement adds some.
 fn hash<S: Service>(record: &LogRecord<S>) -> u64 {
-    let (id, prev) = (record.update.id, &record.update.prev);
+    let id = record.update.id;
+    let prev = &record.update.prev;
     let mut hash = Sha256::new();
     hash.update(id.front_end.0.to_le_bytes());
     hash.update(id.serial.incarnation.to_le_bytes());

@@ -184,7 +184,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn is_replaced_by_copy(&self) -> bool {
         let refuses =
             |peer| self.identities.conflicts.contains_key(&(peer, Conflict::RefusedProcess));
-        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        let me = self.config.node.id;
+        let membership = self.config.node.membership;
         membership.members().filter(|peer| *peer != me).all(refuses)
     }
 
@@ -207,9 +208,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 let dropped = self.report(now, peer, from, Conflict::RefusedProcess);
                 // Further updates of this process would reach no peer, and would be lost when the other
                 // process continues.
-                return match self.is_joining || self.is_replaced_by_copy() {
-                    true => Err(HostError::SecondProcess { peer, other }),
-                    false => Ok(dropped),
+                return if self.is_joining || self.is_replaced_by_copy() {
+                    Err(HostError::SecondProcess { peer, other })
+                } else {
+                    Ok(dropped)
                 };
             }
             Rejection::OtherDirectory if self.is_joining && self.joining.refused(peer, now) => {

@@ -3,7 +3,7 @@
 
 use crate::{
     protocol::{ClusterSecret, Replica, Restore, Service},
-    wire::{Claim, Codec, From, SessionError, Since},
+    wire::{Claim, Codec, Cursor, SessionError, Since},
 };
 
 /// The parts of a replica that decide whether a token or position is valid.
@@ -24,16 +24,16 @@ impl Issuer {
         since: &Since,
         codec: Codec,
         earlier: &[Codec],
-    ) -> Result<From, SessionError> {
+    ) -> Result<Cursor, SessionError> {
         let (ts, from) = match since {
-            Since::Now => return Ok(From::Session(codec.membership.zero())),
+            Since::Now => return Ok(Cursor::Session(codec.membership.zero())),
             Since::Session(token) => {
                 let claims = token.claims(codec, earlier)?;
                 for claim in &claims {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
                 }
                 let ts = Claim::merged(&claims, codec.membership.writable.into());
-                (ts.clone(), From::Session(ts))
+                (ts.clone(), Cursor::Session(ts))
             }
             Since::Position(position) => {
                 let (place, proof) = position.open(codec, earlier)?;
@@ -42,7 +42,7 @@ impl Issuer {
                         .secret
                         .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
                 }
-                (place.ts.clone(), From::Place(place))
+                (place.ts.clone(), Cursor::Place(place))
             }
         };
         if self.restores.iter().any(|restore| restore.lacks(&ts)) {

@@ -71,9 +71,10 @@ impl Joining {
             self.refused.push(peer);
         }
         let all_answered = self.silent.iter().all(|silent| self.refused.contains(silent));
-        match self.remembers_nothing {
-            true => all_answered || now >= self.refused_at + REFUSED_FOR,
-            false => all_answered && !self.is_accepted(),
+        if self.remembers_nothing {
+            all_answered || now >= self.refused_at + REFUSED_FOR
+        } else {
+            all_answered && !self.is_accepted()
         }
     }
 
@@ -128,9 +129,10 @@ impl Joining {
 /// Returns the updates that a peer must have, according to this replica.
 pub(crate) fn known_of<S: Service>(state: &ManagerState<S>, peer: ReplicaId) -> Timestamp {
     let row = state.known_by_peer[peer.index()].clone();
-    match peer.index() < row.len() {
+    if peer.index() < row.len() {
         // The peer must also have all records that it made itself.
-        true => row.with(peer, state.replica.replica_ts().get(peer).max(row.get(peer))),
-        false => row,
+        row.with(peer, state.replica.replica_ts().get(peer).max(row.get(peer)))
+    } else {
+        row
     }
 }

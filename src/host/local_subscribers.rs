@@ -5,7 +5,7 @@ use crate::{
     host::Issuer,
     net::SocketWaker,
     protocol::{Replica, Service},
-    wire::{Codec, From, Notification, POLL_QUERY_BYTES_MAX, SessionError, Since},
+    wire::{Codec, Cursor, Notification, POLL_QUERY_BYTES_MAX, SessionError, Since},
 };
 use std::{
     collections::VecDeque,
@@ -124,7 +124,7 @@ struct Unread<S: Service> {
 /// A subscriber that is new, or that continues after it fell behind.
 pub(crate) struct Newcomer<S: Service> {
     pub query: S::Query,
-    pub from: From,
+    pub from: Cursor,
     pub mailbox: Arc<Mailbox<S>>,
 }
 
@@ -193,7 +193,7 @@ impl<S: Service> Desk<S> {
     }
 
     /// Asks the replica for the notifications after `from`, and returns their mailbox.
-    fn register(&self, query: S::Query, from: From) -> Arc<Mailbox<S>> {
+    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
         let mailbox = Arc::new(Mailbox::default());
         let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
         match self.arrived().as_mut() {
@@ -310,7 +310,7 @@ struct Entry<S: Service> {
     /// Gone if the mailbox was full, or if [`Desk::keep`] needed the memory.
     notification: Weak<Notification<S>>,
     /// The place of the subscriber before this notification.
-    from: Arc<From>,
+    from: Arc<Cursor>,
 }
 
 struct Inner<S: Service> {
@@ -344,7 +344,7 @@ impl<S: Service> Mailbox<S> {
 
     /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
     /// its subscriber has left, or is too slow and registers again when it has read the rest.
-    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<From>) -> bool {
+    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<Cursor>) -> bool {
         let mut inner = self.lock();
         if inner.is_closed {
             return false;
@@ -355,7 +355,9 @@ impl<S: Service> Mailbox<S> {
         let waker = inner.waker.take();
         // Outside the lock, because the woken thread needs it at once.
         drop(inner);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         has_room
     }
 
@@ -369,6 +371,8 @@ impl<S: Service> Mailbox<S> {
     pub fn close(&self) {
         let mut inner = self.lock();
         inner.is_closed = true;
-        inner.waker.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = inner.waker.take() {
+            waker.wake();
+        }
     }
 }

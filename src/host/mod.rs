@@ -460,7 +460,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             if let (Event::StateLost { known, remembered }, Some(Sender::Replica(_))) =
                 (event, from)
             {
-                let (origin, known, remembered) = (self.config.node.id, *known, *remembered);
+                let origin = self.config.node.id;
+                let known = *known;
+                let remembered = *remembered;
                 return Err(HostError::StateLost { origin, known, remembered });
             }
         }

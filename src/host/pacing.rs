@@ -72,7 +72,8 @@ impl Pacing {
             told: Duration::ZERO,
             last: None,
         };
-        let (period, silent_after) = (gossip_interval * 3 / 2, SILENT_AFTER + gossip_interval * 4);
+        let period = gossip_interval * 3 / 2;
+        let silent_after = SILENT_AFTER + gossip_interval * 4;
         Self { me, period, silent_after, peers: vec![sent; replicas.into()] }
     }
 
@@ -84,7 +85,8 @@ impl Pacing {
         gossip: &mut Gossip<S>,
         now: Duration,
     ) -> bool {
-        let (is_silent, rests) = (self.is_silent(peer, now), self.rests(peer, now));
+        let is_silent = self.is_silent(peer, now);
+        let rests = self.rests(peer, now);
         let sent = &mut self.peers[peer.index()];
         if rests {
             return false;
@@ -168,7 +170,9 @@ impl Sent {
 
     fn repeat_from(&mut self, held: &Timestamp) {
         let all = [&mut self.upto, &mut self.before, &mut self.overdue];
-        all.into_iter().for_each(|sent| sent.meet(held));
+        for sent in all {
+            sent.meet(held);
+        }
     }
 }
 

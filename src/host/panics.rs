@@ -110,7 +110,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // The damaged value is dropped first, so that both need not fit into memory.
         drop(self.take_replica());
         let saved = self.storage.load()?;
-        let (node, image) = (&self.config.node, saved.image.as_deref());
+        let node = &self.config.node;
+        let image = saved.image.as_deref();
         (self.state.replica, _) =
             replay(node, image, &saved.batches, &self.queued.journal, failures)?;
         Ok(())

@@ -30,7 +30,8 @@ pub struct InstanceId {
 
 impl InstanceId {
     pub(crate) fn bytes(self) -> [u8; INSTANCE_ID_BYTES] {
-        let ([a, b, c, d], [e, f]) = (self.directory.to_le_bytes(), self.run.to_le_bytes());
+        let [a, b, c, d] = self.directory.to_le_bytes();
+        let [e, f] = self.run.to_le_bytes();
         [a, b, c, d, e, f]
     }
 
@@ -146,7 +147,8 @@ impl PeerIdentities {
             peer.rival = Some(Rival { mark, address: from, since, heard_at: now });
             return PeerCheck::Checking;
         }
-        (peer.current, peer.rival) = (Some((mark, from)), None);
+        peer.current = Some((mark, from));
+        peer.rival = None;
         if !takes_part || peer.directory == mark.directory {
             return PeerCheck::Accepted;
         }
@@ -186,7 +188,8 @@ mod tests {
 
     fn heard(directory: u32, run: u16, port: u16) -> Heard {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let (mark, configured) = (InstanceId { directory, run }, Some(at(1)));
+        let mark = InstanceId { directory, run };
+        let configured = Some(at(1));
         Heard { mark, from: at(port), configured, holds_nothing: false, takes_part: true }
     }
 

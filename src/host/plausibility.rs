@@ -82,7 +82,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.panics.refuses(now, from) && !self.is_duplicate(update.id) {
             return Some(Refusal::Overloaded);
         }
-        let (replica, me) = (&self.state.replica, self.config.node.id);
+        let replica = &self.state.replica;
+        let me = self.config.node.id;
         // The protocol refuses these by itself, and says why.
         let read_only = !self.config.node.membership.is_writable(me);
         if read_only || update.prev.get(me) > replica.count_of(me) {

@@ -110,7 +110,8 @@ impl<S: Service> Polls<S> {
         if !has_changed && now < self.expire_at {
             return;
         }
-        (self.checked, self.expire_at) = (Some(reached.clone()), now + EXPIRE_INTERVAL);
+        self.checked = Some(reached.clone());
+        self.expire_at = now + EXPIRE_INTERVAL;
         for (client, held) in &mut self.held {
             if !held.is_queued && (has_changed || now >= held.until) {
                 held.is_queued = true;
@@ -127,7 +128,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         (address, bytes): (SocketAddr, &[u8]),
         poll: &Poll,
     ) -> Result<(), HostError> {
-        let (id, client) = (poll.id, poll.id.front_end);
+        let id = poll.id;
+        let client = poll.id.front_end;
         let is_unknown = self.is_foreign(Sender::FrontEnd(client), bytes)
             || !poll.is_issued_with(self.config.codec.secret);
         if self.ignores(Sender::FrontEnd(client)) || is_unknown && self.founding.is_some() {
@@ -162,7 +164,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 polls.shares.release(&(earlier.ip(), earlier.port()), 1);
             }
         }
-        let (from, until) = (poll.start(), now + POLL_HELD_FOR);
+        let from = poll.start();
+        let until = now + POLL_HELD_FOR;
         let held = Held { id, address, query, from, until, is_queued: true };
         if !polls.held.insert(client, held).is_some_and(|earlier| earlier.is_queued) {
             polls.queue.push_back(client);
@@ -184,7 +187,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 continue;
             }
             self.front_ends.heard(id.front_end, (to, S::VERSION));
-            let (client, topic) = (Sender::FrontEnd(id.front_end), Topic::Poll(id.serial.number));
+            let client = Sender::FrontEnd(id.front_end);
+            let topic = Topic::Poll(id.serial.number);
             if !self.client_transfers.send(now, (client, to), topic, bytes) {
                 self.note(DropReason::TransfersFull);
             }

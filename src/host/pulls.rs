@@ -85,7 +85,8 @@ impl Missing {
     /// Notes that a fragment has arrived and that more will follow.
     fn arrives(&mut self, peer: ReplicaId, now: Duration) {
         let asking = &mut self.peers[peer.index()];
-        (asking.rest_until, asking.times) = (Some(now + PULL_INTERVAL), 0);
+        asking.rest_until = Some(now + PULL_INTERVAL);
+        asking.times = 0;
     }
 
     /// Notes the dependencies of a request.
@@ -95,7 +96,8 @@ impl Missing {
         for (origin, count) in missing.filter(|(origin, _)| *origin != ReplicaId::SEQUENCER) {
             let asking = &mut self.peers[origin.index()];
             if count > asking.wanted || asking.times >= PULLS_MAX {
-                (asking.wanted, asking.times) = (count, 0);
+                asking.wanted = count;
+                asking.times = 0;
             }
         }
     }
@@ -107,7 +109,8 @@ impl Missing {
         let asks = asking.due(held).or(told).is_some_and(|at| at <= now);
         if asks {
             asking.times = (asking.times(held) + 1).min(PULLS_MAX);
-            (asking.asked, asking.rest_until) = (Some((now, held)), None);
+            asking.asked = Some((now, held));
+            asking.rest_until = None;
         }
         asks
     }
@@ -126,11 +129,13 @@ pub(super) enum News {
 impl News {
     pub fn of<S: Service>(from: Sender, message: &Message<S>, held: &Timestamp) -> Option<Self> {
         match (from, message) {
-            (Sender::Replica(peer), Message::Gossip(gossip)) => Some(match gossip.complete {
+            (Sender::Replica(peer), Message::Gossip(gossip)) => Some(if !gossip.complete {
+                Self::MoreArrives
+            } else if peer.index() < gossip.ts.len() {
+                Self::Claims(gossip.ts.get(peer))
+            } else {
                 // A read-only replica has no entry and records no updates.
-                true if peer.index() < gossip.ts.len() => Self::Claims(gossip.ts.get(peer)),
-                true => Self::Claims(0),
-                false => Self::MoreArrives,
+                Self::Claims(0)
             }),
             (_, Message::Query { prev, .. }) => Self::builds_on(prev, held),
             (_, Message::Update(update)) => Self::builds_on(&update.prev, held),
@@ -190,7 +195,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns the replicas that can be asked, without this one, because a request can overestimate its
     /// updates, too.
     fn asked(&self) -> impl Iterator<Item = ReplicaId> + use<S, D, O> {
-        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        let me = self.config.node.id;
+        let membership = self.config.node.membership;
         membership.members().filter(move |peer| *peer != me)
     }
 

@@ -59,7 +59,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if matches!(sender, Sender::Replica(peer) if !self.joining.has_answered(peer)) {
             return false;
         }
-        let (replica, rules) = (&self.state.replica, self.config.node.rules());
+        let replica = &self.state.replica;
+        let rules = self.config.node.rules();
         let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
         first.is_none_or(|record| rules.may_vote(&record.update.prev, replica.replica_ts()))
     }
@@ -87,7 +88,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Asks for a copy once all members have recorded the replacement. An answer in this epoch proves that a
     /// member has.
     pub(super) fn ask_for_copy(&mut self, now: Duration) {
-        let (may, members) = (self.may_copy(), self.members());
+        let may = self.may_copy();
+        let members = self.members();
         let Some(copying) = self.copying.as_mut().filter(|_| may) else { return };
         while let Some(asked) = copying.ask(now, &members) {
             self.packets.push(asked);
@@ -130,7 +132,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         from: ReplicaId,
         part: &CopyPart,
     ) -> Result<(), HostError> {
-        let (members, entries) = (self.members(), self.config.node.membership.writable);
+        let members = self.members();
+        let entries = self.config.node.membership.writable;
         let Some(copying) = &mut self.copying else { return self.drop(DropReason::Useless) };
         let mut replica = match copying.take(now, from, &members, part, entries) {
             None => return Ok(()),
@@ -153,8 +156,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             done => done?,
         }
-        (self.copying, self.room.for_updates.is_full) = (None, false);
-        let (rules, replica) = (self.config.node.rules(), &self.state.replica);
+        self.copying = None;
+        self.room.for_updates.is_full = false;
+        let rules = self.config.node.rules();
+        let replica = &self.state.replica;
         self.subscribers.restart(rules, replica.value_ts());
         self.subscribers.set_issuer(replica);
         self.digests = Digests::of(replica);
@@ -165,7 +170,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
     /// cluster, notifies the sender of the replacement.
     pub(super) fn tell_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
-        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        let me = self.config.node.id;
+        let membership = self.config.node.membership;
         let told = self.earlier.iter().find_map(|codec| match codec.decode::<S>(bytes) {
             Ok((Sender::Replica(old), _)) if !membership.is_member(old) => {
                 // Only a replica of that earlier group is a valid sender in its encoding.

@@ -43,8 +43,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let state = config.node.start(replica, &mut fx);
         let members = usize::from(config.node.membership.replicas);
         let zero = config.node.membership.zero();
-        let (me, count, every) =
-            (config.node.id, config.node.membership.replicas, config.gossip_interval);
+        let me = config.node.id;
+        let count = config.node.membership.replicas;
+        let every = config.gossip_interval;
         let pacing = pacing::Pacing::new(me, count, &zero, every);
         let joining =
             Joining::new(config.node.id, config.node.membership, &state, config.grace, now);
@@ -160,7 +161,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.has_no_copy() {
             return;
         }
-        let (me, membership) = (self.config.node.id, self.config.node.membership);
+        let me = self.config.node.id;
+        let membership = self.config.node.membership;
         let pull = Message::Pull { replica_ts: self.state.replica.replica_ts().clone() };
         let peers = membership.members().filter(|peer| *peer != me);
         self.queued.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     host::{Desk, Mailbox, Newcomer},
     protocol::{Feed, ProcessedRecord, Rules, Service, ServicePanic, Timestamp},
-    wire::{Codec, From, PROGRESS_EVERY_MIN, Place},
+    wire::{Codec, Cursor, PROGRESS_EVERY_MIN, Place},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -62,8 +62,11 @@ impl<S: Service> std::fmt::Debug for Subscribers<S> {
 impl<S: Service> Subscribers<S> {
     /// No subscribers yet, at a replica with these recent updates.
     pub fn new(feed: Feed<S>) -> Self {
-        let (round, unsynced, others) = (feed.reached().clone(), Vec::new(), VecDeque::new());
-        let (groups, polls) = (BTreeMap::new(), Polls::new());
+        let round = feed.reached().clone();
+        let unsynced = Vec::new();
+        let others = VecDeque::new();
+        let groups = BTreeMap::new();
+        let polls = Polls::new();
         Self {
             feed,
             unsynced,
@@ -84,12 +87,15 @@ impl<S: Service> Subscribers<S> {
 
     /// Lets the desk check tokens and positions against the secret and the restores of this replica.
     pub fn set_issuer(&self, replica: &crate::protocol::Replica<S>) {
-        self.desk.iter().for_each(|desk| desk.set_issuer(replica));
+        if let Some(desk) = &self.desk {
+            desk.set_issuer(replica);
+        }
     }
 
     /// Continues with another state of the replica, whose earlier updates are not known one by one.
     pub fn restart(&mut self, rules: &Rules, value_ts: &Timestamp) {
-        (self.feed, self.unsynced) = (Feed::starting_at(rules, value_ts), Vec::new());
+        self.feed = Feed::starting_at(rules, value_ts);
+        self.unsynced = Vec::new();
     }
 
     /// Adds the records that a step has processed.
@@ -195,7 +201,7 @@ impl<S: Service> Subscribers<S> {
 impl<S: Service> QueryGroup<S> {
     /// Sends all due notifications, and forgets the subscribers without room for them.
     fn tell(&mut self, clerk: &mut Clerk<'_, S>, desk: &Desk<S>, applied: u64) {
-        let from = From::Place(self.place.clone());
+        let from = Cursor::Place(self.place.clone());
         let news = match clerk.due(&self.query, &from) {
             Due::Wait => return,
             Due::Failed => {
@@ -229,7 +235,9 @@ impl<S: Service> Drop for Subscribers<S> {
         let arrived = self.desk.iter().flat_map(|desk| desk.close());
         let others = self.others.drain(..).chain(arrived).map(|other| other.mailbox);
         let groups = std::mem::take(&mut self.groups).into_values();
-        others.chain(groups.flat_map(|group| group.mailboxes)).for_each(|mailbox| mailbox.close());
+        for mailbox in others.chain(groups.flat_map(|group| group.mailboxes)) {
+            mailbox.close();
+        }
     }
 }
 

@@ -48,9 +48,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Timer::Gossip { to } => self.pacing.rests(to, now),
                 Timer::Order | Timer::Retry { .. } => !self.reserve_for_step(now, 0)?,
             };
-            match is_silent || rests {
-                true => drop(self.timers.insert(timer, now + self.config.gossip_interval)),
-                false => self.step(now, None, NodeInput::Timer(timer))?,
+            if is_silent || rests {
+                self.timers.insert(timer, now + self.config.gossip_interval);
+            } else {
+                self.step(now, None, NodeInput::Timer(timer))?
             }
         }
         if now >= self.look_at {

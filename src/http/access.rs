@@ -206,9 +206,10 @@ fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
     if !is_loopback(host.host()) {
         return refused("without tokens, use the API as `localhost` or 127.0.0.1");
     }
-    match headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host) {
-        true => refused("a page of another site made this request"),
-        false => Ok(()),
+    if headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host) {
+        refused("a page of another site made this request")
+    } else {
+        Ok(())
     }
 }
 

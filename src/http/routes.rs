@@ -219,9 +219,10 @@ async fn read<S: Syntax>(
     let why = format!("key {key:?} has no value");
     let query = S::store_query(StoreQuery::Get(key)).ok_or_else(no_store::<S>)?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    match S::is_nothing(&answer) {
-        true => Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response())),
-        false => Ok(seen.respond(written(json::write_data::<S>(&answer))?)),
+    if S::is_nothing(&answer) {
+        Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response()))
+    } else {
+        Ok(seen.respond(written(json::write_data::<S>(&answer))?))
     }
 }
 

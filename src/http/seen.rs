@@ -102,7 +102,8 @@ impl Seen {
         let text =
             |text: String| HeaderValue::try_from(text).expect("names and tokens are plain text");
         let Some(token) = self.token else { return response };
-        let (token, headers) = (token.to_string(), response.headers_mut());
+        let token = token.to_string();
+        let headers = response.headers_mut();
         if let Some((prefix, old)) = self.cookies {
             let number = RandomState::new().hash_one(());
             let old = old.iter().map(|name| deletion(name));

@@ -13,7 +13,7 @@ use crate::{
         sessions::{SESSIONS_MAX, Sessions},
         socket::Socket,
     },
-    net::Party,
+    net::Role,
     server,
 };
 use futures_util::future::select;
@@ -67,7 +67,7 @@ pub fn serve<S: Syntax>(
 ) -> io::Result<String> {
     let at = settings.address;
     // Beside a replica, the API must refuse the same key rings as the replica does.
-    let party = if subscriptions.is_some() { Party::Replica } else { Party::Client };
+    let party = if subscriptions.is_some() { Role::Replica } else { Role::Client };
     let credentials = Arc::new(Credentials::read(settings, config::key_file(&config, party)?)?);
     if !at.ip().is_loopback() && credentials.tokens().is_none() {
         return Err(io::Error::new(

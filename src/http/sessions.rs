@@ -222,7 +222,8 @@ impl<S: Service> Sessions<S> {
 
     async fn connect(&self) -> std::io::Result<Own<S>> {
         let front_end = client::random_client_id()?;
-        let (zero, config) = (self.config.membership().zero(), &self.config);
+        let zero = self.config.membership().zero();
+        let config = &self.config;
         let mut client = AsyncClient::connect_with_keys(
             config,
             self.credentials.keys(),

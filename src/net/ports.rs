@@ -29,18 +29,16 @@ pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
     };
     let is_free = |at: &SocketAddr| UdpSocket::bind(at).is_ok() && TcpListener::bind(at).is_ok();
     let free: Vec<_> = FREE_PORTS.map(next).filter(is_free).take(count.into()).collect();
-    match free.len() == usize::from(count) {
-        true => Ok(free),
-        false => Err(io::ErrorKind::AddrInUse.into()),
-    }
+    if free.len() == usize::from(count) { Ok(free) } else { Err(io::ErrorKind::AddrInUse.into()) }
 }
 
 /// Opens a socket on a free port that can reach all these addresses.
 pub fn client_transport<'a>(
     addresses: impl IntoIterator<Item = &'a SocketAddr>,
 ) -> io::Result<UdpTransport> {
-    match addresses.into_iter().all(SocketAddr::is_ipv4) {
-        true => UdpTransport::bind((Ipv4Addr::UNSPECIFIED, 0)),
-        false => UdpTransport::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    if addresses.into_iter().all(SocketAddr::is_ipv4) {
+        UdpTransport::bind((Ipv4Addr::UNSPECIFIED, 0))
+    } else {
+        UdpTransport::bind((Ipv6Addr::UNSPECIFIED, 0))
     }
 }

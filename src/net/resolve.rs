@@ -38,7 +38,8 @@ pub fn resolve(
 ) -> Receiver<(ReplicaId, SocketAddr)> {
     let (sender, receiver) = channel();
     for (replica, name) in (0..).map(ReplicaId).zip(names) {
-        let (sender, stop) = (sender.clone(), Arc::clone(&stop));
+        let sender = sender.clone();
+        let stop = Arc::clone(&stop);
         if let Ok(address) = name.parse() {
             sender.send((replica, address)).expect("the receiver is here");
             continue;
@@ -126,7 +127,9 @@ impl Lookups {
         }
         self.next_at = now + RESOLVE_SILENT_INTERVAL;
         for (replica, name) in std::mem::take(&mut self.names) {
-            let (sender, is_ipv6, looked_up) = (self.channel.0.clone(), self.is_ipv6, name.clone());
+            let sender = self.channel.0.clone();
+            let is_ipv6 = self.is_ipv6;
+            let looked_up = name.clone();
             let started = thread::Builder::new().name("lookup".into()).spawn(move || {
                 let address = lookup_for(&looked_up, is_ipv6);
                 // The client may have ended.

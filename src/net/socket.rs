@@ -114,7 +114,9 @@ impl UdpTransport {
         let mut waits_for = sockets.map(|socket| PollFd::new(socket, what));
         let polled = poll(&mut waits_for[..=usize::from(waker.is_some())], Some(&wait));
         let [is_ready, is_woken] = waits_for.map(|socket| !socket.revents().is_empty());
-        waker.filter(|_| is_woken).into_iter().for_each(SocketWaker::rest);
+        if is_woken && let Some(waker) = waker {
+            waker.rest();
+        }
         match polled {
             Ok(_) => Ok(is_ready),
             Err(Errno::INTR) => Ok(false),

@@ -73,8 +73,11 @@ impl<S: Service> Feed<S> {
             }
             if *is_first {
                 let op_bytes = self.push_op(&record.update.op);
-                let (id, key, ts) = (record.update.id, record.key(), record.ts.clone());
-                let (upto, others) = (self.reached.clone(), Vec::new());
+                let id = record.update.id;
+                let key = record.key();
+                let ts = record.ts.clone();
+                let upto = self.reached.clone();
+                let others = Vec::new();
                 self.recent.push_back(Recent { id, key, ts, others, upto, op_bytes });
                 continue;
             }
@@ -122,7 +125,9 @@ impl<S: Service> Feed<S> {
         }
         let newest_first = self.recent.iter().rev();
         let newer = newest_first.take_while(|recent| !position.covers(&recent.upto));
-        let (mut unseen, mut bytes, mut start) = (Vec::new(), Vec::new(), self.ops.len());
+        let mut unseen = Vec::new();
+        let mut bytes = Vec::new();
+        let mut start = self.ops.len();
         for Recent { id, key, ts, others, op_bytes, .. } in newer {
             start -= op_bytes;
             if rules.has_seen(position, *key, ts, others) {

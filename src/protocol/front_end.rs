@@ -10,9 +10,6 @@ use crate::protocol::Hashable;
 use derive_where::derive_where;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of queued requests. A client that exceeds it must wait.
-pub const OUTBOX_MAX: usize = 10_000;
-
 /// How a client selects the replica for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {
@@ -71,7 +68,9 @@ pub struct InFlight<S: Service> {
 impl FrontEnd {
     /// Creates a client that sends each request to one replica.
     pub fn new(id: ClientId, incarnation: u128, membership: Membership, routing: Routing) -> Self {
-        let (copies, limits, rules) = (1, Limits::STANDARD, &rules::STANDARD);
+        let copies = 1;
+        let limits = Limits::STANDARD;
+        let rules = &rules::STANDARD;
         Self { id, incarnation, membership, routing, copies, limits, rules }
     }
 
@@ -87,7 +86,8 @@ impl FrontEnd {
             Routing::Home(replica) => replica,
             Routing::Any => ReplicaId(0),
         };
-        let (outbox, in_flight) = (VecDeque::new(), BTreeMap::new());
+        let outbox = VecDeque::new();
+        let in_flight = BTreeMap::new();
         FrontEndState { ts, next: 0, outbox, in_flight, contact }
     }
 

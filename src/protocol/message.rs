@@ -44,7 +44,9 @@ impl<S: Service> Gossip<S> {
     ///
     /// A larger record gets a fragment of its own. The runtime does not cut gossip with such a record.
     pub fn fragments(self, room: usize, size: impl Fn(&LogRecord<S>) -> usize) -> Vec<Self> {
-        let (mut cut, mut log, mut taken) = (Vec::new(), Vec::new(), 0_usize);
+        let mut cut = Vec::new();
+        let mut log = Vec::new();
+        let mut taken = 0_usize;
         for record in &self.log {
             let size = size(record);
             if !log.is_empty() && taken.saturating_add(size) > room {
@@ -61,7 +63,9 @@ impl<S: Service> Gossip<S> {
     /// Returns a fragment that is not the last one. It claims only the records that it carries.
     fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
         let mut ts = Timestamp::zero(self.ts.len());
-        log.iter().for_each(|record| ts.set(record.origin, record.key().seq));
+        for record in log.iter() {
+            ts.set(record.origin, record.key().seq);
+        }
         Self { log, ts, complete: false, table: Vec::new(), ..*self }
     }
 }

@@ -72,7 +72,8 @@ impl<S: Service> LogRecord<S> {
 
     /// Returns whether the timestamp follows from the dependencies.
     pub fn is_stamped(&self) -> bool {
-        let (prev, ordered) = (&self.update.prev, self.ts.ordered());
+        let prev = &self.update.prev;
+        let ordered = self.ts.ordered();
         prev.ordered() <= ordered
             && self.ts == prev.with(self.origin, self.key().seq).with(ReplicaId::SEQUENCER, ordered)
     }

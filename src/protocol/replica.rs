@@ -207,7 +207,8 @@ impl<S: Service> Replica<S> {
     fn run(&mut self, rules: &Rules, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         let key = record.key();
         let super::Update { id, op, prev, .. } = &record.update;
-        let (id, ts) = (*id, &record.ts);
+        let id = *id;
+        let ts = &record.ts;
         self.pending.remove(key, id);
         let executed = self.executed.entry(id);
         let fresh = rules.is_fresh(matches!(executed, Entry::Occupied(_)), ts, &self.value_ts);

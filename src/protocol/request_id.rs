@@ -174,9 +174,10 @@ impl FromStr for RequestId {
 // Numbers of 64 bits are not exact in JavaScript, and a structure cannot be a key of a JSON object.
 impl Serialize for RequestId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match serializer.is_human_readable() {
-            true => serializer.collect_str(self),
-            false => (self.front_end, self.serial).serialize(serializer),
+        if serializer.is_human_readable() {
+            serializer.collect_str(self)
+        } else {
+            (self.front_end, self.serial).serialize(serializer)
         }
     }
 }

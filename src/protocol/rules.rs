@@ -242,17 +242,16 @@ rules! {
     /// At the start, a member is known to have the discarded records. A replacement replica is known to have
     /// none.
     fn knows_at_start(discarded: &Timestamp, held: &Timestamp, newcomer: bool) -> Timestamp {
-        match newcomer {
-            true => Timestamp::zero(discarded.len()),
-            false => discarded.clone(),
-        }
+        if newcomer { Timestamp::zero(discarded.len()) } else { discarded.clone() }
     }
 
     /// Collection passes all records that every member has. It does not stop at a blocked record, because
     /// that record can stay blocked forever.
     fn discardable(known: &[&Timestamp], held: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
         let mut floor = held.clone();
-        known.iter().for_each(|peer| floor.meet(peer));
+        for peer in known {
+            floor.meet(peer);
+        }
         floor
     }
 

@@ -206,7 +206,8 @@ impl<'de> Deserialize<'de> for Timestamp {
             return if all.len() > 1 { Ok(Self(all)) } else { Err(missing()) };
         }
         let entries = Vec::<Entry>::deserialize(deserializer)?;
-        let (mut counts, mut ordered) = (Vec::new(), 0);
+        let mut counts = Vec::new();
+        let mut ordered = 0;
         for entry in entries {
             match entry {
                 Entry::Count(count) => counts.push(count),

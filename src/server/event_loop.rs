@@ -126,8 +126,11 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     stop: &AtomicBool,
 ) -> Result<(), ServerError> {
     let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-    let (mut wake_at, mut failures, mut warnings) = (clock.now(), 0, Warnings::default());
-    let (mut memory, mut look_at) = (Memory::of_this_process(), clock.now());
+    let mut wake_at = clock.now();
+    let mut failures = 0;
+    let mut warnings = Warnings::default();
+    let mut memory = Memory::of_this_process();
+    let mut look_at = clock.now();
     while !stop.load(Ordering::Relaxed) {
         let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
         let mut batch_began = None;
@@ -156,7 +159,9 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             wait = Duration::ZERO;
         }
         // Take new addresses before sending, because a lookup may have finished during the wait.
-        addresses.try_iter().for_each(|(peer, address)| host.set_peer(peer, address));
+        for (peer, address) in addresses.try_iter() {
+            host.set_peer(peer, address);
+        }
         host.set_refused(transport.refused());
         while let Some((from, obstacle)) = transport.obstacle() {
             host.note_obstacle(clock.now(), from, obstacle);

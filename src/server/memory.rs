@@ -104,10 +104,9 @@ fn control_group() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let root = Path::new("/sys/fs/cgroup");
-    let limit = |membership: &Path| {
-        fs::read_to_string(membership.join("memory.max")).ok()?.trim().parse().ok()
-    };
-    let inside = |membership: &&Path| membership.starts_with(root);
+    let limit =
+        |group: &Path| fs::read_to_string(group.join("memory.max")).ok()?.trim().parse().ok();
+    let inside = |group: &&Path| group.starts_with(root);
     root.join(own).ancestors().take_while(inside).filter_map(limit).min()
 }
 

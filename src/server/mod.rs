@@ -81,7 +81,8 @@ impl<S: Service> Server<S> {
     fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
         let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
         if config.service != S::name() {
-            let (found, expected) = (&config.service, S::name());
+            let found = &config.service;
+            let expected = S::name();
             let why = format!("{}: service: {found:?}, and this is {expected:?}", path.display());
             return Err(invalid(why));
         }
@@ -105,7 +106,8 @@ impl<S: Service> Server<S> {
             let why = "replica.http_listen: needs the feature `http` of the crate `chinwag`";
             return Err(invalid(why.into()));
         }
-        let (id, clock) = (ReplicaId(replica.id), SystemClock::default());
+        let id = ReplicaId(replica.id);
+        let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
         transport.reload_when(start.reload);
         let recorded = replacement::record::<S>(&config)?;
@@ -117,7 +119,8 @@ impl<S: Service> Server<S> {
         }
         let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
-        let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
+        let metrics = Metrics::default();
+        let health = Arc::<Health>::default();
         transport.count_in(metrics.clone());
         metrics.watch_socket(transport.inner().local_addr()?);
         let storage = TimedStorage::new(storage, clock, &metrics);
@@ -178,7 +181,8 @@ impl<S: Service> Server<S> {
                 _ => info!(count, "{id:?}: dropped: {reason}"),
             }
         }
-        let (held, dropped) = (host.state().replica.replica_ts(), host.status().dropped);
+        let held = host.state().replica.replica_ts();
+        let dropped = host.status().dropped;
         info!(dropped, "{id:?}: stopped, with timestamp {held:?}");
         Ok(())
     }

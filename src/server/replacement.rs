@@ -27,7 +27,8 @@ pub struct Recorded {
 /// yet, and migrates its data to this version of the service. Does nothing without a data directory.
 pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-    let (directory, id) = (&replica.data_dir, ReplicaId(replica.id));
+    let directory = &replica.data_dir;
+    let id = ReplicaId(replica.id);
     let Some(found) = Identity::of(directory)? else { return Ok(Recorded::default()) };
     let types = &found.types;
     let all: Vec<_> = config.earlier().into_iter().chain([config.clone()]).collect();

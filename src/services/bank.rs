@@ -110,7 +110,9 @@ impl Service for BankAccount {
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let run = |ops: [NaiveOp; 2]| {
 ///     let mut account = NaiveAccount::default();
-///     ops.iter().for_each(|op| account.apply(AppliedUpdate { op, id: id(1), prev: &prev, ts: &ts }));
+///     for op in ops {
+///         account.apply(AppliedUpdate { op, id: id(1), prev: &prev, ts: &ts });
+///     }
 ///     account.answer(&())
 /// };
 /// assert_eq!(run([NaiveOp::Deposit(10), NaiveOp::Withdraw(10)]), 0);

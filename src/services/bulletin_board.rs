@@ -84,7 +84,8 @@ impl Service for BulletinBoard {
     type Answer = Vec<Shown>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, Post>) {
-        let (weight, post) = (update.prev.weight(), update.op.clone());
+        let weight = update.prev.weight();
+        let post = update.op.clone();
         self.posts.insert(Posted { weight, id: update.id, post });
     }
 

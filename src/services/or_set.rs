@@ -71,10 +71,9 @@ impl Service for OrSet {
     }
 
     fn resize_timestamps(&mut self, entries: usize) {
-        self.additions
-            .values_mut()
-            .flatten()
-            .for_each(|(_, stamps)| stamps.resize_timestamps(entries));
+        for (_, stamps) in self.additions.values_mut().flatten() {
+            stamps.resize_timestamps(entries);
+        }
     }
 
     fn concerns(_: &OrSetOp, (): &()) -> Option<bool> {

@@ -45,7 +45,9 @@ impl Stamps {
 
     /// See [`Service::resize_timestamps`](crate::protocol::Service::resize_timestamps).
     pub fn resize_timestamps(&mut self, entries: usize) {
-        self.0.iter_mut().for_each(|ts| *ts = ts.widened(entries));
+        for ts in &mut self.0 {
+            *ts = ts.widened(entries);
+        }
         // In a smaller cluster, two timestamps can become equal or change their order.
         self.0.sort_by(Timestamp::total_cmp);
         self.0.dedup();

@@ -97,7 +97,8 @@ impl Attempts {
     pub fn asks(&mut self, replica: ReplicaId, address: SocketAddr, now: Duration) {
         self.addresses.insert(address);
         let asked = self.asked.entry(replica).or_insert(Asked { last: now, times: 0, refused: 0 });
-        (asked.last, asked.times) = (now, asked.times + 1);
+        asked.last = now;
+        asked.times = asked.times + 1;
         self.round.push(replica);
     }
 

@@ -39,9 +39,10 @@ impl fmt::Display for UnavailableDependencies {
             } else {
                 format!("{origin:?}'s")
             };
-            match from == to {
-                true => write!(f, "{and}{whose} update {from}")?,
-                false => write!(f, "{and}{whose} updates {from}..{to}")?,
+            if from == to {
+                write!(f, "{and}{whose} update {from}")?
+            } else {
+                write!(f, "{and}{whose} updates {from}..{to}")?
             }
         }
         let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
@@ -204,9 +205,10 @@ impl fmt::Display for ClientError {
 fn explain(reason: Refusal) -> Cow<'static, str> {
     let text = match reason {
         Refusal::OtherVersion { client, replica } => {
-            let remedy = match client.version == replica.version {
-                false => "Use a client of the same version, or upgrade the replicas",
-                true => "One of the programs changed a type. Increase `Service::VERSION` there",
+            let remedy = if client.version == replica.version {
+                "One of the programs changed a type. Increase `Service::VERSION` there"
+            } else {
+                "Use a client of the same version, or upgrade the replicas"
             };
             return format!(
                 "this client has {client} of the service, and the replica has {replica}, which cannot read \

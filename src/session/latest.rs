@@ -48,7 +48,8 @@ impl<S: Service> Session<S> {
     /// Begins to find out which updates the replicas hold.
     pub(crate) fn prepare_query(&mut self, now: Duration) -> CatchUp {
         self.forget_statuses();
-        (self.is_idle, self.events) = (true, Vec::new());
+        self.is_idle = true;
+        self.events = Vec::new();
         // Count this as asking all replicas, so that a repeated question also looks their names up.
         self.asks_all = true;
         let end = now + self.setup.give_up_after;
@@ -78,7 +79,8 @@ impl<S: Service> Session<S> {
             && let Some((replica, value_ts)) = self.most_recent(target, start.order, is_late)
         {
             self.state.ts.merge(&value_ts);
-            (self.first_choice, start.done) = (Some(replica), true);
+            self.first_choice = Some(replica);
+            start.done = true;
             return Ok(true);
         }
         if is_late && self.trust.is_refuted() && start.target.is_none() {
@@ -143,7 +145,8 @@ impl<S: Service> Session<S> {
         is_late: bool,
     ) -> Option<(ReplicaId, Timestamp)> {
         let membership = self.setup.codec.membership;
-        let (is_update, is_ordered) = (order.is_some(), order.is_some_and(|o| o != Order::Causal));
+        let is_update = order.is_some();
+        let is_ordered = order.is_some_and(|o| o != Order::Causal);
         let may_serve = |replica: &ReplicaId| match self.route {
             Route::Only(only) => *replica == only,
             Route::Fastest => !is_update || membership.is_writable(*replica),

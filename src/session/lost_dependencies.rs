@@ -19,7 +19,9 @@ impl<S: Service> Session<S> {
         attempts.look_at = now + waited.max(self.setup.retry_after);
         let builds_on = self.state.in_flight.get(&number).is_some_and(|f| f.prev.weight() > 0);
         if builds_on {
-            self.setup.codec.membership.members().for_each(|replica| self.ask_status(replica));
+            for replica in self.setup.codec.membership.members() {
+                self.ask_status(replica);
+            }
         }
     }
 

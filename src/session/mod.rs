@@ -188,7 +188,8 @@ impl<S: Service> Session<S> {
     /// session has seen. Errors: the query is too large.
     pub fn query(&mut self, now: Duration, query: S::Query) -> Result<RequestId, ClientError> {
         check_request::<S, _>(&query).map_err(ClientError::UnencodableRequest)?;
-        let (id, prev) = (self.id(COUNT_MAX), self.state.ts.clone());
+        let id = self.id(COUNT_MAX);
+        let prev = self.state.ts.clone();
         let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
         let codec = self.request_codec();
         let bytes = codec.encode_long(self.me(), &packet).map_err(ClientError::TooLarge)?;
@@ -266,7 +267,8 @@ impl<S: Service> Session<S> {
         // The largest possible numbers give a size limit that never changes.
         let membership = self.setup.codec.membership;
         let prev = std::iter::repeat_n(COUNT_MAX, membership.writable.into()).collect();
-        let (id, acknowledged) = (self.id(COUNT_MAX), self.serial(COUNT_MAX));
+        let id = self.id(COUNT_MAX);
+        let acknowledged = self.serial(COUNT_MAX);
         let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
         self.setup.codec.admit(&update).map_err(ClientError::TooLarge)
     }
@@ -280,7 +282,8 @@ impl<S: Service> Session<S> {
             self.step(now, Input::Timer(Timer::Retry { number }));
         }
         for attempts in self.attempts.values_mut().filter(|attempts| attempts.is_room_late(now)) {
-            (attempts.room_by, attempts.no_room) = (None, true);
+            attempts.room_by = None;
+            attempts.no_room = true;
         }
         let hedges = self.attempts.iter().filter_map(|(n, a)| Some((*n, a.hedge_at?)));
         for number in due(hedges, now) {

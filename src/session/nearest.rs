@@ -158,7 +158,9 @@ mod tests {
     #[test]
     fn repeatedly_slower_replica_is_abandoned() {
         let mut nearest = known();
-        (0..100).for_each(|_| nearest.slower(BOTH[0], 150 * MS));
+        for _ in 0..100 {
+            nearest.slower(BOTH[0], 150 * MS);
+        }
         assert_eq!(nearest.among(BOTH.into_iter()), Some(BOTH[1]));
     }
 

@@ -25,7 +25,9 @@ pub(crate) struct Subscriber {
 impl Subscriber {
     /// Restarts the timeout for the replica, because a long reply is arriving.
     pub fn on_piece(&mut self, now: Duration) {
-        self.asked.iter_mut().for_each(|(_, at)| *at = now);
+        if let Some((_, at)) = &mut self.asked {
+            *at = now;
+        }
     }
 
     pub fn on_reply(&mut self, sender: Sender, id: RequestId, result: Vec<u8>) {

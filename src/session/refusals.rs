@@ -35,9 +35,12 @@ impl<S: Service> Session<S> {
         if attempts.may_be_recorded(self.setup.codec.membership) {
             return false;
         }
-        (attempts.room_by, attempts.no_room) = (Some(now + retry_after), false);
+        attempts.room_by = Some(now + retry_after);
+        attempts.no_room = false;
         self.timers.insert(number, now + retry_after * 2);
-        self.everyone().into_iter().for_each(|replica| self.ask_status(replica));
+        for replica in self.everyone() {
+            self.ask_status(replica);
+        }
         true
     }
 
@@ -54,6 +57,8 @@ impl<S: Service> Session<S> {
                 *number
             })
             .collect();
-        numbers.into_iter().for_each(|number| self.send_to(now, number, replica));
+        for number in numbers {
+            self.send_to(now, number, replica);
+        }
     }
 }

@@ -81,7 +81,9 @@ impl<S: Service> Session<S> {
 
     /// Asks all replicas for their status, because each reply has the secret that verifies tokens.
     pub(crate) fn ask_for_secret(&mut self) {
-        self.everyone().into_iter().for_each(|replica| self.ask_status(replica));
+        for replica in self.everyone() {
+            self.ask_status(replica);
+        }
     }
 
     /// Sends or refuses the requests that have waited for the secret, which `fastest` has sent.

@@ -12,7 +12,9 @@ impl<S: Service> Session<S> {
         match self.transfers.take(now, sender, transfer) {
             Progress::Advanced(Topic::Request(number)) => self.wait_for_transfer(now, number),
             Progress::Advanced(Topic::Poll(_)) => {
-                self.subscriber.iter_mut().for_each(|subscriber| subscriber.on_piece(now))
+                if let Some(subscriber) = &mut self.subscriber {
+                    subscriber.on_piece(now);
+                }
             }
             Progress::Complete(bytes) => {
                 let decoded = self.setup.codec.decode_long(&bytes).ok();
@@ -53,7 +55,8 @@ impl<S: Service> Session<S> {
     /// Postpones the repetition of a request, because a second transfer would slow down the first one.
     fn wait_for_transfer(&mut self, now: Duration, number: u64) {
         let Some(attempts) = self.attempts.get_mut(&number) else { return };
-        (attempts.hedge_at, attempts.is_long) = (None, true);
+        attempts.hedge_at = None;
+        attempts.is_long = true;
         let until = now + self.setup.retry_after * 2;
         self.timers.entry(number).and_modify(|at| *at = until.max(*at));
     }

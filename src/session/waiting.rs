@@ -44,7 +44,9 @@ impl<S: Service> Session<S> {
 
     /// The client waits for a result from now on.
     fn begin(&mut self) {
-        (self.is_idle, self.too_large, self.events) = (false, None, Vec::new());
+        self.is_idle = false;
+        self.too_large = None;
+        self.events = Vec::new();
         self.forget_statuses();
         self.asks_all = false;
     }
@@ -57,7 +59,9 @@ impl<S: Service> Session<S> {
     /// Begins to wait for the oldest request without a reply.
     pub(crate) fn first_open(&mut self, now: Duration) -> Ticket {
         let number = self.state.in_flight.keys().next().copied().unwrap_or(self.state.next);
-        (self.is_idle, self.too_large, self.events) = (false, None, Vec::new());
+        self.is_idle = false;
+        self.too_large = None;
+        self.events = Vec::new();
         Ticket { number, end: now + self.setup.give_up_after }
     }
 
@@ -109,9 +113,10 @@ impl<S: Service> Session<S> {
             }
             return ClientError::EarlierUpdatePending;
         }
-        match self.is_query(ticket.number) {
-            true => self.failed_query(ticket.number),
-            false => self.failed_update(ticket.number),
+        if self.is_query(ticket.number) {
+            self.failed_query(ticket.number)
+        } else {
+            self.failed_update(ticket.number)
         }
     }
 

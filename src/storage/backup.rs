@@ -272,7 +272,8 @@ impl Backup {
 
     /// Checks that a cluster with this configuration can start from the backup.
     pub fn is_of(&self, config: &Config) -> Result<(), BackupError> {
-        let (found, expected) = (self.header.service.clone(), config.service.clone());
+        let found = self.header.service.clone();
+        let expected = config.service.clone();
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
 

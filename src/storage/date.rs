@@ -11,14 +11,19 @@ const MONTHS: [&str; 12] =
 /// Formats a time as HTTP does: `Sun, 06 Nov 1994 08:49:37 GMT`. The earliest result is the start of 1970.
 pub(crate) fn http_date(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let (mut year, mut month, mut days) = (1970, 0, seconds / 86_400);
+    let mut year = 1970;
+    let mut month = 0;
+    let mut days = seconds / 86_400;
     let weekday = WEEKDAYS[(days % 7) as usize];
     while let Some(rest) = days.checked_sub(month_lengths(year)[month]) {
         days = rest;
         (year, month) = if month == 11 { (year + 1, 0) } else { (year, month + 1) };
     }
-    let (day, month) = (days + 1, MONTHS[month]);
-    let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    let day = days + 1;
+    let month = MONTHS[month];
+    let hour = seconds / 3_600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{weekday}, {day:02} {month} {year} {hour:02}:{minute:02}:{second:02} GMT")
 }
 

@@ -129,7 +129,8 @@ impl Disk for FaultyDisk {
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.step();
         if !self.is_off() {
-            let (used, space) = (self.used(), self.space);
+            let used = self.used();
+            let space = self.space;
             let inode = self.inode(name)?;
             let offset = usize::try_from(offset).expect("the file is in memory");
             let grows = (offset + bytes.len()).saturating_sub(inode.content.len());
@@ -146,7 +147,8 @@ impl Disk for FaultyDisk {
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
-        let (done, fails) = (self.step(), std::mem::take(&mut self.sync_fails));
+        let done = self.step();
+        let fails = std::mem::take(&mut self.sync_fails);
         let inode = self.inode(name)?;
         if fails {
             inode.unsynced.clear();

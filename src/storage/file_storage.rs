@@ -107,7 +107,8 @@ impl<D: Disk> FileStorage<D> {
         }
         let (found, numbers) = Identity::read(&path, &bytes)?;
         if (Identity { types: identity.types.clone(), ..found.clone() }) != *identity {
-            let (found, expected) = (found.describe(), identity.describe());
+            let found = found.describe();
+            let expected = identity.describe();
             return Err(StorageError::Foreign { path, found, expected });
         }
         if !found.types.types().fits(identity.types.types()) {
@@ -128,7 +129,8 @@ impl<D: Disk> FileStorage<D> {
         let Identity { replica, cluster_id: cluster, .. } = *identity;
         let header = Header { replica, cluster, directory: numbers.own, base: 0 };
         let chain = Chain::new(header.seed(), 0);
-        let (end, extent) = (HEADER_BYTES, JOURNAL_EXTENT);
+        let end = HEADER_BYTES;
+        let extent = JOURNAL_EXTENT;
         let identity = identity.clone();
         Self {
             disk,
@@ -184,7 +186,8 @@ impl<D: Disk> FileStorage<D> {
         identity: &Identity,
         image: &[u8],
     ) -> Result<D, StorageError> {
-        let (replica, cluster) = (identity.replica, identity.cluster_id);
+        let replica = identity.replica;
+        let cluster = identity.cluster_id;
         let header = Header { replica, cluster, base: self.chain.sequence, ..self.header };
         self.replace(&next_journal(identity), &[&beginning(&header, image)?.0])?;
         let text = identity.text(&self.numbers);
@@ -261,7 +264,8 @@ impl<D: Disk> FileStorage<D> {
         self.end = HEADER_BYTES + found.end;
         self.capacity = bytes.len();
         let zeros = vec![0; self.capacity - self.end];
-        let (start, end) = (synced as u64, self.end as u64);
+        let start = synced as u64;
+        let end = self.end as u64;
         self.certain("write it", JOURNAL, |disk| {
             disk.write_at(JOURNAL, start, &bytes[synced..HEADER_BYTES + found.end])
         })?;
@@ -363,8 +367,11 @@ impl<D: Disk> Storage for FileStorage<D> {
                 storage.replace(JOURNAL, &[&beginning, &zeros]).map(|()| extent)
             })
         })?;
-        (self.header, self.chain, self.synced) = (header, chain, chain.sequence);
-        (self.end, self.capacity) = (beginning.len(), beginning.len() + extent);
+        self.header = header;
+        self.chain = chain;
+        self.synced = chain.sequence;
+        self.end = beginning.len();
+        self.capacity = beginning.len() + extent;
         self.keep_spare(&beginning);
         Ok(())
     }

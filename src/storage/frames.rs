@@ -62,7 +62,8 @@ impl Chain {
         if crc.to_le_bytes() != *found || header.sequence != self.sequence + 1 {
             return None;
         }
-        (self.crc, self.sequence) = (crc, header.sequence);
+        self.crc = crc;
+        self.sequence = header.sequence;
         Some(payload)
     }
 }
@@ -88,7 +89,8 @@ pub(crate) struct Frames<'a> {
 /// Reads frames up to the end or a torn last one. On corruption, says at which offset.
 pub(crate) fn read_frames(bytes: &[u8], mut chain: Chain) -> Result<Frames<'_>, usize> {
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let (mut frames, mut end) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut end = 0;
     while let Some(payload) = chain.next(&bytes[end..]) {
         frames.push((chain.sequence, end, payload));
         end += payload.len() + FRAME_OVERHEAD;

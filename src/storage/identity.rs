@@ -99,7 +99,8 @@ impl Identity {
             let number = u64::from_str_radix(text, 16);
             number.map_err(|_| corrupt("it contains an invalid number"))
         };
-        let (directory, cluster_id) = (number(&written.directory)?, number(&written.cluster_id)?);
+        let directory = number(&written.directory)?;
+        let cluster_id = number(&written.cluster_id)?;
         let schema: String = written.schema.iter().flat_map(|line| [line, "\n"]).collect();
         let identity = Self {
             cluster: written.cluster,
@@ -173,12 +174,12 @@ impl Header {
         };
         let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
         let expected = Self { base, ..*owner };
-        match *found == expected.bytes() {
-            true => Ok(expected),
-            false if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] => {
-                Err("the header's checksum is wrong")
-            }
-            false => Err("the file was written for another directory, or by another version"),
+        if *found == expected.bytes() {
+            Ok(expected)
+        } else if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] {
+            Err("the header's checksum is wrong")
+        } else {
+            Err("the file was written for another directory, or by another version")
         }
     }
 }

@@ -54,7 +54,8 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
         return Err(StorageError::NoReplica { path: directory.into() });
     };
     let (identity, numbers) = Identity::read(&path(IDENTITY), &identity)?;
-    let (replica, cluster) = (identity.replica, identity.cluster_id);
+    let replica = identity.replica;
+    let cluster = identity.cluster_id;
     let owner = Header { replica, cluster, directory: numbers.own, base: 0 };
     let mut found =
         Inspection { identity, image: None, batches: Vec::new(), torn_bytes: 0, damage: None };

@@ -189,7 +189,9 @@ impl fmt::Display for StorageError {
                 path.display()
             ),
             Self::Types { path, service, found, expected, change } => {
-                let (path, written, now) = (path.display(), found.version, expected.version);
+                let path = path.display();
+                let written = found.version;
+                let now = expected.version;
                 write!(
                     f,
                     "{path}: nothing was changed. The data were written by {service} {written}"

@@ -104,8 +104,9 @@ pub(crate) fn running<S: Service>(
     });
     let mut shown = portrait(state, ROWS_MAX, |_| Value::Null);
     let rows = shown["queries"].as_array_mut().into_iter().flatten();
-    rows.zip(state.waiting.keys())
-        .for_each(|(row, id)| row["held_ms"] = json!(held.get(id).map(ago)));
+    for (row, id) in rows.zip(state.waiting.keys()) {
+        row["held_ms"] = json!(held.get(id).map(ago));
+    }
     let replica = &state.replica;
     let counts = [
         ("records in the log", replica.log().len()),

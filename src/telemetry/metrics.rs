@@ -115,7 +115,8 @@ impl Default for Metrics {
         let sent = counts("datagrams_sent", "kind", "Datagrams handed to the system");
         let sent_bytes = counts("bytes_sent", "kind", "Total size of sent datagrams");
         let dropped = counts("dropped", "reason", "Datagrams dropped on arrival or before sending");
-        let (disk, gauges) = (disk(r), gauges(r));
+        let disk = disk(r);
+        let gauges = gauges(r);
         let (updates, queries, held_back) = requests(r);
         let (batch_records, batch_bytes) = batches(r);
         let held_for = seconds();
@@ -241,7 +242,8 @@ impl Metrics {
         state: &ManagerState<S>,
         condition: Readiness,
     ) {
-        let (gauges, replica) = (&self.gauges, &state.replica);
+        let gauges = &self.gauges;
+        let replica = &state.replica;
         gauges.waiting.set(whole(state.waiting.len() as u64));
         gauges.log.set(whole(replica.log().len() as u64));
         gauges.failed.set(whole(replica.failed_records().count() as u64));

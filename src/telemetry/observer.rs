@@ -161,7 +161,8 @@ impl<C: Clock> Telemetry<C> {
 
 impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     fn recovered(&mut self, saved: &Saved) {
-        let (me, torn) = (self.me, saved.torn_bytes);
+        let me = self.me;
+        let torn = saved.torn_bytes;
         self.metrics.torn_bytes.inc_by(torn);
         if torn > 0 {
             warn!("{me:?}: dropped a batch of {torn} bytes that was only partly written");
@@ -174,7 +175,8 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     }
 
     fn lost(&mut self, peers: &[LostPeer]) {
-        let (me, now) = (self.me, self.clock.now());
+        let me = self.me;
+        let now = self.clock.now();
         self.metrics.silent((me, self.membership), peers);
         self.health.set_lost(peers);
         for lost in peers {
@@ -218,7 +220,8 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     }
 
     fn dropped(&mut self, why: DropReason) {
-        let (me, reason) = (self.me, why.reason());
+        let me = self.me;
+        let reason = why.reason();
         self.metrics.dropped.add(reason, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
         // the errors of the system.

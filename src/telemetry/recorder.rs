@@ -132,7 +132,10 @@ impl Recorder {
             return self.give_up(format!("it would be longer than {} bytes", self.bytes_max));
         }
         match self.file.write_all(&lines) {
-            Ok(()) => (self.written, self.steps_written) = (end, self.steps),
+            Ok(()) => {
+                self.written = end;
+                self.steps_written = self.steps;
+            }
             Err(error) => self.give_up(error.to_string()),
         }
         self.lines = lines;
@@ -141,7 +144,8 @@ impl Recorder {
 
     /// Ends the trace, and records the reason if possible. The replica continues.
     fn give_up(&mut self, why: String) {
-        let (steps, why) = (self.steps_written, self.failed.insert(why).clone());
+        let steps = self.steps_written;
+        let why = self.failed.insert(why).clone();
         let line = TraceLine::<NoService>::Incomplete { steps, why };
         let mut text = serde_json::to_vec(&line).unwrap_or_default();
         text.push(b'\n');

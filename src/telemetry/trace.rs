@@ -98,7 +98,9 @@ impl TraceHeader {
     pub fn manager(&self) -> ReplicaManager {
         let mut node = ReplicaManager::new(ReplicaId(self.node), self.membership());
         node.partners.clone_from(&self.partners);
-        (node.batch, node.pulls, node.relays) = (self.batch, self.pulls, self.relays);
+        node.batch = self.batch;
+        node.pulls = self.pulls;
+        node.relays = self.relays;
         node
     }
 }

@@ -24,7 +24,8 @@ impl Warnings {
             return None;
         }
         let count = *silent;
-        (*warned, *silent) = (now, 0);
+        *warned = now;
+        *silent = 0;
         Some(count)
     }
 }
@@ -35,7 +36,8 @@ mod tests {
 
     #[test]
     fn repeated_warnings_are_combined_and_counted() {
-        let (mut warnings, second) = (Warnings::default(), Duration::from_secs(1));
+        let mut warnings = Warnings::default();
+        let second = Duration::from_secs(1);
         let told: Vec<_> =
             (0..25).filter_map(|i| warnings.count("flood", i * second).map(|n| (i, n))).collect();
         assert_eq!(told, [(0, 1), (10, 10), (20, 10)]);

@@ -205,7 +205,8 @@ impl<S: Hashable> Party<S> {
     }
 
     fn sender(&self, id: Id) -> Sender {
-        let (id, managers) = (usize::from(id), usize::from(self.membership().replicas));
+        let id = usize::from(id);
+        let managers = usize::from(self.membership().replicas);
         match id.checked_sub(managers) {
             None => Sender::Replica(ReplicaId(id as u16)),
             Some(client) => Sender::FrontEnd(ClientId(client as u64)),
@@ -224,7 +225,9 @@ impl<S: Hashable> Party<S> {
             (Party::Manager(manager), PartyState::Manager { state, disk }) => {
                 manager.handle(state, input, &mut fx);
                 fx.assert_no_panic();
-                fx.journal.iter().for_each(|change| disk.commit(manager.rules(), change));
+                for change in &fx.journal {
+                    disk.commit(manager.rules(), change);
+                }
                 if !fx.journal.is_empty() {
                     o.save(Saved::Replica(disk.clone()));
                 }
@@ -261,8 +264,12 @@ impl<S: Hashable> Party<S> {
                 Destination::AnyWritable => choose(copy, writable, message, o),
             }
         }
-        fx.start_timers.into_iter().for_each(|timer| o.set_timer(timer, model_timeout()));
-        fx.cancel_timers.into_iter().for_each(|timer| o.cancel_timer(timer));
+        for timer in fx.start_timers {
+            o.set_timer(timer, model_timeout());
+        }
+        for timer in fx.cancel_timers {
+            o.cancel_timer(timer);
+        }
     }
 }
 

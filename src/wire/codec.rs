@@ -63,13 +63,13 @@ pub(crate) fn record_bytes<S: Service>(
     record: &LogRecord<S>,
     has_order: bool,
 ) -> Result<usize, EncodeError> {
-    let (RecordKey { origin, seq }, Update { id, prev, .. }) = (record.key(), &record.update);
+    let RecordKey { origin, seq } = record.key();
+    let Update { id, prev, .. } = &record.update;
     let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.front_end.0);
-    let order = match has_order {
-        true => {
-            usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
-        }
-        false => 0,
+    let order = if has_order {
+        usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
+    } else {
+        0
     };
     Ok(head + update_bytes(&record.update)? + order)
 }
@@ -114,10 +114,7 @@ impl Writer {
         for count in ts.counts() {
             self.put(&count);
         }
-        match self.ordered {
-            true => self.put(&ts.ordered()),
-            false => self.needs_order(ts.ordered() > 0),
-        }
+        if self.ordered { self.put(&ts.ordered()) } else { self.needs_order(ts.ordered() > 0) }
     }
 
     /// Notes whether ordered updates occur. If they occur and were left out, `with_order` writes everything
@@ -228,7 +225,8 @@ impl<'a> Reader<'a> {
 
     /// From here on, the data have these types. If they are changed, operations and queries are not readable.
     pub fn of_types(&mut self, types: ServiceTypes, is_changed: bool) {
-        (self.types, self.is_changed) = (Some(types), is_changed);
+        self.types = Some(types);
+        self.is_changed = is_changed;
     }
 
     /// The types of the sender.
@@ -351,7 +349,8 @@ impl<'a> Reader<'a> {
     }
 
     pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
-        let (origin, seq) = (ReplicaId(self.take()?), self.count()?);
+        let origin = ReplicaId(self.take()?);
+        let seq = self.count()?;
         let front_end = ClientId(self.take()?);
         let update = self.update(front_end)?;
         self.made(origin, seq, update)

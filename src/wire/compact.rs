@@ -49,8 +49,8 @@ fn write_record<S: Service>(
     before: Option<&LogRecord<S>>,
     record: &LogRecord<S>,
 ) {
-    let (RecordKey { origin, seq }, Update { id, acknowledged, prev, op }) =
-        (record.key(), &record.update);
+    let RecordKey { origin, seq } = record.key();
+    let Update { id, acknowledged, prev, op } = &record.update;
     let is_next = |b: &LogRecord<S>| b.key().origin == origin && b.key().seq + 1 == seq;
     let left_out = [
         (NEXT, before.is_some_and(is_next)),

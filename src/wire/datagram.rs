@@ -65,7 +65,8 @@ impl Codec {
             Message::UpdateReply { id, ts, decided: Some(op) }
                 if self.written::<S>() != S::VERSION =>
             {
-                let (id, ts) = (*id, ts.clone());
+                let id = *id;
+                let ts = ts.clone();
                 let packet = match reason_to_decline::<S>(op) {
                     Some(reason) => Packet::<S>::Declined { id, ts, reason },
                     None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
@@ -200,7 +201,8 @@ impl Codec {
             log.extend(new.take(GOSSIP_RECORDS_MAX).cloned());
             Gossip { log, ts: whole.ts.clone(), table: whole.table.clone(), ..*whole }
         };
-        let (gossip, longest) = (beyond(None), Cell::new(0));
+        let gossip = beyond(None);
+        let longest = Cell::new(0);
         // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
         let least = room / self.records_max.saturating_add(1) + 1;
         let stamps =
@@ -296,10 +298,8 @@ impl Codec {
             }
             Some(Direction::ToClient) | None => 0,
         };
-        let (theirs, ours) = (
-            ServiceTypes { version, fingerprint },
-            ServiceTypes { version: S::VERSION, fingerprint: self.types },
-        );
+        let theirs = ServiceTypes { version, fingerprint };
+        let ours = ServiceTypes { version: S::VERSION, fingerprint: self.types };
         let is_changed = version == S::VERSION && !theirs.fits(ours);
         if is_changed && matches!(sender, Sender::Replica(_)) {
             return Err(DecodeError::Types { theirs, ours });

@@ -43,7 +43,9 @@ impl<S: Service> Migrations<S> {
     /// Collects the conversions for all earlier versions.
     pub(crate) fn of(conversions: impl IntoIterator<Item = Earlier<S>>) -> Self {
         let mut all = Self::none();
-        conversions.into_iter().for_each(|earlier| all.earlier.push(Box::new(earlier)));
+        for earlier in conversions {
+            all.earlier.push(Box::new(earlier));
+        }
         all
     }
 

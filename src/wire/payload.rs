@@ -173,15 +173,18 @@ pub(crate) fn read<S: Service>(
             decided: None,
         },
         (KIND_DECIDED, Sender::Replica(_)) => {
-            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            let id = reader.request_id()?;
+            let ts = reader.timestamp()?;
             Message::UpdateReply { id, ts, decided: Some(reader.op::<S>()?) }
         }
         (KIND_DECLINED, Sender::Replica(_)) => {
-            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            let id = reader.request_id()?;
+            let ts = reader.timestamp()?;
             return Ok(Packet::Declined { id, ts, reason: reader.take()? });
         }
         (KIND_ANSWER, Sender::Replica(_)) => {
-            let (id, ts) = (reader.request_id()?, reader.timestamp()?);
+            let id = reader.request_id()?;
+            let ts = reader.timestamp()?;
             Message::QueryReply { id, ts, answer: reader.answer::<S>()? }
         }
         (KIND_REFUSED, Sender::Replica(_)) => {
@@ -196,7 +199,8 @@ pub(crate) fn read<S: Service>(
             return Ok(Packet::Transfer(direction, read_transfer(reader)?));
         }
         (KIND_ANSWER_TOO_LARGE, Sender::Replica(_)) => {
-            let (id, bytes) = (reader.request_id()?, reader.take()?);
+            let id = reader.request_id()?;
+            let bytes = reader.take()?;
             return Ok(Packet::AnswerTooLarge { id, bytes });
         }
         (KIND_STATUS, Sender::Replica(_)) => {
@@ -209,7 +213,8 @@ pub(crate) fn read<S: Service>(
             return Poll::read(reader, client).map(Packet::Poll);
         }
         (KIND_POLL_REPLY, Sender::Replica(_)) => {
-            let (id, result) = (reader.request_id()?, reader.remainder().to_vec());
+            let id = reader.request_id()?;
+            let result = reader.remainder().to_vec();
             return Ok(Packet::PollReply { id, result });
         }
         (KIND_JOINING, Sender::Replica(_)) => {
@@ -230,8 +235,10 @@ pub(crate) fn read<S: Service>(
         }
         (KIND_BACKUP_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::BackupPart),
         (KIND_RESTORED, Sender::Replica(_)) => {
-            let (backup, start) = (reader.take()?, reader.count()?);
-            let (agreed, asks) = (reader.take()?, reader.take()?);
+            let backup = reader.take()?;
+            let start = reader.count()?;
+            let agreed = reader.take()?;
+            let asks = reader.take()?;
             return Ok(Packet::Restored(Proposal { backup, start, agreed, asks }));
         }
         (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
@@ -259,8 +266,10 @@ fn read_gossip<S: Service>(
     codec: &Codec,
     reader: &mut Reader<'_>,
 ) -> Result<Gossip<S>, DecodeError> {
-    let (complete, asks) = (reader.take()?, reader.take()?);
-    let (ts, rows): (_, u16) = (reader.timestamp()?, reader.take()?);
+    let complete = reader.take()?;
+    let asks = reader.take()?;
+    let ts = reader.timestamp()?;
+    let rows: u16 = reader.take()?;
     if rows != 0 && rows != codec.membership.replicas {
         return Err(DecodeError::Table);
     }
@@ -334,8 +343,11 @@ fn write_copy<'a>(out: &'a mut Writer, part: &CopyPart) -> &'a mut Writer {
 }
 
 fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
-    let (digest, total, offset) = (reader.array()?, reader.count()?, reader.count()?);
-    let (length, bytes) = (reader.count()?, reader.remainder());
+    let digest = reader.array()?;
+    let total = reader.count()?;
+    let offset = reader.count()?;
+    let length = reader.count()?;
+    let bytes = reader.remainder();
     if length != bytes.len() as u64 || bytes.len() > COPY_PART_BYTES {
         return Err(DecodeError::Malformed);
     }

@@ -145,7 +145,9 @@ impl Pieces {
     /// Notes that the sender sends the pieces of the first request by itself.
     pub fn expect_first(&mut self, now: Duration) {
         self.ask(now);
-        self.asked.iter_mut().for_each(|asked| asked.is_timed = false);
+        for asked in &mut self.asked {
+            asked.is_timed = false;
+        }
     }
 
     /// Narrows the window to this number of pieces, if it is wider.
@@ -162,7 +164,8 @@ impl Pieces {
     /// Returns the next request, until none is due.
     pub fn ask(&mut self, now: Duration) -> Option<Wanted> {
         self.find_losses(now);
-        let (first, mut mask) = (self.needed().filter(|_| self.may_ask())?, 0);
+        let first = self.needed().filter(|_| self.may_ask())?;
+        let mut mask = 0;
         while self.asked.len() < self.window
             && let Some(piece) = self.needed().filter(|piece| piece - first < u64::BITS.into())
         {
@@ -188,7 +191,8 @@ impl Pieces {
     /// Handles a piece of the sender's present image. Returns the image when it is complete and genuine.
     pub fn take(&mut self, now: Duration, part: &CopyPart) -> Option<Vec<u8>> {
         if self.name == ANY {
-            (self.name, self.total) = (part.digest, part.total);
+            self.name = part.digest;
+            self.total = part.total;
         } else if part.digest != self.name && part.offset == 0 {
             // The sender has made another image: it was restarted, or has not kept the old one.
             *self = Self::default();
@@ -199,8 +203,8 @@ impl Pieces {
 
     /// Keeps a piece, if it was requested and is still missing. Returns whether it was kept.
     pub fn add(&mut self, now: Duration, part: &CopyPart) -> bool {
-        let (piece, length) =
-            (part.offset / PART, PART.min(self.total.saturating_sub(part.offset)));
+        let piece = part.offset / PART;
+        let length = PART.min(self.total.saturating_sub(part.offset));
         let fits = part.offset.is_multiple_of(PART) && part.bytes.len() as u64 == length;
         if !fits || part.digest != self.name {
             return false;
@@ -212,7 +216,8 @@ impl Pieces {
             Some(_) | None => {}
         }
         let grows = self.halved_at.is_none() || piece.is_multiple_of(GROWTH_ONE_IN);
-        (self.window, self.tries) = (WINDOW_MAX.min(self.window + usize::from(grows)), 0);
+        self.window = WINDOW_MAX.min(self.window + usize::from(grows));
+        self.tries = 0;
         self.ahead.insert(part.offset, part.bytes.clone());
         while let Some(bytes) = self.ahead.remove(&self.progress()) {
             self.bytes.extend_from_slice(&bytes);
@@ -247,7 +252,8 @@ impl Pieces {
         }
         if is_new_loss {
             self.limit_window((self.window / 2).max(WINDOW_MIN));
-            (self.halved_at, self.tries) = (Some(now), self.tries + 1);
+            self.halved_at = Some(now);
+            self.tries = self.tries + 1;
             if !std::mem::take(&mut self.is_measured) {
                 self.wait = (self.wait * 2).min(COPY_ASK_EVERY_MAX);
             }
@@ -256,7 +262,8 @@ impl Pieces {
 
     fn measure(&mut self, took: Duration) {
         let smoothed = self.round_trip.map_or(took, |before| (before * 7 + took) / 8);
-        (self.round_trip, self.is_measured) = (Some(smoothed), true);
+        self.round_trip = Some(smoothed);
+        self.is_measured = true;
         self.wait = (smoothed * 2 + ASK_EVERY_MIN).min(COPY_ASK_EVERY_MAX);
     }
 }
@@ -290,7 +297,8 @@ impl Given {
     /// Returns the requested pieces, or the first piece if the request names another image.
     pub fn answer(&mut self, now: Duration, wanted: Wanted) -> Vec<CopyPart> {
         self.asked = now;
-        let (digest, total) = (self.name, self.image.len() as u64);
+        let digest = self.name;
+        let total = self.image.len() as u64;
         let (first, mask) =
             if wanted.digest == digest { (wanted.first, wanted.mask) } else { (0, 1) };
         let part = |piece: u64| {

@@ -78,7 +78,9 @@ impl Poll {
 
     pub(crate) fn read(reader: &mut Reader<'_>, front_end: ClientId) -> Result<Self, DecodeError> {
         let id = RequestId { front_end, serial: reader.serial()? };
-        let (types, ts, answer) = (reader.take()?, reader.timestamp()?, reader.take()?);
+        let types = reader.take()?;
+        let ts = reader.timestamp()?;
+        let answer = reader.take()?;
         let proof = reader.take()?;
         let query = reader.remainder();
         if query.len() > POLL_QUERY_BYTES_MAX {

@@ -20,7 +20,9 @@ pub(crate) fn write<'a, S: Service>(
             write_view(out.put(&2u8), *view);
             out.put(barrier);
             out.put(&accepted.is_some());
-            accepted.iter().for_each(|proposal| write_proposal(out, proposal));
+            for proposal in accepted.iter() {
+                write_proposal(out, proposal);
+            }
         }
         Sequencing::Propose(proposal) => write_proposal(out.put(&3u8), proposal),
         Sequencing::Accepted { ballot } => write_ballot(out.put(&4u8), *ballot),
@@ -57,8 +59,9 @@ pub(crate) fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Sequencing<S>,
         }
         1 => Sequencing::NewView { view: read_view(reader)? },
         2 => {
-            let (view, barrier, has_accepted) =
-                (read_view(reader)?, reader.count()?, reader.take()?);
+            let view = read_view(reader)?;
+            let barrier = reader.count()?;
+            let has_accepted = reader.take()?;
             let accepted = if has_accepted { Some(read_proposal(reader)?) } else { None };
             Sequencing::Joined { view, accepted, barrier }
         }
@@ -88,7 +91,8 @@ fn read_ballot(reader: &mut Reader<'_>) -> Result<Ballot, DecodeError> {
 pub(crate) fn read_proposal<S: Service>(
     reader: &mut Reader<'_>,
 ) -> Result<Arc<Proposal<S>>, DecodeError> {
-    let (ballot, records) = (read_ballot(reader)?, compact::read_records(reader)?);
+    let ballot = read_ballot(reader)?;
+    let records = compact::read_records(reader)?;
     let proposal: Proposal<S> = Proposal { ballot, records };
     let first = proposal.records.first().map_or(0, |record| record.key().seq);
     let follow = (first..).zip(&proposal.records).all(|(position, record)| {

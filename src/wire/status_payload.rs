@@ -32,19 +32,26 @@ pub(crate) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut 
 }
 
 pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError> {
-    let (replica_ts, value_ts) = (reader.timestamp()?, reader.timestamp()?);
+    let replica_ts = reader.timestamp()?;
+    let value_ts = reader.timestamp()?;
     let discarded = reader.timestamp()?;
     let [log, pending, waiting, dedup_entries, dropped, other_versions] = reader.take()?;
-    let (durability, ack_replicas, full) = (reader.take()?, reader.take()?, reader.take()?);
-    let (recovering, [updates, queries], lags) = (reader.take()?, reader.take()?, reader.take()?);
+    let durability = reader.take()?;
+    let ack_replicas = reader.take()?;
+    let full = reader.take()?;
+    let recovering = reader.take()?;
+    let [updates, queries] = reader.take()?;
+    let lags = reader.take()?;
     if lags > LAGS_MAX {
         return Err(DecodeError::Count);
     }
     let lag = (0..lags).map(|_| reader.take()).collect::<Result<_, _>>()?;
     let (data_problem, panic) = reader.take()?;
-    let (service_version, log_full) = (reader.take()?, reader.take()?);
+    let service_version = reader.take()?;
+    let log_full = reader.take()?;
     let flags @ 0..4_u8 = reader.take()? else { return Err(DecodeError::Malformed) };
-    let (lost, conflicts) = (read_lost(reader)?, read_conflicts(reader)?);
+    let lost = read_lost(reader)?;
+    let conflicts = read_conflicts(reader)?;
     Ok(Status {
         replica_ts,
         value_ts,
@@ -79,7 +86,9 @@ fn read_lost(reader: &mut Reader<'_>) -> Result<Vec<LostPeer>, DecodeError> {
         return Err(DecodeError::Count);
     }
     let lost = |reader: &mut Reader<'_>| {
-        let (peer, seconds, obstacle) = (ReplicaId(reader.take()?), reader.take()?, reader.take()?);
+        let peer = ReplicaId(reader.take()?);
+        let seconds = reader.take()?;
+        let obstacle = reader.take()?;
         Ok(LostPeer { peer, seconds, obstacle })
     };
     (0..count).map(|_| lost(reader)).collect()

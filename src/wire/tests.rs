@@ -24,8 +24,10 @@ fn image(length: usize) -> Vec<u8> {
 /// the number of sent pieces.
 fn fetch(length: usize, arrivals: fn(usize) -> usize) -> (Duration, usize) {
     let mut given = Given::new(image(length), START);
-    let (mut pieces, mut flying, mut now, mut sent) =
-        (Pieces::default(), VecDeque::new(), START, 0);
+    let mut pieces = Pieces::default();
+    let mut flying = VecDeque::new();
+    let mut now = START;
+    let mut sent = 0;
     loop {
         assert!(sent < 100_000 && !pieces.is_hopeless(), "the transfer makes no progress");
         while let Some(wanted) = pieces.ask(now) {
@@ -74,7 +76,8 @@ fn loss_narrows_the_window() {
 
 #[test]
 fn repeated_message_continues_its_transfer() {
-    let (mut sender, mut receiver) = (Transfers::default(), Transfers::default());
+    let mut sender = Transfers::default();
+    let mut receiver = Transfers::default();
     let carry = |from: &mut Transfers, to: &mut Transfers| -> Vec<_> {
         from.poll(START).into_iter().map(|(_, sent)| to.take(START, PEER, sent)).collect()
     };
@@ -118,7 +121,8 @@ fn greedy_client_leaves_room_for_other_transfers() {
 fn abandoned_offers_hold_limited_room_for_limited_time() {
     let mut transfers = Transfers::default();
     let mut is_taken = |(n, now)| {
-        let (digest, total) = ([n; COPY_DIGEST_BYTES], TRANSFERS_BYTES_MAX / 2);
+        let digest = [n; COPY_DIGEST_BYTES];
+        let total = TRANSFERS_BYTES_MAX / 2;
         let offer = TransferOffer { digest, total, topic: Topic::Gossip, is_eager: false };
         transfers.take(now, PEER, Transfer::Offer(offer)) != Progress::NoRoom
     };

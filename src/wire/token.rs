@@ -61,7 +61,9 @@ impl Claim {
     /// Returns the updates in all claims, as a timestamp with this number of entries.
     pub fn merged(claims: &[Self], entries: usize) -> Timestamp {
         let mut ts = Timestamp::zero(entries);
-        claims.iter().for_each(|claim| ts.merge(&claim.ts));
+        for claim in claims.iter() {
+            ts.merge(&claim.ts);
+        }
         ts
     }
 

@@ -234,7 +234,8 @@ impl Transfers {
             self.outbox.push((from, Transfer::End(wanted.digest)));
             return Progress::None;
         };
-        (entry.active_at, entry.is_accepted) = (now, true);
+        entry.active_at = now;
+        entry.is_accepted = true;
         let pieces = entry.content.answer(now, wanted).into_iter();
         self.outbox.extend(pieces.map(|piece| (from, Transfer::Piece(piece))));
         Progress::Advanced(entry.offer.topic)

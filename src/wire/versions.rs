@@ -21,7 +21,8 @@ pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
 impl Codec {
     /// Reads and writes the datagrams of a cluster.
     pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
-        let (records_max, mark) = (usize::MAX, InstanceId { directory: 0, run: 0 });
+        let records_max = usize::MAX;
+        let mark = InstanceId { directory: 0, run: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
         Self {
             cluster,
@@ -67,9 +68,10 @@ pub(crate) fn version_byte(service_version: u32) -> u8 {
 pub(crate) fn service_version<S: Service>(byte: u8) -> Option<u32> {
     let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
     let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::VERSION.to_le_bytes()[0]) & 0xf);
-    let version = match ahead <= SERVICE_VERSIONS_APART_MAX {
-        true => S::VERSION.saturating_add(ahead),
-        false => S::VERSION.saturating_sub(16 - ahead),
+    let version = if ahead <= SERVICE_VERSIONS_APART_MAX {
+        S::VERSION.saturating_add(ahead)
+    } else {
+        S::VERSION.saturating_sub(16 - ahead)
     };
     is_wire.then_some(version)
 }

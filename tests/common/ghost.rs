@@ -156,13 +156,15 @@ impl Ghost {
             self.said(me, &after.replica, message);
         }
         let ids = |state: &ManagerState<_>| state.replica.executed().keys().copied().collect();
-        let (had, has): (BTreeSet<RequestId>, BTreeSet<RequestId>) = (ids(before), ids(after));
+        let had: BTreeSet<RequestId> = ids(before);
+        let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));
     }
 
     fn logged(&mut self, me: ReplicaId, records: &[Record]) {
         for record in records {
-            let (key, id) = (record.key(), record.update.id);
+            let key = record.key();
+            let id = record.update.id;
             let first = self.records.entry(key).or_insert_with(|| Arc::clone(record));
             assert_eq!(first, record, "two records are {key:?}");
             let same = *self.stamps.entry(record.ts.clone()).or_insert(key);
@@ -197,7 +199,8 @@ impl Ghost {
         before: &ManagerState<Transcript>,
         after: &ManagerState<Transcript>,
     ) {
-        let (old, new) = (&before.replica, &after.replica);
+        let old = &before.replica;
+        let new = &after.replica;
         assert!(new.replica_ts().covers(old.replica_ts()), "replica timestamp of {me:?}");
         assert!(new.value_ts().covers(old.value_ts()), "value timestamp of {me:?}");
         for peer in self.membership.members() {
@@ -214,7 +217,8 @@ impl Ghost {
     }
 
     fn ran_rightly(&self, me: ReplicaId, old: &Replica<Transcript>, new: &Replica<Transcript>) {
-        let (old, new) = (&old.value().0, &new.value().0);
+        let old = &old.value().0;
+        let new = &new.value().0;
         assert!(new.starts_with(old), "{me:?} undid an update");
         let mut ran: Texts = old.iter().cloned().collect();
         for text in &new[old.len()..] {
@@ -227,7 +231,8 @@ impl Ghost {
 
     fn holds_together(&self, me: ReplicaId, state: &ManagerState<Transcript>) {
         let replica = &state.replica;
-        let (held, reflected) = (replica.replica_ts(), replica.value_ts());
+        let held = replica.replica_ts();
+        let reflected = replica.value_ts();
         assert!(held.covers(reflected), "{me:?} reflects {reflected:?} and holds {held:?}");
 
         let all = || self.received[me.index()].iter();

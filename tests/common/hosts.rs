@@ -43,7 +43,9 @@ pub fn open<S: Service, D: Storage>(
 ) -> Host<S, D, Counters> {
     let membership = config.node.membership;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
-    membership.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+    for peer in membership.members() {
+        host.set_peer(peer, address(peer.0));
+    }
     host
 }
 

@@ -57,11 +57,13 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let front_end = ClientId(0x1234_5678_9abc_def0);
     let id = RequestId { front_end, serial: Serial { incarnation: 1, number: 300 } };
     let ts = Timestamp::from_iter([5, 700, 2]);
-    let (replica, client) = (Sender::Replica(ReplicaId(1)), Sender::FrontEnd(front_end));
+    let replica = Sender::Replica(ReplicaId(1));
+    let client = Sender::FrontEnd(front_end);
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
-    let (digest, bytes) = ([3; COPY_DIGEST_BYTES], vec![7; 40]);
+    let digest = [3; COPY_DIGEST_BYTES];
+    let bytes = vec![7; 40];
     let copy = CopyPart { digest, total: 1_000, offset: 900, bytes };
     let wanted = Wanted { digest, first: 900, mask: 0b1101 };
     let offer =
@@ -122,7 +124,8 @@ fn update(number: u64) -> Update<Store> {
 fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
-        let (update, origin) = (update(seq), ReplicaId(0));
+        let update = update(seq);
+        let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
     let table = if with_table { vec![ts.clone(); 4] } else { Vec::new() };

@@ -84,7 +84,9 @@ pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
                 ts.set(record.origin, ts.get(record.origin).max(record.key().seq));
             }
             let mut table = table;
-            table.iter_mut().for_each(|row: &mut Timestamp| row.meet(&ts));
+            for row in &mut table {
+                Timestamp::meet(row, &ts);
+            }
             Gossip { log, ts, complete, asks, table, epoch: 0 }
         },
     )
@@ -195,7 +197,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                     lag: vec![log as u32; (pending % 64) as usize],
                     data_problem: (log % 2 == 0).then(|| "a problem".into()),
                     panic: (log % 3 == 0).then(|| {
-                        let (method, input) = ("apply".into(), "Add(1)".into());
+                        let method = "apply".into();
+                        let input = "Add(1)".into();
                         PanicReport::Request(ServicePanic { method, input, message: "no".into() })
                             .into()
                     }),

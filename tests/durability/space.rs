@@ -60,7 +60,8 @@ fn gossip_is_taken_although_the_disk_is_full() {
     host.storage_mut().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);
 
-    let (id, prev) = (request(9_999), GROUP.zero());
+    let id = request(9_999);
+    let prev = GROUP.zero();
     let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: 1 };
     let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
     send(&mut host, MS, &gossip(1, [0, 1], vec![Arc::new(record)])).unwrap();

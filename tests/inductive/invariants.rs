@@ -189,7 +189,8 @@ fn discarded_is_known_everywhere(s: Step<'_>) -> bool {
 }
 
 fn timestamps_grow(s: Step<'_>) -> bool {
-    let (old, new) = (&s.before.replica, &s.after.replica);
+    let old = &s.before.replica;
+    let new = &s.after.replica;
     // The acknowledgements of peers are not durable.
     let starts = matches!(s.act, Some(Act::StartAgain));
     let mut rows = s.after.known_by_peer.iter().zip(&s.before.known_by_peer).filter(|_| !starts);

@@ -64,7 +64,8 @@ pub struct Case {
 impl Case {
     /// Returns the state after the input, under these rules.
     pub fn after(&self, rules: &'static Rules) -> ManagerState<Ran> {
-        let (acting, mut fx) = (self.manager.clone().with_rules(rules), Effects::default());
+        let acting = self.manager.clone().with_rules(rules);
+        let mut fx = Effects::default();
         let mut after = self.before.clone();
         match &self.act {
             Act::Handle(input) => acting.handle(&mut after, input.clone(), &mut fx),
@@ -99,7 +100,8 @@ fn manager(g: &mut Gen) -> ReplicaManager {
     let members: Vec<_> = membership.members().collect();
     let id = *g.choose(&members).expect("there are two");
     let mut manager = ReplicaManager::new(id, membership);
-    (manager.pulls, manager.relays) = (bool::arbitrary(g), bool::arbitrary(g));
+    manager.pulls = bool::arbitrary(g);
+    manager.relays = bool::arbitrary(g);
     manager.batch = below(g, 3) as u32;
     manager
 }
@@ -170,7 +172,8 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
         state.known_by_peer[peer.index()] = row;
     }
     for _ in 0..below(g, 4) {
-        let (id, prev) = (id(g), vector(g, entries));
+        let id = id(g);
+        let prev = vector(g, entries);
         if !state.replica.value_ts().covers(&prev) {
             state.waiting.insert(id, WaitingQuery { prev, query: () });
         }
@@ -190,7 +193,8 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
     match below(g, 8) {
         0..=1 => Input::Message(front_end, Message::Update(update(g, entries))),
         2 => {
-            let (id, prev) = (id(g), vector(g, entries));
+            let id = id(g);
+            let prev = vector(g, entries);
             Input::Message(front_end, Message::Query { id, prev, query: () })
         }
         3 => {

@@ -44,7 +44,8 @@ fn damaged_checkpoint_is_repaired_from_its_second_copy() {
     storage.sync().unwrap();
     drop(storage);
     let [journal, image] = ["journal", "image"].map(|name| directory.path().join(name));
-    let (whole, spare) = (fs::read(&journal).unwrap(), fs::read(&image).unwrap());
+    let whole = fs::read(&journal).unwrap();
+    let spare = fs::read(&image).unwrap();
 
     for at in HEADER..spare.len() {
         let mut damaged = whole.clone();

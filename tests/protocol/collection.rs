@@ -193,7 +193,9 @@ fn gossip_stops_when_peers_are_up_to_date() {
     cluster.settle();
     let before = cluster.messages();
 
-    pairs(cluster.membership).into_iter().for_each(|(from, to)| cluster.tick(from, to));
+    for (from, to) in pairs(cluster.membership) {
+        cluster.tick(from, to);
+    }
 
     assert_eq!(cluster.messages(), before);
 }
@@ -244,7 +246,9 @@ fn restarted_read_only_replica_acknowledges_nothing_for_others() {
     cluster.post(ann, "a");
     let gossip = |cluster: &mut Cluster| {
         let rounds = [pairs(membership), pairs(membership), pairs(membership)].concat();
-        rounds.into_iter().for_each(|(from, to)| cluster.gossip(from, to));
+        for (from, to) in rounds {
+            cluster.gossip(from, to);
+        }
     };
     gossip(&mut cluster);
     assert_eq!(cluster.replica(rm(2)).log().len(), 0);

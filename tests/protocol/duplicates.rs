@@ -19,7 +19,9 @@ fn recorded_twice() -> (Cluster, usize, RequestId) {
     let late = cluster.take_where(|p| p.is("update reply"));
     cluster.retry(ann);
     cluster.exchange(id);
-    late.into_iter().for_each(|reply| cluster.arrive(reply));
+    for reply in late {
+        cluster.arrive(reply);
+    }
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1, 0]), "both, the late one too");
     (cluster, ann, id)
 }
@@ -154,7 +156,8 @@ fn client_waits_for_its_timer_after_a_rejection() {
 fn replica_detects_its_lost_state_from_gossip() {
     let (party, mut state, mut fx) = amnesiac();
     let before = state.clone();
-    let (log, table) = (Vec::new(), Vec::new());
+    let log = Vec::new();
+    let table = Vec::new();
     let gossip = Gossip { log, ts: ts([3, 1]), complete: true, asks: true, table, epoch: 0 };
 
     party.on_gossip(&mut state, rm(1), gossip, &mut fx);

@@ -238,7 +238,9 @@ fn reordered_or_lost_fragments_leave_no_gap() {
 fn fragments_in_order_have_the_effect_of_the_message() {
     let (mut cluster, packets) = fragments();
 
-    packets.into_iter().for_each(|packet| cluster.arrive(packet));
+    for packet in packets {
+        cluster.arrive(packet);
+    }
 
     assert_eq!(cluster.ran(rm(2)), ["b1", "b2", "a1", "a2"]);
     assert_eq!(cluster.state(rm(2)).known_by_peer[0], ts([2, 2, 0]));
@@ -257,7 +259,9 @@ fn late_gossip_takes_nothing_back() {
     cluster.gossip(rm(0), rm(1));
     let before = cluster.state(rm(1)).clone();
 
-    old.into_iter().for_each(|packet| cluster.arrive(packet));
+    for packet in old {
+        cluster.arrive(packet);
+    }
 
     assert_eq!(*cluster.state(rm(1)), before);
 }
@@ -327,7 +331,9 @@ fn a_late_pull_does_no_harm() {
     cluster.turn_to(ann, rm(0));
     cluster.post(ann, "b");
 
-    late.into_iter().for_each(|pull| cluster.arrive(pull));
+    for pull in late {
+        cluster.arrive(pull);
+    }
     cluster.settle();
 
     cluster.assert_converged();

@@ -59,7 +59,9 @@ impl Leader {
 #[test]
 fn waiting_requests_share_proposals() {
     let mut leader = Leader::elected_for(BankOp::Withdraw(0));
-    (0..100).for_each(|client| leader.update(request((1 << 60) + client), BankOp::Withdraw(0)));
+    for client in 0..100 {
+        leader.update(request((1 << 60) + client), BankOp::Withdraw(0));
+    }
 
     let accept =
         |count| leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } }).len();
@@ -87,7 +89,8 @@ fn candidate_stops_waiting_for_a_failed_voter() {
     let mut step = |input| node.handle(&mut state, input, &mut Effects::default());
     let says =
         |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
-    let (old, view) = (View { round: 1, leader: ReplicaId(4) }, View { round: 2, ..VIEW });
+    let old = View { round: 1, leader: ReplicaId(4) };
+    let view = View { round: 2, ..VIEW };
     let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
     let withdrawal =
         |id: RequestId, prev| Update { id, acknowledged: id.serial, prev, op: BankOp::Withdraw(0) };

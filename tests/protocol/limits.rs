@@ -147,7 +147,8 @@ fn read_only_replica_gossips_until_its_log_is_empty() {
 #[test]
 fn acknowledged_identifiers_are_always_removed() {
     let record = |seq, number: u64, acknowledged| {
-        let (acknowledged, op) = (id(acknowledged).serial, number.to_string());
+        let acknowledged = id(acknowledged).serial;
+        let op = number.to_string();
         let update = Update { id: id(number), acknowledged, prev: ts([0]), op };
         Arc::new(LogRecord::new(rm(0), ts([seq]), update))
     };
@@ -166,7 +167,8 @@ fn client_follows_its_rules() {
     let numbers_under = |rules| {
         let home = Routing::Home(rm(0));
         let party = FrontEnd::new(ClientId(0), 0, Membership::of(1), home).with_rules(rules);
-        let (mut state, mut fx) = (party.start(ts([0])), Effects::<Transcript>::default());
+        let mut state = party.start(ts([0]));
+        let mut fx = Effects::<Transcript>::default();
         party.on_request(&mut state, Request::Update("a".into()), &mut fx);
         party.on_retry_timer(&mut state, 0, &mut fx);
         party.on_retry_timer(&mut state, 0, &mut fx);

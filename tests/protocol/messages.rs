@@ -63,14 +63,16 @@ fn fragments_together_equal_the_message() {
 /// Returns several messages of each kind, in order. Each differs from the previous one in a single field.
 fn in_order() -> Vec<Vec<Message<Transcript>>> {
     let answers = |number, at: [u64; 2], text: &str| {
-        let (ts, answer) = (at.into_iter().collect(), vec![text.to_owned()]);
+        let ts = at.into_iter().collect();
+        let answer = vec![text.to_owned()];
         Message::QueryReply { id: id(number), ts, answer }
     };
     let asks = |number, at: Timestamp| Message::Query { id: id(number), prev: at, query: () };
     let replies = |number, ts| Message::UpdateReply { id: id(number), ts, decided: None };
     let refuses = |number, reason| Message::Refused { id: id(number), reason };
     let tells = |ts, body: &[u8]| Message::Tell { ts, body: body.to_vec() };
-    let (open, whole) = (Gossip { complete: false, ..gossip(vec![]) }, gossip(vec![]));
+    let open = Gossip { complete: false, ..gossip(vec![]) };
+    let whole = gossip(vec![]);
     let one = |r| Gossip { ts: ts([3, 0]), ..gossip(vec![r]) };
     let gossips = [
         Gossip { asks: false, ..open.clone() },
@@ -132,7 +134,8 @@ fn sort_order_distinguishes_all_messages() {
 
 #[test]
 fn replicas_and_clients_share_one_interface() {
-    let (membership, mut fx) = (Membership::of(1), Effects::<Transcript>::default());
+    let membership = Membership::of(1);
+    let mut fx = Effects::<Transcript>::default();
     let manager = Node::Manager(ReplicaManager::new(rm(0), membership).with_rules(rules()));
     let home = Routing::Home(rm(0));
     let client =

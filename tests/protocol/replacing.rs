@@ -132,7 +132,9 @@ fn after(changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Trans
 
 fn by(rules: &Rules, changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Transcript> {
     let mut replica = Replica::empty(2);
-    changes.into_iter().for_each(|change| replica.commit(rules, &change));
+    for change in changes {
+        replica.commit(rules, &change);
+    }
     replica
 }
 
@@ -210,7 +212,8 @@ fn log_keeps_records_for_the_new_replica() {
 fn updates_of_the_lost_replica_are_not_pulled() {
     let asked = |prev: Timestamp| {
         let (node, mut state, _) = started(0);
-        let (mut fx, id) = (Effects::default(), key(9));
+        let mut fx = Effects::default();
+        let id = key(9);
         let query = Message::Query { id, prev, query: () };
         node.handle(&mut state, Input::Message(Sender::FrontEnd(id.front_end), query), &mut fx);
         fx.sends.iter().map(|(to, message)| (*to, message.kind())).collect::<Vec<_>>()
@@ -340,7 +343,8 @@ impl Played {
     fn asked(&mut self, number: u64, acknowledged: u64) {
         let serial = |number| Serial { incarnation: 0, number };
         let id = RequestId { front_end: ClientId(0), serial: serial(number) };
-        let (prev, op) = (self.0.membership.zero(), format!("{number}"));
+        let prev = self.0.membership.zero();
+        let op = format!("{number}");
         let acknowledged = serial(acknowledged);
         let update = Update { id, acknowledged, prev, op };
         self.takes(Sender::FrontEnd(id.front_end), Message::Update(update));
@@ -386,7 +390,8 @@ type Foreign = fn(&mut Played, &mut Played) -> [(u16, Gossip<Transcript>); 2];
 /// acknowledges it. Then rm0 is replaced. Returns the updates that rm1 has applied in the end, if it accepts
 /// the gossip `foreign`: earlier gossip of rm2, or gossip of the lost replica.
 fn runs_at_rm1(rules: &'static Rules, foreign: Foreign) -> Vec<String> {
-    let (before, after) = (Membership::of(3), Membership::of(3).replacing(rm(0)).unwrap());
+    let before = Membership::of(3);
+    let after = Membership::of(3).replacing(rm(0)).unwrap();
     let start = |id| Played::start(id, before, rules, Replica::empty(3));
     let [mut lost, mut one, mut two] = [0, 1, 2].map(start);
     lost.asked(1, 1);

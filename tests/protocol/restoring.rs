@@ -33,7 +33,8 @@ fn restored<S: Service>(
 }
 
 fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
-    let (front_end, serial) = (ClientId(of), Serial { incarnation: 0, number: 0 });
+    let front_end = ClientId(of);
+    let serial = Serial { incarnation: 0, number: 0 };
     Update { id: RequestId { front_end, serial }, acknowledged: serial, prev, op }
 }
 

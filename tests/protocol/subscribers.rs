@@ -65,7 +65,8 @@ impl Subscribing {
         at: ReplicaId,
         input: Input<Counter>,
     ) -> Vec<Message<Counter>> {
-        let ((replica, feed), mut fx) = (&mut state.replicas[at.index()], Effects::default());
+        let (replica, feed) = &mut state.replicas[at.index()];
+        let mut fx = Effects::default();
         ReplicaManager::new(at, self.0).handle(replica, input, &mut fx);
         feed.note(&fx.processed);
         fx.sends.into_iter().map(|(_, message)| message).collect()
@@ -97,8 +98,8 @@ impl Subscribing {
             }
             Unseen::Updates(updates) => {
                 for (_, op) in updates {
-                    let (is_repeated, is_early) =
-                        (state.told & op != 0, op == EFFECT && state.told & CAUSE == 0);
+                    let is_repeated = state.told & op != 0;
+                    let is_early = op == EFFECT && state.told & CAUSE == 0;
                     state.is_wrong |= is_repeated || is_early;
                     state.told |= op;
                 }
@@ -116,7 +117,8 @@ impl Model for Subscribing {
 
     fn init_states(&self) -> Vec<State> {
         let start = |id| self.start(id, Replica::empty(self.0.writable.into()));
-        let (replicas, position) = (self.0.members().map(start).collect(), self.0.zero());
+        let replicas = self.0.members().map(start).collect();
+        let position = self.0.zero();
         let (sent, cause, had_fault, told, is_wrong) = Default::default();
         vec![State { replicas, sent, cause, had_fault, position, told, is_wrong }]
     }
@@ -146,7 +148,8 @@ impl Model for Subscribing {
             }
             Action::CrashAfterCheckpoint(at) => {
                 let replica = &mut state.replicas[at.index()];
-                (*replica, state.had_fault) = (self.start(at, replica.0.replica.clone()), true);
+                *replica = self.start(at, replica.0.replica.clone());
+                state.had_fault = true;
             }
             Action::KeepNewest(at, count) => {
                 state.replicas[at.index()].1.forget_while(&self.1, |feed| feed.len() > count);
@@ -197,9 +200,10 @@ fn model_finds_each_seeded_bug_of_subscriptions() {
 /// The operations have 1 to 9 bytes, and go around the feed's ring buffer many times.
 #[test]
 fn feed_returns_operations_of_different_sizes() {
-    let (mut feed, zero) =
-        (Feed::<Counter>::starting_at(&STANDARD, &Timestamp::zero(1)), Timestamp::zero(1));
-    let (origin, ts) = (ReplicaId(0), |seq| zero.with(ReplicaId(0), seq));
+    let mut feed = Feed::<Counter>::starting_at(&STANDARD, &Timestamp::zero(1));
+    let zero = Timestamp::zero(1);
+    let origin = ReplicaId(0);
+    let ts = |seq| zero.with(ReplicaId(0), seq);
     let request = |seq| {
         (RequestId { front_end: ClientId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
     };

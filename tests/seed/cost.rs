@@ -26,7 +26,8 @@ fn update_costs_two_messages_plus_shared_gossip() {
             for loaded in [1, replicas] {
                 let (cluster, updates) = load(replicas, batch, loaded, 2);
 
-                let (r, g) = (usize::from(replicas), batch as usize);
+                let r = usize::from(replicas);
+                let g = batch as usize;
                 let gossip = updates / g * (r - 1);
                 let case = format!("R={r}, G={g}, load at {loaded}");
                 assert_eq!(cluster.count("update"), updates, "{case}");

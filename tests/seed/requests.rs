@@ -176,7 +176,9 @@ fn all_replicas_receive_all_updates_despite_losses() {
         cluster.post(client, &format!("from {n}"));
     }
     for _ in 0..5 {
-        pairs(cluster.membership).into_iter().for_each(|(from, to)| cluster.tick(from, to));
+        for (from, to) in pairs(cluster.membership) {
+            cluster.tick(from, to);
+        }
         cluster.take_where(|p| p.is("gossip"));
     }
 

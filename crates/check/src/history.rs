@@ -80,7 +80,9 @@ fn judged(
     say_size(&history, format, read, judged, console);
     say_answers(&judgement, console);
     let written = write(&judgement, stem, common)?;
-    written.iter().for_each(|path| console.say(&format!("wrote {}", path.display())));
+    for path in written.iter() {
+        console.say(&format!("wrote {}", path.display()));
+    }
     let exit = match (judgement.is_violated(), judgement.is_decided()) {
         (true, _) => Exit::Violation,
         (false, false) => Exit::CutOff,
@@ -120,7 +122,9 @@ fn say_size(history: &History, format: Format, read: f64, judged: f64, console: 
         seconds(read),
         seconds(judged),
     ));
-    history.notes().iter().for_each(|note| console.say(&format!("not judged: {note}")));
+    for note in history.notes().iter() {
+        console.say(&format!("not judged: {note}"));
+    }
     console.say("");
 }
 
@@ -154,7 +158,8 @@ fn say_answers(judgement: &Judgement, console: &Console) {
 fn write(judgement: &Judgement, stem: &str, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
     let Some(dir) = &common.trace_dir else { return Ok(Vec::new()) };
     fs::create_dir_all(dir).map_err(|error| Complaint(format!("{}: {error}", dir.display())))?;
-    let (mut seen, mut paths): (Vec<&Violation>, Vec<PathBuf>) = (Vec::new(), Vec::new());
+    let mut seen: Vec<&Violation> = Vec::new();
+    let mut paths: Vec<PathBuf> = Vec::new();
     for (question, verdict) in &judgement.answers {
         let Verdict::Violated(violation) = verdict else { continue };
         if seen.iter().any(|known| known.shows_the_same(violation)) {

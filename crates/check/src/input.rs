@@ -60,9 +60,10 @@ impl Wanted {
             Some(rest) => rest.to_owned(),
             None => text,
         };
-        match text.trim().is_empty() {
-            true => Err(format!("it is empty: there is no {} in it", bare(what))),
-            false => Ok(text),
+        if text.trim().is_empty() {
+            Err(format!("it is empty: there is no {} in it", bare(what)))
+        } else {
+            Ok(text)
         }
     }
 }

@@ -40,11 +40,10 @@ pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), Com
 
 /// Writes how a command ended that had nothing else to tell, such as a search that was cut off.
 pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), Complaint> {
-    match IS_WRITTEN.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => {
-            write(common, || json!({ "format": FORMAT, "command": command, "exit": exit as u8 }))
-        }
+    if IS_WRITTEN.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        write(common, || json!({ "format": FORMAT, "command": command, "exit": exit as u8 }))
     }
 }
 
@@ -94,7 +93,9 @@ fn model(one: &Verified) -> Value {
     if let Some(report) = &one.report {
         let more = numbers(report);
         let more = more.as_object().expect("the numbers are an object");
-        more.iter().for_each(|(key, value)| told[key] = value.clone());
+        for (key, value) in more.iter() {
+            told[key] = value.clone();
+        }
     }
     told
 }

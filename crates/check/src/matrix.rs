@@ -27,7 +27,8 @@ pub fn line(console: &Console, one: &Studied) {
         (None, None) if one.problem.is_none() => console.ink(Ink::Good, "nothing: equivalent"),
         (None, _) => console.ink(Ink::Bad, "NOT AS EXPECTED"),
     };
-    let (states, time) = (count(one.states), seconds(one.seconds));
+    let states = count(one.states);
+    let time = seconds(one.seconds);
     console.say(&row(one.mutant.name, one.model, &depth, &states, &time, &by));
     if let Some(problem) = &one.problem {
         console.say(&format!("    {}", console.ink(Ink::Bad, problem)));

@@ -24,7 +24,8 @@ const SURVIVAL_STATES_MAX: u64 = 300_000;
 pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
     let lab = Lab::open(common);
     matrix::heading(console);
-    let (mut all, mut written) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut written = 0;
     for mutant in MUTANTS.iter() {
         let one = study(&lab, mutant, wanted);
         matrix::line(console, &one);

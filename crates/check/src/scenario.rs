@@ -114,7 +114,9 @@ fn say(file: &Path, played: &Played, console: &Console) {
         return;
     }
     if played.broken.is_empty() {
-        played.mismatches.iter().for_each(|mismatch| say_difference(mismatch, console));
+        for mismatch in &played.mismatches {
+            say_difference(mismatch, console);
+        }
     } else {
         console.say("");
         console.draw(&recording.run);

@@ -139,7 +139,8 @@ pub fn show(
     common: &Common,
     console: &Console,
 ) -> Ended {
-    let (model, mutant) = (names::model(model)?, names::mutant_if(mutant)?);
+    let model = names::model(model)?;
+    let mutant = names::mutant_if(mutant)?;
     let lab = Lab::open(common);
     let tables = lab::tables(model, mutant);
     let property = match (words, model.expected) {
@@ -187,9 +188,10 @@ fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
 
 /// Draws a run, and lists the written files.
 pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
-    match console.quiet {
-        true => console.say(&format!("{}: {}", run.title, run.verdict)),
-        false => console.draw(run),
+    if console.quiet {
+        console.say(&format!("{}: {}", run.title, run.verdict));
+    } else {
+        console.draw(run);
     }
     for path in written {
         console.say(&console.ink(Ink::Dim, &format!("wrote {}", path.display())));

@@ -182,7 +182,9 @@ impl Conclusion {
     /// Prints the verdict.
     pub fn print(&self, console: &Console) {
         console.say(&console.ink(self.ink, self.head));
-        self.paragraphs.iter().for_each(|words| console.paragraph(words));
+        for words in &self.paragraphs {
+            console.paragraph(words);
+        }
     }
 }
 
@@ -225,9 +227,10 @@ fn names(all: &[Verified], which: impl Fn(&Verified) -> bool) -> String {
 }
 
 fn cut_off(all: &[Verified]) -> String {
-    let what = match progress::is_interrupted() {
-        true => "The search was interrupted",
-        false => "The search met a limit",
+    let what = if progress::is_interrupted() {
+        "The search was interrupted"
+    } else {
+        "The search met a limit"
     };
     let cut = names(all, Verified::is_cut);
     format!(

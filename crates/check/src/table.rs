@@ -48,9 +48,10 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
 pub fn line(console: &Console, one: &Verified) {
     let name = one.model.name;
     let Some(report) = &one.report else {
-        let (end, verdict) = match one.panicked {
-            true => ("-", console.ink(Ink::Bad, "PANICKED")),
-            false => ("CUT OFF", console.ink(Ink::Warn, &format!("not begun: {}", why_over()))),
+        let (end, verdict) = if one.panicked {
+            ("-", console.ink(Ink::Bad, "PANICKED"))
+        } else {
+            ("CUT OFF", console.ink(Ink::Warn, &format!("not begun: {}", why_over())))
         };
         console.say(&row([name, "", "", "", "", "", "", end, &verdict]));
         return problems(console, one);

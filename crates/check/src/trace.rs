@@ -40,17 +40,17 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
     if *lies > 0 {
         console.say(&format!("{} about updates that do not exist", plural(*lies, "claim")));
     }
-    let judged = match summary.all_properties {
-        true => "each step was judged by every property of nodes and pairs",
-        false => {
-            "too many updates for every property: only causal order, duplicates, timestamps and \
+    let judged = if summary.all_properties {
+        "each step was judged by every property of nodes and pairs"
+    } else {
+        "too many updates for every property: only causal order, duplicates, timestamps and \
              tables were checked"
-        }
     };
     console.say(judged);
-    console.say(match summary.quiescent {
-        true => "all replicas end with the same updates, and are equal",
-        false => "the replicas end with different updates: convergence was not checked",
+    console.say(if summary.quiescent {
+        "all replicas end with the same updates, and are equal"
+    } else {
+        "the replicas end with different updates: convergence was not checked"
     });
     let rate = *steps as f64 / elapsed.max(1e-3);
     console.say(&format!("checked in {}, {} steps/s\n", seconds(elapsed), count(rate as u64)));
@@ -58,7 +58,9 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
         console.say(&console.ink(Ink::Good, "ACCEPTED: an execution of the model."));
         return;
     }
-    summary.missing.iter().for_each(|missing| console.say(missing));
+    for missing in &summary.missing {
+        console.say(missing);
+    }
     let text = "ACCEPTED AS FAR AS IT GOES: the trace is incomplete.";
     console.say(&console.ink(Ink::Warn, text));
 }

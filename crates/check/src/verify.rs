@@ -23,7 +23,8 @@ use chinwag_models::{
 
 /// Verifies the models that the command line selects.
 pub fn verify(cli: &Cli, console: &Console) -> Ended {
-    let (chosen, mutant) = (chosen(cli)?, names::mutant_if(cli.mutant.as_deref())?);
+    let chosen = chosen(cli)?;
+    let mutant = names::mutant_if(cli.mutant.as_deref())?;
     let work = work(&chosen, mutant);
     let shard = cli.shard.unwrap_or(Shard::WHOLE);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.has(*place));
@@ -41,10 +42,9 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
         shown.extend(counterexamples(cli, console, &lab, one, mutant)?);
     }
     let must_reach = cli.only.is_empty() && mutant.is_none() && !subject().is_users;
-    let vacuous = match must_reach && shard == Shard::WHOLE {
-        true => Vacuous::find(&all),
-        false => Vacuous::default(), // Needs all models, without a bug.
-    };
+    // The test for vacuity needs all models, without a bug.
+    let vacuous =
+        if must_reach && shard == Shard::WHOLE { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
     let verdict = summary::verdict(&all, &vacuous, mutant, exit);
     summary::summary(console, &lab, &all, &vacuous, cli, &verdict);
@@ -67,7 +67,8 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
 fn work(models: &[&Model], mutant: Option<&Mutant>) -> String {
     let names = models.iter().map(|model| model.name).collect::<Vec<_>>().join(" ");
     let bug = mutant.map_or_else(String::new, |mutant| format!(" with \"{}\"", mutant.name));
-    let (version, models) = (env!("CARGO_PKG_VERSION"), plural(models.len(), "model"));
+    let version = env!("CARGO_PKG_VERSION");
+    let models = plural(models.len(), "model");
     format!("check {version}: {models} ({:08x}){bug}", fingerprint(&names))
 }
 
@@ -93,7 +94,8 @@ fn overall(all: &[Verified], vacuous: &Vacuous) -> Exit {
 }
 
 fn verify_model(lab: &Lab, model: &'static Model, mutant: Option<&'static Mutant>) -> Verified {
-    let (problems, panicked) = (Vec::new(), false);
+    let problems = Vec::new();
+    let panicked = false;
     if lab.is_over() {
         return Verified { model, report: None, problems, panicked };
     }
@@ -141,7 +143,8 @@ fn refuted(model: &Model) -> Option<&'static str> {
 
 /// Returns the differences from the catalogue.
 fn problems_of(model: &Model, report: &Report) -> Vec<String> {
-    let (mut problems, refutes) = (violations(model, report), refuted(model));
+    let mut problems = violations(model, report);
+    let refutes = refuted(model);
     if !report.is_exhaustive() {
         return problems; // Witnesses and counts need a complete search.
     }
@@ -169,7 +172,8 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
 }
 
 fn no_way(model: &Model, found: &Finding, end: End) -> String {
-    let (name, property) = (model.name, show::quoted(found.property.name));
+    let name = model.name;
+    let property = show::quoted(found.property.name);
     let bound = table::bound(end);
     format!(
         "no shortest counterexample was found ({bound}); `check show {name} {property}` searches for it"
@@ -185,7 +189,8 @@ fn counterexamples(
     mutant: Option<&'static Mutant>,
 ) -> Result<Option<Run>, Complaint> {
     let Some(report) = &one.report else { return Ok(None) };
-    let (refutes, mut first) = (refuted(one.model), None);
+    let refutes = refuted(one.model);
+    let mut first = None;
     let nobody_looks = console.quiet && cli.common.report.is_none();
     for found in report.violations() {
         let is_news = Some(found.property.name) != refutes && first.is_none() && !nobody_looks;

@@ -23,15 +23,19 @@ use std::{sync::Arc, time::SystemTime};
 
 /// Walks, and shows the first violation.
 pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
-    let (model, mutant) = (names::model(&args.model)?, names::mutant_if(args.mutant.as_deref())?);
+    let model = names::model(&args.model)?;
+    let mutant = names::mutant_if(args.mutant.as_deref())?;
     let seed = args.seed.unwrap_or_else(seed_of_the_clock);
     console.say(&format!(
         "seed {seed}: {} walks of {} steps in model {}",
         args.walks, args.steps, model.name
     ));
-    let (lab, tables) = (Lab::open(common), lab::tables(model, mutant));
+    let lab = Lab::open(common);
+    let tables = lab::tables(model, mutant);
     let properties = names::properties(tables.system());
-    let (mut seen, mut steps, mut last) = (Evaluation::NOTHING, 0, Vec::new());
+    let mut seen = Evaluation::NOTHING;
+    let mut steps = 0;
+    let mut last = Vec::new();
     for number in 0..args.walks {
         if lab.is_over() {
             let cut = format!("CUT OFF after {number} walks ({}).", table::why_over());

@@ -246,7 +246,8 @@ fn failure_to_write_output_is_an_error() {
 fn unwritable_path_is_reported_before_the_search() {
     let file = directory("no-directory").join("file");
     fs::write(&file, "").expect("the file can be written");
-    let (file, inside) = (file.to_string_lossy(), file.join("report.json"));
+    let inside = file.join("report.json");
+    let file = file.to_string_lossy();
 
     let traces = check(&["--model", "mesh", "--trace-dir", &file]);
     let report = check(&["--model", "mesh", "--json", &inside.to_string_lossy()]);
@@ -342,7 +343,8 @@ fn without_the_bug_a_counterexample_prints_something_else() {
 fn equal_seeds_give_equal_walks() {
     let walk = || check(&["random", "pair", "--mutant", MUTANT, "--seed", "7"]);
 
-    let (one, other) = (walk(), walk());
+    let one = walk();
+    let other = walk();
 
     assert_exit(&one, 1);
     assert_eq!(stdout(&one), stdout(&other));
@@ -378,9 +380,11 @@ c: c#0 is recorded at [2,0]
 #[test]
 fn scenario_mismatch_is_shown_line_by_line() {
     let dir = directory("scenario");
-    let (file, json) = (dir.join("differs.txt"), dir.join("out.json"));
+    let file = dir.join("differs.txt");
+    let json = dir.join("out.json");
     fs::write(&file, DIFFERS).expect("it can be written");
-    let (file, json) = (file.to_string_lossy(), json.to_string_lossy());
+    let file = file.to_string_lossy();
+    let json = json.to_string_lossy();
 
     let output = check(&["scenario", &file, "--json", &json]);
 
@@ -400,7 +404,8 @@ fn scenario_mismatch_is_shown_line_by_line() {
 fn scenario_passes_only_with_expected_output_and_violations() {
     let named =
         |name: &str| format!("{}/../../models/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
-    let (holds, refutes) = (named("c03_single_pass"), named("c25_what_must_not_be_built"));
+    let holds = named("c03_single_pass");
+    let refutes = named("c25_what_must_not_be_built");
     assert_exit(&check(&["scenario", &holds, &refutes]), 0);
 
     let output = check(&["scenario", &holds, "--mutant", "makes a single pass"]);
@@ -420,7 +425,9 @@ fn invalid_scenario_file_is_rejected_with_advice() {
     let refused = |text: Option<&str>| {
         let file = dir.join("it.txt");
         let _ = fs::remove_file(&file); // It may not exist.
-        text.into_iter().for_each(|text| fs::write(&file, text).expect("it can be written"));
+        if let Some(text) = text {
+            fs::write(&file, text).expect("it can be written");
+        }
         let output = check(&["scenario", &file.to_string_lossy()]);
         assert_exit(&output, 2);
         stderr(&output)

@@ -34,7 +34,7 @@ fn explorer(args: &[&str]) -> Explorer {
     let port = place.rsplit(':').next().and_then(|port| port.parse().ok());
     let opening = opening.split(' ').next().unwrap_or_default().to_owned();
     // Keep reading, so that the program does not get a broken pipe.
-    std::thread::spawn(move || lines.for_each(drop));
+    std::thread::spawn(move || lines.count());
     Explorer { child, port: port.expect("the address has a port"), opening }
 }
 
@@ -77,7 +77,8 @@ impl Explorer {
 #[test]
 fn the_explorer_answers_only_pages_of_this_host() {
     let explorer = explorer(&["reader"]);
-    let (good, body) = (explorer.host(), r#"{"model":"reader"}"#);
+    let good = explorer.host();
+    let body = r#"{"model":"reader"}"#;
     let status = |host: &str, kind: &str| explorer.ask(host, kind, "/api/state", body).0;
 
     assert_eq!(status(&good, "application/json"), 200);
@@ -216,7 +217,8 @@ fn scenario_can_be_opened_rewound_and_exported() {
     assert_eq!((&last["choices"], &last["said"]), (&json!([]), &json!("gossip 0 -> 1")));
     let value = |state: &Value| [0, 1].map(|rm| state["parties"][rm]["after"]["value_ts"].clone());
     let values: Vec<_> = (0..=5).map(|place| value(&at(Some(place)))).collect();
-    let (none, one) = (json!([0, 0]), json!([1, 0]));
+    let none = json!([0, 0]);
+    let one = json!([1, 0]);
     let expected = [[0, 0], [0, 0], [1, 0], [1, 0], [1, 0], [1, 1]];
     let expected = expected.map(|counts| counts.map(|n| [&none, &one][n].clone()));
     assert_eq!(values, expected);

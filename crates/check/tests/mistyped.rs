@@ -135,11 +135,12 @@ fn long_keys_stay_on_the_picture() {
     let texts = picture.lines().filter(|line| line.contains("font-family=\"'DejaVu Sans Mono'"));
     for line in texts {
         let (_, text) = line.trim_end_matches("</text>").rsplit_once('>').expect("it has a text");
-        let (x, long) =
-            (number(line, "x"), text.chars().count() as f64 * number(line, "font-size") * 0.61);
-        let (left, most) = match line.contains("text-anchor=\"middle\"") {
-            true => (x - long / 2.0, page),
-            false => (x, x + 180.0), // To the right side of its box.
+        let x = number(line, "x");
+        let long = text.chars().count() as f64 * number(line, "font-size") * 0.61;
+        let (left, most) = if line.contains("text-anchor=\"middle\"") {
+            (x - long / 2.0, page)
+        } else {
+            (x, x + 180.0) // To the right side of its box.
         };
         assert!(left >= 0.0 && left + long <= most, "{line} of {page}");
     }

@@ -96,22 +96,22 @@ impl WithService for Take<'_> {
         };
         let backup = client.backup(&config, at, wait).map_err(|error| failed(&error))?;
         let to_output = args.file == Path::new("-");
-        match to_output {
-            true => {
-                backup.write(&mut io::stdout().lock()).map_err(|error| Failure::new(1, error))?
-            }
-            false => backup.save(&args.file).map_err(|error| failed(&error))?,
+        if to_output {
+            backup.write(&mut io::stdout().lock()).map_err(|error| Failure::new(1, error))?
+        } else {
+            backup.save(&args.file).map_err(|error| failed(&error))?;
         }
-        let (file, header) = (args.file.display(), &backup.header);
-        let said = match args.json {
-            true => json!({ "file": file.to_string(), "backup": header }).to_string(),
-            false => {
-                format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
-            }
+        let file = args.file.display();
+        let header = &backup.header;
+        let said = if args.json {
+            json!({ "file": file.to_string(), "backup": header }).to_string()
+        } else {
+            format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
         };
-        match to_output {
-            true => eprintln!("{said}"),
-            false => println!("{said}"),
+        if to_output {
+            eprintln!("{said}");
+        } else {
+            println!("{said}");
         }
         Ok(())
     }
@@ -170,19 +170,17 @@ impl WithService for Restore<'_> {
         for config in &configs {
             backup.restore::<S>(config, start).map_err(|error| failed(&error))?;
             let replica = config.replica.as_ref().expect("it was just looked at");
-            let (id, path) = (ReplicaId(replica.id), replica.data_dir.display());
-            match args.json {
-                true => {
-                    let (id, path) = (id.0, path.to_string());
-                    println!(
-                        "{}",
-                        json!({ "replica": id, "data_dir": path, "backup": backup.header })
-                    );
-                }
-                false => println!(
+            let id = ReplicaId(replica.id);
+            let path = replica.data_dir.display();
+            if args.json {
+                let id = id.0;
+                let path = path.to_string();
+                println!("{}", json!({ "replica": id, "data_dir": path, "backup": backup.header }));
+            } else {
+                println!(
                     "{path}: {id:?} of cluster {:?}, with {:?}",
                     config.cluster, backup.header.holds
-                ),
+                )
             }
         }
         if !args.json {
@@ -221,7 +219,8 @@ impl WithService for Look {
         let Self { backup, json, all } = self;
         let header = &backup.header;
         contents::print(json, "backup", &json!(header), || {
-            let (of, cluster) = (ReplicaId(header.replica), &header.cluster);
+            let of = ReplicaId(header.replica);
+            let cluster = &header.cluster;
             format!(
                 "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
                 header.service, header.made

@@ -219,26 +219,25 @@ fn query<S: Syntax>(
     query: S::Query,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (mut next, mut is_first) = (Some(query), true);
+    let mut next = Some(query);
+    let mut is_first = true;
     while let Some(query) = next {
         let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
-        match as_json {
-            true => {
-                // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
-                let answer = serde_json::to_value(&answer)
-                    .map(|value| value.to_string())
-                    .or_else(|_| serde_json::to_string(&answer))
-                    .map_err(|error| Failure::new(1, format!("--json: {error}")))?;
-                println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
-            }
+        if as_json {
+            // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
+            let answer = serde_json::to_value(&answer)
+                .map(|value| value.to_string())
+                .or_else(|_| serde_json::to_string(&answer))
+                .map_err(|error| Failure::new(1, format!("--json: {error}")))?;
+            println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
+        } else if !S::is_nothing(&answer) {
+            println!("{}", S::render(&answer));
+        } else if is_first {
             // Print this to standard error, because a line of output would look like a value.
-            false if S::is_nothing(&answer) && is_first => {
-                eprintln!("{}: no value found", program_name())
-            }
-            false if S::is_nothing(&answer) => {}
-            false => println!("{}", S::render(&answer)),
+            eprintln!("{}: no value found", program_name());
         }
-        (next, is_first) = (S::next_page(&query, &answer), false);
+        next = S::next_page(&query, &answer);
+        is_first = false;
     }
     Ok(())
 }

@@ -94,46 +94,41 @@ pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
     wait_for_apis(&configs, &mut children, &stop)?;
     let main = args.dir.join("cluster.toml");
     let main = main.canonicalize().map_err(io)?;
-    let watch = match args.watch {
-        true => Some(live::serve(&main).map_err(io)?),
-        false => None,
-    };
-    match args.json {
-        true => {
-            let mut started = started(&main, &configs, &children)?;
-            if let Some(at) = watch {
-                started["watch"] = json!(format!("http://{at}/"));
-            }
-            println!("{started}");
+    let watch = if args.watch { Some(live::serve(&main).map_err(io)?) } else { None };
+    if args.json {
+        let mut started = started(&main, &configs, &children)?;
+        if let Some(at) = watch {
+            started["watch"] = json!(format!("http://{at}/"));
         }
-        false => {
-            println!(
-                "{} replicas, each a process; Ctrl-C stops them. In another terminal:",
-                children.len()
-            );
-            println!("  export CHINWAG_CONFIG={}", main.display());
-            let program = program_name();
-            println!("  {program} status");
-            println!("  {program} top");
-            // In the cluster's directory, so that both are deleted together.
-            let session = main.with_file_name("me");
-            let (update, query) = example(&read_config(&main)?.service);
-            println!("  {program} update --session {} {update}", session.display());
-            println!("  {program} query --session {} {query}", session.display());
-            let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
-            let replica = first.and_then(|config| config.replica);
-            if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
-                println!("HTTP API: http://{at}/v1/");
-            }
-            if let Some(at) = watch {
-                println!("In a browser: http://{at}/");
-            }
+        println!("{started}");
+    } else {
+        println!(
+            "{} replicas, each a process; Ctrl-C stops them. In another terminal:",
+            children.len()
+        );
+        println!("  export CHINWAG_CONFIG={}", main.display());
+        let program = program_name();
+        println!("  {program} status");
+        println!("  {program} top");
+        // In the cluster's directory, so that both are deleted together.
+        let session = main.with_file_name("me");
+        let (update, query) = example(&read_config(&main)?.service);
+        println!("  {program} update --session {} {update}", session.display());
+        println!("  {program} query --session {} {query}", session.display());
+        let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
+        let replica = first.and_then(|config| config.replica);
+        if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
+            println!("HTTP API: http://{at}/v1/");
+        }
+        if let Some(at) = watch {
+            println!("In a browser: http://{at}/");
         }
     }
     supervise(&mut children, &args.dir, &stop, &reload)?;
-    match stop.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => Err(Failure::new(1, nobody_left(args, children.len()))),
+    if stop.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        Err(Failure::new(1, nobody_left(args, children.len())))
     }
 }
 
@@ -244,7 +239,9 @@ fn supervise(
     }
     // Close the pipes instead of sending signals, because the system can give the process ID of a replica
     // that ended to another process.
-    children.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
+    for (_, child) in children.iter_mut() {
+        child.stdin.take();
+    }
     let clock = SystemClock::default();
     for (replica, child) in children {
         while child.try_wait().is_ok_and(|status| status.is_none()) {
@@ -323,7 +320,8 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
             Some(first) => first.saturating_add(id.0).to_string(),
             None => http[usize::from(count) + id.index()].to_string(),
         };
-        let (http, api) = (Some(http[id.index()].to_string()), Some(api));
+        let http = Some(http[id.index()].to_string());
+        let api = Some(api);
         let replica = ReplicaConfig::new(id.0, format!("{id:?}").into());
         config.replica = Some(ReplicaConfig { http_listen: http, api, ..replica });
         write(path, &config)?;
@@ -335,7 +333,8 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
 
 /// Returns the number of replicas, if it is valid.
 fn size(args: &ClusterArgs) -> Result<u16, Failure> {
-    let (replicas, read_only) = (args.replicas.unwrap_or(REPLICAS), args.read_only.unwrap_or(0));
+    let replicas = args.replicas.unwrap_or(REPLICAS);
+    let read_only = args.read_only.unwrap_or(0);
     if !(1..=WRITABLE_MAX).contains(&replicas.into()) {
         return Err(Failure::operator(format!("--replicas: use 1 to {WRITABLE_MAX}")));
     }

@@ -170,7 +170,8 @@ impl Comparison {
     }
 
     fn join(&mut self, a: ReplicaId, b: ReplicaId) {
-        let (kept, dropped) = (self.replicas[&a].class, self.replicas[&b].class);
+        let kept = self.replicas[&a].class;
+        let dropped = self.replicas[&b].class;
         for member in self.replicas.values_mut().filter(|member| member.class == dropped) {
             member.class = kept;
         }

@@ -41,8 +41,5 @@ pub fn json_or_text(data: &impl chinwag::Datum) -> Value {
 }
 
 pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
-    match as_json {
-        true => println!("{}", json!({ kind: value })),
-        false => println!("{}", words()),
-    }
+    if as_json { println!("{}", json!({ kind: value })) } else { println!("{}", words()) }
 }

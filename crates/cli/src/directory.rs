@@ -78,7 +78,8 @@ impl WithService for Look {
 fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
     for batch in &found.batches {
         let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
-        let (sequence, offset) = (batch.sequence, batch.offset);
+        let sequence = batch.sequence;
+        let offset = batch.offset;
         let as_json = crate::contents::json_or_text(&changes);
         let value = json!({ "number": sequence, "offset": offset, "changes": as_json });
         print(json, "batch", &value, || {

@@ -37,7 +37,8 @@ pub struct GatewayArgs {
 /// Serves until the process is asked to stop.
 pub fn run<P: Services>(args: &GatewayArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let (service, stop) = (config.service.clone(), stop_flag()?);
+    let service = config.service.clone();
+    let stop = stop_flag()?;
     with::<P, _, _>(&args.config, &service, Gateway { args, config })?;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(STOP_POLL);

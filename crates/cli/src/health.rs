@@ -48,15 +48,17 @@ pub fn members(args: &StatusArgs) -> Result<(), Failure> {
         let address = net::lookup(name).map(|address| address.to_string());
         let takes = if membership.is_writable(replica) { "updates" } else { "queries only" };
         let at = address.as_deref().unwrap_or("no address");
-        match args.json {
-            true => println!(
+        if args.json {
+            println!(
                 "{}",
                 json!({
                     "replica": replica.0, "name": name, "address": address, "takes": takes,
                 })
-            ),
-            false if at == name => println!("{replica:?} {name} takes {takes}"),
-            false => println!("{replica:?} {name} ({at}) takes {takes}"),
+            );
+        } else if at == name {
+            println!("{replica:?} {name} takes {takes}");
+        } else {
+            println!("{replica:?} {name} ({at}) takes {takes}");
         }
     }
     Ok(())
@@ -65,7 +67,8 @@ pub fn members(args: &StatusArgs) -> Result<(), Failure> {
 /// Finds the problems of a cluster, and prints their remedies.
 pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
+    let wait = Duration::from_millis(args.timeout_ms);
+    let json = args.json;
     let mut client = status::client(&config, wait)?;
     let membership = config.membership();
     let places = membership.places().zip(&config.replicas);
@@ -98,9 +101,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     problems.extend(behind(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
         let who = replica.map_or("all".into(), |replica| format!("{replica:?}"));
-        match json {
-            true => println!("{}", json!({ "of": who, "problem": problem })),
-            false => println!("{who}: {}", named(problem)),
+        if json {
+            println!("{}", json!({ "of": who, "problem": problem }))
+        } else {
+            println!("{who}: {}", named(problem))
         }
     }
     let verdicts = compare(&mut client, &asked, wait, Duration::from_millis((*compare_ms).into()));
@@ -229,7 +233,8 @@ impl Asked<'_> {
         if status.log_full {
             let lags: Vec<_> = status.lag.iter().copied().map(u64::from).collect();
             found.extend(kept_for(&lags).into_iter().map(|absent| {
-                let (log, place) = (status.log, absent.0);
+                let log = status.log;
+let place = absent.0;
                 format!(
                     "it takes no updates, because its log is full: it keeps {log} updates that {absent:?} \
                      lacks. Start {absent:?}; if its data directory is lost, replace it with \

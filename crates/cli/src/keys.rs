@@ -195,21 +195,17 @@ fn written(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Resul
 
 fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
     for key in keys {
-        match as_json {
-            false => println!("{key:?}"),
-            true => {
-                let used_by = key.used_by.to_string();
-                println!("{}", json!({ "id": key.id, "use": used_by, "primary": key.primary }));
-            }
+        if as_json {
+            let used_by = key.used_by.to_string();
+            println!("{}", json!({ "id": key.id, "use": used_by, "primary": key.primary }));
+        } else {
+            println!("{key:?}")
         }
     }
 }
 
 fn list_named<'a>(keys: impl IntoIterator<Item = &'a NamedKey>, as_json: bool) {
     for key in keys {
-        match as_json {
-            false => println!("{key:?}"),
-            true => println!("{}", json!(key)),
-        }
+        if as_json { println!("{}", json!(key)) } else { println!("{key:?}") }
     }
 }

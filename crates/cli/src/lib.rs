@@ -260,9 +260,10 @@ fn run_services<P: Services>() -> ExitCode {
     match done.and_then(|()| output::check()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure { code, why }) => {
-            match logs::are_on() {
-                true => tracing::error!(exit_code = code, "{}", output::named(&why)),
-                false => eprintln!("{}: {why}", output::program_name()),
+            if logs::are_on() {
+                tracing::error!(exit_code = code, "{}", output::named(&why));
+            } else {
+                eprintln!("{}: {why}", output::program_name());
             }
             ExitCode::from(code)
         }
@@ -305,7 +306,8 @@ fn with<P: Services, T, W: WithService<Output = Result<T, Failure>>>(
     what: W,
 ) -> Result<T, Failure> {
     let unknown = || {
-        let (config, problem) = (config.display(), unknown_service::<P>(service));
+        let config = config.display();
+        let problem = unknown_service::<P>(service);
         Failure::operator(format!("{config}: service: {problem}"))
     };
     P::with(service, what).unwrap_or_else(|| Err(unknown()))

@@ -90,7 +90,8 @@ fn cluster(main: &Path, clock: &SystemClock) -> Value {
     let members: Vec<_> = config.membership().members().collect();
     let replicas: Vec<Value> = thread::scope(|scope| {
         let ask = |id: &ReplicaId| {
-            let (id, path) = (*id, replica_config(main, *id));
+            let id = *id;
+            let path = replica_config(main, id);
             scope.spawn(move || replica(id, &path, clock))
         };
         let asked: Vec<_> = members.iter().map(ask).collect();
@@ -134,7 +135,8 @@ fn request_state(at: SocketAddr, clock: &SystemClock) -> io::Result<(u16, String
     let mut stream = TcpStream::connect_timeout(&at, ANSWER_TIMEOUT)?;
     let end = clock.now() + ANSWER_TIMEOUT;
     write!(stream, "GET /state HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
-    let (mut answer, mut buffer) = (Vec::new(), [0; 4_096]);
+    let mut answer = Vec::new();
+    let mut buffer = [0; 4_096];
     while answer.len() < ANSWER_BYTES_MAX {
         // This fails if no time is left.
         stream.set_read_timeout(Some(end.saturating_sub(clock.now())))?;

@@ -67,7 +67,8 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     let first = &all[0];
     let cluster = first.config.codec().cluster;
     if let Some(other) = all.iter().find(|file| file.config.codec().cluster != cluster) {
-        let (one, other) = (first.path.display(), other.path.display());
+        let one = first.path.display();
+        let other = other.path.display();
         let why =
             "`cluster`, `service`, `replicas` and `replaced` must be alike in number and value";
         return Err(Failure::operator(format!("{other}: not the cluster of {one}: {why}")));
@@ -164,7 +165,8 @@ fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), Failure> {
     // The old configuration is used for this question. Paths of keys start at the directory of the file.
     let read = Config::read(&args.files[0]).map_err(Failure::operator)?;
     let config = if file.already { read.earlier().pop().unwrap_or(read) } else { read };
-    let (place, wait) = (ReplicaId(args.place), Duration::from_millis(args.timeout_ms));
+    let place = ReplicaId(args.place);
+    let wait = Duration::from_millis(args.timeout_ms);
     match status::client(&config, wait)?.status(place, wait) {
         None => Ok(()),
         Some(_) => Err(Failure::new(
@@ -186,7 +188,8 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: ReplicaId) {
-    let (old, by) = (ReplicaId(args.place), &args.by);
+    let old = ReplicaId(args.place);
+    let by = &args.by;
     let files = all.iter().map(|file| (file.path.display(), file.already));
     if args.json {
         let files: Vec<_> = files

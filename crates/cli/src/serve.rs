@@ -59,7 +59,9 @@ pub struct ReplicaArgs {
 
 /// Serves until the process is asked to stop.
 pub fn serve<P: Services>(args: &ReplicaArgs) -> Result<(), Failure> {
-    let (path, stop, reload) = (&args.config, stop_flag()?, reload_flag()?);
+    let path = &args.config;
+    let stop = stop_flag()?;
+    let reload = reload_flag()?;
     // A file that is not there yet can come later, for example with a mount: not exit code 2.
     File::open(path).map_err(|error| Failure::new(1, format!("{}: {error}", path.display())))?;
     let config = args.applied_to(read_config(path)?)?;

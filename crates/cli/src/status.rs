@@ -30,7 +30,8 @@ pub struct StatusArgs {
 /// Asks all replicas for their status and prints it.
 pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let (wait, json) = (Duration::from_millis(args.timeout_ms), args.json);
+    let wait = Duration::from_millis(args.timeout_ms);
+    let json = args.json;
     let statuses = client(&config, wait)?.statuses(wait);
     let membership = config.membership();
     let places = membership.places().zip(&config.replicas).zip(&statuses);

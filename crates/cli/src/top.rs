@@ -65,11 +65,12 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
     if args.once || args.json {
         std::thread::sleep(interval);
         let rows = poll.look();
-        match args.json {
-            true => println!("{}", json(&config, &rows)),
-            false => lines(&config, &rows, COLUMNS, usize::MAX)
-                .iter()
-                .for_each(|line| println!("{line}")),
+        if args.json {
+            println!("{}", json(&config, &rows));
+        } else {
+            for line in lines(&config, &rows, COLUMNS, usize::MAX).iter() {
+                println!("{line}");
+            }
         }
         return match rows.iter().filter(|row| row.status.is_none()).count() {
             0 => Ok(()),
@@ -148,7 +149,9 @@ const LEGEND: [&str; 3] = [
 /// The table, cut to this size.
 fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<String> {
     let up = rows.iter().filter(|row| row.status.is_some()).count();
-    let (cluster, service, count) = (&config.cluster, &config.service, rows.len());
+    let cluster = &config.cluster;
+    let service = &config.service;
+    let count = rows.len();
     let mut lines = vec![
         format!("cluster {cluster}, service {service}: {up} of {count} replicas answer"),
         String::new(),
@@ -163,7 +166,9 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
         hidden => lines.push(format!("and {hidden} more, for which there is no room")),
     }
     lines.extend(LEGEND.map(String::from));
-    lines.iter_mut().for_each(|line| *line = line.chars().take(columns).collect());
+    for line in lines.iter_mut() {
+        *line = line.chars().take(columns).collect();
+    }
     lines
 }
 
@@ -182,20 +187,17 @@ fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
         short(status.waiting),
         acknowledges(status).replace(" of ", "/"),
     );
-    let lag = |(peer, lag): (usize, &u32)| match peer == i {
-        true => "-".to_string(),
-        false => short((*lag).into()),
-    };
+    let lag =
+        |(peer, lag): (usize, &u32)| if peer == i { "-".to_string() } else { short((*lag).into()) };
     let all: Vec<_> = status.lag.iter().enumerate().map(lag).collect();
     let all = all.join(" ");
-    match start.len() + all.len() <= columns {
-        true => start + &all,
+    if start.len() + all.len() <= columns {
+        start + &all
+    } else {
         // The slowest replica determines the length of the log.
-        false => {
-            let most = status.lag.iter().enumerate().max_by_key(|(_, lag)| **lag);
-            let worst = most.map(|(peer, lag)| format!("rm{peer}:{}", short((*lag).into())));
-            start + &worst.unwrap_or_default()
-        }
+        let most = status.lag.iter().enumerate().max_by_key(|(_, lag)| **lag);
+        let worst = most.map(|(peer, lag)| format!("rm{peer}:{}", short((*lag).into())));
+        start + &worst.unwrap_or_default()
     }
 }
 

@@ -65,8 +65,8 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
         durability: Durability::Fsync,
         ack_replicas: 1,
     };
-    let (storage, counters) =
-        (hosts::founded::<Counter>(site.config.membership()), Counters::default());
+    let storage = hosts::founded::<Counter>(site.config.membership());
+    let counters = Counters::default();
     let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
     socket.set_nonblocking(true).unwrap();
     let start = Instant::now();
@@ -85,7 +85,8 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
 
 impl Site {
     async fn client(&self, number: u64, give_up_after: Duration) -> AsyncClient<Counter> {
-        let (name, seen) = ((ClientId(number), 0), self.config.membership().zero());
+        let name = (ClientId(number), 0);
+        let seen = self.config.membership().zero();
         AsyncClient::connect(&self.config, name, seen, give_up_after).await.unwrap()
     }
 

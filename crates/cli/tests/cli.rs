@@ -51,11 +51,13 @@ impl One {
         let config = Config::read(&self.config()).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
         let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (path, address) = (self.path("lossy.toml"), relay.local_addr().unwrap());
+        let path = self.path("lossy.toml");
+        let address = relay.local_addr().unwrap();
         fs::write(&path, format!("cluster = 'cli'\nservice = 'counter'\nreplicas = ['{address}']"))
             .unwrap();
         thread::spawn(move || {
-            let (mut buffer, mut client) = ([0; 2_000], replica);
+            let mut buffer = [0; 2_000];
+            let mut client = replica;
             while let Ok((length, from)) = relay.recv_from(&mut buffer) {
                 let bytes = &buffer[..length];
                 if from == replica {
@@ -332,7 +334,8 @@ fn every_command_prints_its_result_as_json() {
 fn keys_are_printed_as_json_without_secrets() {
     let one = One::absent("kv");
     let file = |name| one.directory.path().join(name).to_str().unwrap().to_owned();
-    let (ring, clients) = (file("ring"), file("clients"));
+    let ring = file("ring");
+    let clients = file("clients");
     let key = |id: u16, used_by: &str, primary: bool| json!({ "id": id, "use": used_by, "primary": primary });
     let made = objects(&one, &["keygen", &ring, "--json"]);
     let old = made[1]["id"].as_u64().unwrap() as u16;
@@ -379,7 +382,8 @@ fn cluster_prints_its_addresses_as_json() {
 fn sessions_of_a_deleted_cluster_are_refused() {
     let one = One::absent("kv");
     let dir = one.directory.path().join("demo");
-    let (demo, config) = (dir.to_str().unwrap(), dir.join("cluster.toml"));
+    let demo = dir.to_str().unwrap();
+    let config = dir.join("cluster.toml");
     let [inside, outside] = [dir.join("ann"), one.directory.path().join("ann")];
     let put = |session: &PathBuf| {
         let files = ["--config", config.to_str().unwrap(), "--session", session.to_str().unwrap()];

@@ -30,7 +30,9 @@ fn query_reports_updates_lost_with_a_replica() {
     let mut dependent = cluster.client::<Counter>(WAIT);
     dependent.set_route(Route::Only(ReplicaId(0)));
     let before = cluster.client::<Counter>(TIMEOUT).token();
-    (0..3).for_each(|_| drop(dependent.update(1).unwrap()));
+    for _ in 0..3 {
+        dependent.update(1).unwrap();
+    }
     let file = cluster.directory.path().join("session");
     let session = ["--session", file.to_str().unwrap()];
     let done = call(&cluster, &[&["update", "--replica", "0", "add", "1"], &session[..]].concat());

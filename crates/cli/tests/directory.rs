@@ -26,7 +26,9 @@ fn codec() -> Codec {
 }
 
 fn open(directory: &Path, init: bool) -> DiskHost {
-    let (cluster, service, replica) = ("test".into(), "counter".into(), ReplicaId(0));
+    let cluster = "test".into();
+    let service = "counter".into();
+    let replica = ReplicaId(0);
     let identity = Identity {
         cluster,
         service,
@@ -48,7 +50,8 @@ fn open(directory: &Path, init: bool) -> DiskHost {
 }
 
 fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
-    let (front_end, serial) = (ClientId(5), Serial { incarnation: 0, number });
+    let front_end = ClientId(5);
+    let serial = Serial { incarnation: 0, number };
     let id = RequestId { front_end, serial };
     let update = Update::<Counter> { id, acknowledged: serial, prev: GROUP.zero(), op: 7 };
     let packet = Packet::Message(Message::Update(update));
@@ -65,9 +68,13 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
 fn directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let mut host = open(directory.path(), true);
-    (1..=2).for_each(|number| drop(add(&mut host, Duration::ZERO, number)));
+    for number in 1..=2 {
+        add(&mut host, Duration::ZERO, number);
+    }
     host.checkpoint().unwrap();
-    (3..=5).for_each(|number| drop(add(&mut host, Duration::ZERO, number)));
+    for number in 3..=5 {
+        add(&mut host, Duration::ZERO, number);
+    }
     directory
 }
 

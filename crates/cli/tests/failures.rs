@@ -68,7 +68,9 @@ fn acknowledged_updates_survive_kill_9() {
             // Kills one replica, two, or all.
             let victims = (0..chance.between(1, 3) as u16).map(|i| (first + i) % REPLICAS);
             let victims: Vec<_> = victims.collect();
-            victims.iter().for_each(|id| cluster.kill(*id));
+            for id in victims.iter() {
+                cluster.kill(*id);
+            }
             thread::sleep(chance.between(0, 100) as u32 * MS);
             for id in victims {
                 cluster.run(id, false);
@@ -98,7 +100,9 @@ fn part(cluster: &Cluster, cut: impl Fn(End, End) -> bool) {
 /// have seen. Afterwards, the replicas can answer the clients during a partition.
 fn settle_clients(cluster: &Cluster, progress: &Progress) {
     part(cluster, |from, to| is_client(from) || is_client(to));
-    ALL.iter().for_each(|client| progress.wait_to_read(*client, 2));
+    for client in ALL.iter() {
+        progress.wait_to_read(*client, 2);
+    }
 }
 
 fn is_client(end: End) -> bool {
@@ -112,9 +116,12 @@ fn partitioned_replicas_serve_and_later_converge() {
         settle_clients(cluster, progress);
         part(cluster, |_, _| true);
         progress.wait(&ALL, 30);
-        ALL.iter().for_each(|client| progress.wait_to_read(*client, 2));
+        for client in ALL.iter() {
+            progress.wait_to_read(*client, 2);
+        }
         let held = |id| cluster.status(id).unwrap().replica_ts;
-        let (minority, majority) = (held(0), held(1));
+        let minority = held(0);
+        let majority = held(1);
         assert!(!minority.covers(&majority) && !majority.covers(&minority), "nothing was cut");
     });
     cluster.stop_and_check_trace();
@@ -241,7 +248,9 @@ fn full_disk_stops_updates_at_one_replica_only() {
     }
     let command = cluster.command(0, true, &through);
     cluster.spawn(0, command);
-    (1..REPLICAS).for_each(|id| cluster.run(id, true));
+    for id in 1..REPLICAS {
+        cluster.run(id, true);
+    }
     cluster.wait_until_ready();
     let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), disk.display());
     let sessions = under_load(seed, &mut cluster, |cluster, progress| {
@@ -284,7 +293,9 @@ fn violated_guarantees_are_detected() {
     };
     let alter = |change: fn(&mut BTreeSet<String>), many: usize| {
         let mut other = answers.clone();
-        other.iter_mut().take(many).for_each(change);
+        for answer in other.iter_mut().take(many) {
+            change(answer);
+        }
         why(&sessions, &other)
     };
     let lose = |answer: &mut BTreeSet<String>| drop(answer.pop_first());
@@ -347,7 +358,9 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
         let before = dropped();
         let garbage = |number: u64| {
             let mut bytes = vec![0x43; number as usize % 600];
-            bytes.iter_mut().zip(number.to_le_bytes()).for_each(|(to, byte)| *to = byte);
+            for (to, byte) in bytes.iter_mut().zip(number.to_le_bytes()) {
+                *to = byte;
+            }
             bytes
         };
         flooded(cluster.address(0), garbage, || {
@@ -366,9 +379,11 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
 fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
-        let (before, front_end) = (answered(), ClientId(77));
+        let before = answered();
+        let front_end = ClientId(77);
         let config = cluster.as_seen_by(End::Client(0));
-        let (codec, prev) = (config.codec(), config.membership().zero());
+        let codec = config.codec();
+        let prev = config.membership().zero();
         let query = |number: u64| {
             let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
             let query = Message::Query { id, prev: prev.clone(), query: () };

@@ -26,8 +26,9 @@ struct Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        (0..self.started["replicas"].as_array().map_or(0, Vec::len))
-            .for_each(|i| self.signal(i, "CONT"));
+        for i in 0..self.started["replicas"].as_array().map_or(0, Vec::len) {
+            self.signal(i, "CONT");
+        }
         for child in [Some(&mut self.child), self.again.as_mut()].into_iter().flatten() {
             let _ = Command::new("kill").arg(child.id().to_string()).status();
             let _ = child.wait();
@@ -149,9 +150,9 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
             ("queries", json!([])),
             ("waiting_updates", json!(0)),
         ];
-        fields
-            .iter()
-            .for_each(|(field, value)| assert_eq!(&state(&all, i)[field], value, "{field}"));
+        for (field, value) in fields.iter() {
+            assert_eq!(&state(&all, i)[field], value, "{field}");
+        }
         assert_eq!(state(&all, i)["dedup_entries"][0]["ts"], json!([1, 0, 0]));
     }
 

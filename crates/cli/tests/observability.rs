@@ -61,7 +61,8 @@ fn address(id: u16) -> SocketAddr {
 impl<D: Storage> Bench<D> {
     fn new(id: u16, storage: D, grace: Duration) -> Self {
         let clock = ManualClock(Rc::new(Cell::new(SECOND)));
-        let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
+        let metrics = Metrics::default();
+        let health = Arc::<Health>::default();
         let me = ReplicaId(id);
         let watch = Telemetry::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
@@ -74,7 +75,9 @@ impl<D: Storage> Bench<D> {
             ack_replicas: 1,
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
-        GROUP.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+        for peer in GROUP.members() {
+            host.set_peer(peer, address(peer.0));
+        }
         let mut bench = Self { clock, metrics, health, host, sent: Vec::new() };
         bench.pass(Duration::ZERO);
         bench
@@ -120,21 +123,25 @@ fn id(number: u64) -> RequestId {
 }
 
 fn update(number: u64) -> Vec<u8> {
-    let (id, acknowledged) = (id(number), id(number).serial);
+    let id = id(number);
+    let acknowledged = id.serial;
     let update = Update::<Counter> { id, acknowledged, prev: GROUP.zero(), op: 1 };
     let packet = Packet::Message(Message::Update(update));
     codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }
 
 fn query(number: u64, prev: &[u64]) -> Vec<u8> {
-    let (id, prev) = (id(number), prev.iter().copied().collect::<Timestamp>());
+    let id = id(number);
+    let prev = prev.iter().copied().collect::<Timestamp>();
     let packet = Packet::<Counter>::Message(Message::Query { id, prev, query: () });
     codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }
 
 fn on_disk() -> Bench<FileStorage<FaultyDisk>> {
-    let (cluster, service) = ("test".into(), "counter".into());
-    let (cluster_id, replica) = (ClusterId(7), ReplicaId(0));
+    let cluster = "test".into();
+    let service = "counter".into();
+    let cluster_id = ClusterId(7);
+    let replica = ReplicaId(0);
     let identity = Identity {
         cluster,
         service,
@@ -209,7 +216,11 @@ fn blocked_queries_and_their_age_are_reported() {
     let gossip = peer.to(address(0));
     let names =
         ["chinwag_queries", "chinwag_query_held_back_seconds_sum", "chinwag_query_held_back_o"];
-    let moved = bench.moved(&names, |bench| gossip.iter().for_each(|bytes| bench.take(bytes)));
+    let moved = bench.moved(&names, |bench| {
+        for bytes in gossip.iter() {
+            bench.take(bytes);
+        }
+    });
     let held = (2 * SECOND + 2 * LOOK_INTERVAL).as_secs_f64();
     let oldest = moved.iter().find(|(name, _)| name.contains("oldest")).unwrap().1;
     assert!(oldest < -age, "none is held back any more: {moved:?}");
@@ -255,7 +266,9 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
 #[test]
 fn sent_datagrams_and_bytes_are_counted() {
     let mut bench = Bench::new(0, MemoryStorage::default(), Duration::ZERO);
-    (1..=100).for_each(|number| bench.take(&update(number)));
+    for number in 1..=100 {
+        bench.take(&update(number));
+    }
     bench.pass(SECOND);
     let figures = bench.figures();
     let sum = |start: &str| -> f64 {
@@ -299,7 +312,8 @@ fn ask(at: SocketAddr, request: &[u8]) -> String {
 }
 
 fn pages() -> SocketAddr {
-    let (metrics, health) = (Metrics::default(), Arc::<Health>::default());
+    let metrics = Metrics::default();
+    let health = Arc::<Health>::default();
     Pages { metrics, health, clock: SystemClock::default() }
         .serve(([127, 0, 0, 1], 0).into())
         .unwrap()
@@ -391,11 +405,15 @@ fn clock_jumps_cause_only_delays() {
     assert!(acknowledged, "{said:?}");
     peer.take(&update(6));
     peer.pass(SECOND);
-    peer.to(address(0)).iter().for_each(|bytes| bench.take(bytes));
+    for bytes in peer.to(address(0)).iter() {
+        bench.take(bytes);
+    }
     assert_eq!(bench.to(address(9)).len(), 2, "gossip is taken, and both queries are answered");
     bench.clock.0.set(3_602 * SECOND);
     bench.pass(SECOND);
-    bench.to(address(1)).iter().for_each(|bytes| peer.take(bytes));
+    for bytes in bench.to(address(1)).iter() {
+        peer.take(bytes);
+    }
     let held = peer.host.status().value_ts;
     assert_eq!(held, [3, 1].into_iter().collect(), "gossip goes on once the clock is back");
     assert_eq!(seen(&bench), (4, 4, 0));

@@ -155,7 +155,9 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let (code, why) = site.page(0, "/readyz").unwrap();
     assert!(code == "503" && why.contains("waiting for its peers"), "{code} {why}");
 
-    (1..3).for_each(|id| site.start(id, |_| {}));
+    for id in 1..3 {
+        site.start(id, |_| {});
+    }
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
     let seen = site.config.membership().zero();
@@ -194,8 +196,12 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
 #[test]
 fn top_shows_which_replicas_are_running() {
     let mut site = Site::new();
-    (0..3).for_each(|id| site.start(id, |_| {}));
-    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    for id in 0..3 {
+        site.start(id, |_| {});
+    }
+    for id in 0..3 {
+        site.wait_for_page(id, "/readyz", "200");
+    }
     let all = site.run(&["top", "--once", "--interval-ms", "200"]);
     assert_eq!(all.status.code(), Some(0), "{all:?}");
     terminate(&mut site.children[2]);
@@ -221,8 +227,12 @@ fn top_shows_which_replicas_are_running() {
 #[test]
 fn replica_reports_an_unreachable_peer_and_stays_ready() {
     let mut site = Site::new();
-    (0..3).for_each(|id| site.start(id, |_| {}));
-    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    for id in 0..3 {
+        site.start(id, |_| {});
+    }
+    for id in 0..3 {
+        site.wait_for_page(id, "/readyz", "200");
+    }
     assert_eq!(site.page(0, "/readyz").unwrap().1, "ready\n");
     terminate(&mut site.children[2]);
 
@@ -247,8 +257,12 @@ fn replica_reports_an_unreachable_peer_and_stays_ready() {
 #[test]
 fn commands_tolerate_a_closed_pipe() {
     let mut site = Site::new();
-    (0..3).for_each(|id| site.start(id, |_| {}));
-    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    for id in 0..3 {
+        site.start(id, |_| {});
+    }
+    for id in 0..3 {
+        site.wait_for_page(id, "/readyz", "200");
+    }
     let config = site.path("rm0.toml").to_str().unwrap().to_string();
     let session = site.path("session").to_str().unwrap().to_string();
     let data = site.path("rm2").to_str().unwrap().to_string();
@@ -300,8 +314,12 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
 #[test]
 fn operator_is_told_which_absent_replica_fills_the_log() {
     let mut site = Site::with("log_records_max = 30");
-    (0..3).for_each(|id| site.start(id, |_| ()));
-    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    for id in 0..3 {
+        site.start(id, |_| ());
+    }
+    for id in 0..3 {
+        site.wait_for_page(id, "/readyz", "200");
+    }
     let _ = site.children[2].kill();
 
     let mut said = String::new();
@@ -338,7 +356,9 @@ fn replica_continues_with_an_unwritable_log() {
             command.arg("--keys").arg(&ring).args(["--log", "debug"]).stderr(log);
         });
     }
-    (0..3).for_each(|id| site.wait_for_page(id, "/readyz", "200"));
+    for id in 0..3 {
+        site.wait_for_page(id, "/readyz", "200");
+    }
 
     for child in &site.children {
         let pid = child.id().to_string();
@@ -367,7 +387,10 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
     let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
     let [udp_port, tcp_port] =
         [udp.local_addr(), tcp.local_addr()].map(|at| at.unwrap().to_string());
-    let (ring, bad, none, file) = (path("ring"), path("bad"), path("none"), path("file"));
+    let ring = path("ring");
+    let bad = path("bad");
+    let none = path("none");
+    let file = path("file");
 
     let cases: [(&[&str], i32, &str); 10] = [
         (&["--init", "--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
@@ -436,10 +459,12 @@ fn files_are_private_with_any_umask() {
     assert!(updated.status.success(), "{updated:?}");
     assert_eq!(terminate(&mut cluster).0, Some(0));
 
-    let (mut found, mut left) = (Vec::new(), vec![directory.path().to_path_buf()]);
+    let mut found = Vec::new();
+    let mut left = vec![directory.path().to_path_buf()];
     while let Some(directory) = left.pop() {
         for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-            let (path, about) = (entry.path(), entry.metadata().unwrap());
+            let path = entry.path();
+            let about = entry.metadata().unwrap();
             let expected = if about.is_dir() { 0o700 } else { 0o600 };
             assert_eq!(about.permissions().mode() & 0o777, expected, "{path:?}");
             found.push(entry.file_name().into_string().unwrap());

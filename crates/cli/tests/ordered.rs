@@ -41,7 +41,8 @@ impl SequentialSpec for Number {
             Op::Withdraw(amount) => self.value.checked_sub(amount),
             Op::IncreaseFrom(expected) => (self.value == expected).then_some(expected + 1),
         };
-        (self.value, self.position) = (next.unwrap_or(self.value), self.position + 1);
+        self.value = next.unwrap_or(self.value);
+        self.position = self.position + 1;
         (next.is_some(), self.position)
     }
 }
@@ -94,7 +95,8 @@ impl<S: Service> Load<S> {
     }
 
     fn report(&self) {
-        let (all, granted) = (self.expected.position, self.granted);
+        let all = self.expected.position;
+        let granted = self.granted;
         println!("{}: {KILLS} leaders killed, {all} ordered updates, {granted} granted", S::name());
         assert!(0 < granted && granted < all);
     }
@@ -119,7 +121,9 @@ fn withdrawals_are_linearizable_while_leaders_are_killed() {
         load.clients[0].update(BankOp::Deposit(100)).unwrap();
         load.expected.value += 100;
         let token = load.clients[0].token();
-        load.clients.iter_mut().for_each(|client| client.merge_token(&token).unwrap());
+        for client in &mut load.clients {
+            client.merge_token(&token).unwrap();
+        }
 
         load.round(round, |number, client| {
             assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
@@ -145,7 +149,8 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
 
     for round in 0..KILLS {
         load.round(round, |number, client| {
-            let (me, value) = (number.to_string(), format!("{:?}", client.seen()));
+            let me = number.to_string();
+            let value = format!("{:?}", client.seen());
             client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
             history.lock().unwrap().begin(&me, Outcome::Committed, 0).write(&me, &value);
             for key in (0..CLIENTS).map(|other| other.to_string()) {
@@ -158,7 +163,8 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
             }
             let expected = get(client, "count");
             let count = expected.as_ref().map_or(0, |text| text.parse().unwrap());
-            let (key, value) = ("count".into(), Some((count + 1).to_string()));
+            let key = "count".into();
+            let value = Some((count + 1).to_string());
             (Op::IncreaseFrom(count), StoreOp::CompareAndSet { key, expected, value })
         });
     }
@@ -261,11 +267,13 @@ impl Service for Unfenced {
 #[test]
 fn fresh_reads_and_immediate_updates_need_a_fence() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, address) = (directory.path().join("rm0.toml"), net::free_addresses(1).unwrap()[0]);
+    let path = directory.path().join("rm0.toml");
+    let address = net::free_addresses(1).unwrap()[0];
     let cluster = format!("cluster = 'c'\nservice = 'unfenced'\nreplicas = ['{address}']");
     std::fs::write(&path, cluster + "\n[replica]\nid = 0\ndata_dir = 'rm0'").unwrap();
     let server = Server::<Unfenced>::create(&path).unwrap();
-    let (stop, serving) = (server.stop_flag(), thread::spawn(|| server.run()));
+    let stop = server.stop_flag();
+    let serving = thread::spawn(|| server.run());
     let mut client = client::session::<Unfenced>(&path).unwrap();
     client.synchronize().expect("no ordered update exists");
 

@@ -93,7 +93,9 @@ fn replaced_replica_that_still_runs_exits() {
     let words = ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
     text(&run(&cluster, &[&words[..], &["--force"]].concat()));
     take_in(&mut cluster);
-    [1, 2].iter().for_each(|id| restart(&mut cluster, *id));
+    for id in [1, 2].iter() {
+        restart(&mut cluster, *id);
+    }
 
     // The replica now has an update to send, but its peers ignore it.
     add(&cluster, "ann", "before.toml", "0", "unheard");
@@ -115,7 +117,9 @@ fn update_that_is_blocked_forever_stops_no_other() {
     fs::copy(cluster.path(0), cluster.directory.path().join("before.toml")).unwrap();
     add(&cluster, "bob", "before.toml", "0", "early");
     cluster.wait_until_all_agree::<OrSet>();
-    [1, 2].iter().for_each(|id| cluster.kill(*id));
+    for id in [1, 2].iter() {
+        cluster.kill(*id);
+    }
     add(&cluster, "ann", "before.toml", "0", "lost");
     cluster.kill(0);
     for id in [1, 2] {
@@ -129,7 +133,9 @@ fn update_that_is_blocked_forever_stops_no_other() {
     let words = ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
     text(&run(&cluster, &words));
     take_in(&mut cluster);
-    [1, 2].iter().for_each(|id| restart(&mut cluster, *id));
+    for id in [1, 2].iter() {
+        restart(&mut cluster, *id);
+    }
     cluster.run(NEWCOMER, true);
     let keep_one_record = || {
         let is_done =
@@ -156,7 +162,8 @@ fn update_that_is_blocked_forever_stops_no_other() {
 /// Loses the first of three replicas, and replaces it. Returns the name of the earlier configuration file.
 fn replaced(cluster: &mut Cluster) -> String {
     let at = |name: &str| cluster.directory.path().join(name);
-    let (directory, backup) = (at("rm0"), at("backup"));
+    let directory = at("rm0");
+    let backup = at("backup");
     fs::copy(at("rm0.toml"), at("before.toml")).unwrap();
     let by = net::free_addresses(1).unwrap()[0].to_string();
     let replace =

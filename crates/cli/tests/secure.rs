@@ -72,7 +72,9 @@ impl Cluster {
             command.arg("serve").arg("--config").arg(path).arg("--init").stderr(Stdio::null());
             cluster.children.push(command.spawn().unwrap());
         }
-        (0..3).for_each(|id| wait_until(|| cluster.status(id).is_some()));
+        for id in 0..3 {
+            wait_until(|| cluster.status(id).is_some());
+        }
         cluster
     }
 
@@ -170,7 +172,9 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     let whole = |id| {
         cluster.status(id).is_some_and(|s| s.value_ts.entries().map(|(_, n)| n).sum::<u64>() == 5)
     };
-    (0..3).for_each(|id| wait_until(|| whole(id)));
+    for id in 0..3 {
+        wait_until(|| whole(id));
+    }
     assert_eq!(late.query(()).unwrap(), 5);
 }
 
@@ -315,7 +319,8 @@ fn session_moves_between_blocking_and_async_clients() {
     let config = &cluster.config;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let awaited = |config: &Config, patience| {
-        let (name, zero) = ((client::random_client_id().unwrap(), 0), config.membership().zero());
+        let name = (client::random_client_id().unwrap(), 0);
+        let zero = config.membership().zero();
         runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, patience)).unwrap()
     };
 
@@ -342,8 +347,12 @@ fn large_value_reaches_encrypted_peers_and_survives_crashes() {
 
     let put = StoreOp::Put { key: "large".into(), value: value.clone() };
     cluster.client::<Store>(TIMEOUT).update(put).unwrap();
-    (0..2).for_each(|id| cluster.kill(id));
-    (0..2).for_each(|id| cluster.run(id, false));
+    for id in 0..2 {
+        cluster.kill(id);
+    }
+    for id in 0..2 {
+        cluster.run(id, false);
+    }
     cluster.wait_until_all_agree::<Store>();
 
     let expected = StoreAnswer::Values(vec![value.as_str().into()]);

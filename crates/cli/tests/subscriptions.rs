@@ -54,7 +54,8 @@ impl Site {
     }
 
     fn run<S: Service>(&mut self, server: Server<S>) -> Subscriptions<S> {
-        let (stop, desk) = (server.stop_flag(), server.subscriptions());
+        let stop = server.stop_flag();
+        let desk = server.subscriptions();
         self.running.push((stop, thread::spawn(|| server.run().unwrap())));
         desk
     }
@@ -145,7 +146,9 @@ fn subscriber_without_room_gets_the_rest_together() {
     let mut totals = desks[0].subscribe((), Since::Now).unwrap();
     assert_eq!(next(&mut totals).kind, NotificationKind::Started);
 
-    (0..100).for_each(|amount| drop(client.update(amount).unwrap()));
+    for amount in 0..100 {
+        client.update(amount).unwrap();
+    }
 
     assert_eq!(operations(&mut totals, 100), (0..100).collect::<Vec<_>>());
 }
@@ -160,7 +163,9 @@ fn old_position_gets_the_current_state() {
         next(&mut desks[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
     let last = chinwag::host::CHECKPOINT_BYTES_MIN / 1_000;
-    (0..=last).for_each(|value| drop(client.update(put(value)).unwrap()));
+    for value in 0..=last {
+        client.update(put(value)).unwrap();
+    }
 
     site.stop();
     let desk = site.run(Server::<Store>::open(site.path(0)).unwrap());

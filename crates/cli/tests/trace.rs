@@ -78,7 +78,9 @@ impl Cluster {
             fs::write(cluster.path(id), toml::to_string(&config).unwrap()).unwrap();
             cluster.run(id, true);
         }
-        (0..replicas).for_each(|id| cluster.wait_for::<S>(id));
+        for id in 0..replicas {
+            cluster.wait_for::<S>(id);
+        }
         cluster
     }
 
@@ -222,11 +224,13 @@ type SmallStep = TraceStep<Witnessed<OrSet>>;
 /// Renumbers the steps, so that the checker can find an alteration only by the content of the steps.
 fn renumber(trace: &mut Small, boot: usize) {
     let steps = &mut trace.boots[boot].steps;
-    let (mut last, mut commit) = (steps.first().map_or(0, |step| step.commit), 0);
+    let mut last = steps.first().map_or(0, |step| step.commit);
+    let mut commit = 0;
     for (seq, step) in (0..).zip(steps) {
         commit += u64::from(step.commit != last);
         last = step.commit;
-        (step.seq, step.commit) = (seq, commit);
+        step.seq = seq;
+        step.commit = commit;
     }
     let Boot { steps, end, .. } = &mut trace.boots[boot];
     if let End::Stopped { steps: count } = end {
@@ -359,11 +363,14 @@ fn alterations(step: &SmallStep) -> Vec<(String, Option<SmallStep>)> {
     fn walk(value: &serde_json::Value, path: &str, found: &mut Vec<String>) {
         match value {
             serde_json::Value::Array(all) => {
-                let inside = |(i, inner)| walk(inner, &format!("{path}/{i}"), found);
-                all.iter().enumerate().for_each(inside);
+                for (i, inner) in all.iter().enumerate() {
+                    walk(inner, &format!("{path}/{i}"), found);
+                }
             }
             serde_json::Value::Object(all) => {
-                all.iter().for_each(|(key, inner)| walk(inner, &format!("{path}/{key}"), found));
+                for (key, inner) in all.iter() {
+                    walk(inner, &format!("{path}/{key}"), found);
+                }
             }
             serde_json::Value::Null => {}
             _ => found.push(path.into()),

@@ -45,7 +45,8 @@ fn add_and_roam(
     stop: &AtomicBool,
 ) -> Vec<String> {
     let mut client = cluster.client::<OrSet>(TIMEOUT);
-    let (mut own, mut reads) = (Vec::new(), 0);
+    let mut own = Vec::new();
+    let mut reads = 0;
     for number in 0.. {
         if stop.load(Ordering::SeqCst) {
             break;
@@ -84,7 +85,8 @@ fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
 #[test]
 fn acknowledged_updates_survive_killing_each_replica() {
     let cluster = Cluster::start::<OrSet>(3, 0);
-    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     let (cluster, added) = under_load(cluster, &acknowledged, &stop);
 
     cluster.wait_until_all_agree::<OrSet>();
@@ -122,7 +124,8 @@ fn under_load(
 #[test]
 fn update_retried_at_other_replicas_is_applied_once() {
     let mut cluster = Cluster::start::<Counter>(3, 1);
-    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     let mut client = cluster.client::<Counter>(TIMEOUT);
     let total = thread::scope(|scope| {
         let adding = scope.spawn(|| {
@@ -155,8 +158,12 @@ fn cluster_recovers_after_all_replicas_are_killed() {
         for _ in 0..20 {
             client.update(1).unwrap();
         }
-        (0..3).for_each(|id| cluster.kill(id));
-        (0..3).for_each(|id| cluster.run(id, false));
+        for id in 0..3 {
+            cluster.kill(id);
+        }
+        for id in 0..3 {
+            cluster.run(id, false);
+        }
         assert_eq!(client.query(()).unwrap(), 20 * round);
     }
     cluster.wait_until_all_agree::<Counter>();
@@ -286,8 +293,8 @@ fn outdated_directory_does_not_serve() {
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     cluster.kill(0);
-    let (data, copy) =
-        (cluster.directory.path().join("rm0"), cluster.directory.path().join("copy"));
+    let data = cluster.directory.path().join("rm0");
+    let copy = cluster.directory.path().join("copy");
     copy_files(&data, &copy);
 
     cluster.run(0, false);
@@ -337,7 +344,9 @@ fn address_of_another_cluster_harms_neither() {
     let mut staging = Cluster::start::<Counter>(2, 0);
     let mut client = staging.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
-    (0..5).for_each(|_| drop(client.update(100).unwrap()));
+    for _ in 0..5 {
+        client.update(100).unwrap();
+    }
     staging.wait_until_all_agree::<Counter>();
     staging.kill(1);
     let wrong = fs::read_to_string(staging.path(1)).unwrap();
@@ -390,9 +399,15 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
             DurabilityConfig { level, interval_ms: 3_600_000, ..DurabilityConfig::default() };
         let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
         let mut client = cluster.client::<Counter>(TIMEOUT);
-        (0..20).for_each(|_| drop(client.update(1).unwrap()));
-        (0..2).for_each(|id| cluster.kill(id));
-        (0..2).for_each(|id| cluster.run(id, false));
+        for _ in 0..20 {
+            client.update(1).unwrap();
+        }
+        for id in 0..2 {
+            cluster.kill(id);
+        }
+        for id in 0..2 {
+            cluster.run(id, false);
+        }
         assert_eq!(client.query(()).unwrap(), 20, "{level}");
     }
 }

@@ -96,10 +96,13 @@ fn rolling_upgrade_works_while_clients_write() {
     let start = |id| Replica::start("todo_v1", &path, id);
     let mut running: Vec<_> = (0..REPLICAS).map(start).map(Some).collect();
     wait_until("version 1 serves", || is_well(&path));
-    let (acknowledged, stop) = (Mutex::new(BTreeSet::new()), AtomicBool::new(false));
+    let acknowledged = Mutex::new(BTreeSet::new());
+    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         for client in 0..2 {
-            let (path, acknowledged, stop) = (&path, &acknowledged, &stop);
+            let path = &path;
+            let acknowledged = &acknowledged;
+            let stop = &stop;
             scope.spawn(move || {
                 let session = path.join(format!("client{client}"));
                 let session = session.to_str().unwrap();

@@ -89,7 +89,8 @@ fn check_node<S: System>(
 }
 
 fn is_dead<S: System>(tables: &Tables<S>, place: u32, post: u32) -> bool {
-    let (place, envelope) = (tables.places.get(place), &tables.posts.get(post).envelope);
+    let place = tables.places.get(place);
+    let envelope = &tables.posts.get(post).envelope;
     tables.system.is_dead(place.node, &place.local, envelope.src, &envelope.message)
 }
 
@@ -98,7 +99,8 @@ fn has_no_effect<S: System>(
     place: u32,
     post: u32,
 ) -> Result<(), Box<DeadFlaw<S>>> {
-    let (entry, envelope) = (tables.places.get(place), &tables.posts.get(post).envelope);
+    let entry = tables.places.get(place);
+    let envelope = &tables.posts.get(post).envelope;
     let outcome = tables.system.deliver(entry.node, &entry.local, envelope.src, &envelope.message);
     match outcome {
         Some(outcome) if outcome.local != entry.local || !outcome.sends.is_empty() => {
@@ -114,7 +116,8 @@ fn flaw<S: System>(
     post: u32,
     reason: DeadReason<S>,
 ) -> Box<DeadFlaw<S>> {
-    let (place, envelope) = (tables.places.get(place), &tables.posts.get(post).envelope);
+    let place = tables.places.get(place);
+    let envelope = &tables.posts.get(post).envelope;
     Box::new(DeadFlaw {
         node: place.node,
         local: place.local.clone(),

@@ -94,7 +94,8 @@ fn put(out: &mut Vec<u8>, mut value: u32) {
 }
 
 fn take(bytes: &mut &[u8]) -> u32 {
-    let (mut value, mut shift) = (0, 0);
+    let mut value = 0;
+    let mut shift = 0;
     loop {
         let byte = bytes[0];
         *bytes = &bytes[1..];
@@ -121,7 +122,8 @@ mod tests {
         state.encode(&mut bytes);
         state.encode(&mut bytes);
 
-        let (mut rest, mut read) = (&bytes[..], Flat::default());
+        let mut rest = &bytes[..];
+        let mut read = Flat::default();
         for _ in 0..2 {
             read.decode(&mut rest, 4);
             assert_eq!(format!("{read:?}"), format!("{state:?}"));

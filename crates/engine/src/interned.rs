@@ -82,8 +82,9 @@ impl<S: System> InternedState<S> {
 
 impl<S: System> Clone for InternedState<S> {
     fn clone(&self) -> Self {
-        let (flat, tables, verdict) =
-            (self.flat.clone(), self.tables.clone(), self.verdict.clone());
+        let flat = self.flat.clone();
+        let tables = self.tables.clone();
+        let verdict = self.verdict.clone();
         InternedState { flat, tables, verdict }
     }
 }

@@ -118,7 +118,8 @@ impl<'t, S: System> Reader<'t, S> {
         if !self.tables.rules.eager {
             return None;
         }
-        let (mut best, mut nodes): (Option<(u64, Jump)>, u32) = (None, 0);
+        let mut best: Option<(u64, Jump)> = None;
+        let mut nodes: u32 = 0;
         for &post in &state.net {
             let entry = self.tables.posts.get(post);
             if !entry.receivers.is_power_of_two() || !self.concerns(post, touched) {
@@ -159,8 +160,10 @@ impl<'t, S: System> Reader<'t, S> {
             }
         };
         let places = &self.tables.places;
-        let (local_step, old) = (self.tables.steps.get(step), state.nodes[node]);
-        let (old_stamp, new_stamp) = (places.get(old).stamp, places.get(local_step.next).stamp);
+        let local_step = self.tables.steps.get(step);
+        let old = state.nodes[node];
+        let old_stamp = places.get(old).stamp;
+        let new_stamp = places.get(local_step.next).stamp;
         let changed = state.set_node(node, local_step.next, old_stamp, new_stamp);
         self.send(state, &local_step.sends);
         let touched = Touched { nodes: u32::from(changed) << node, step: Some(step) };
@@ -251,7 +254,8 @@ impl<'t, S: System> Reader<'t, S> {
     fn judge_pair(&mut self, a: u32, b: u32) -> Evaluation {
         let tables = self.tables;
         self.pairs.get(fact_key(a, b), |_| {
-            let (a, b) = (tables.places.get(a), tables.places.get(b));
+            let a = tables.places.get(a);
+            let b = tables.places.get(b);
             tables.system.judge_pair(a.node, &a.local, b.node, &b.local)
         })
     }

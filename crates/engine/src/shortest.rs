@@ -59,8 +59,11 @@ impl<S: System> Finder<'_, S> {
             return Ok(Some(Vec::new()));
         }
         self.discover(&state, (0, 0), &mut level);
-        let (nodes, mut jumps, mut index) = (state.nodes.len(), Vec::new(), 0);
-        let (mut next, mut depth) = (Flat::default(), 0);
+        let nodes = state.nodes.len();
+        let mut jumps = Vec::new();
+        let mut index = 0;
+        let mut next = Flat::default();
+        let mut depth = 0;
         while !level.is_empty() && options.depth_max.is_none_or(|max| depth < max) {
             let mut found = Vec::new();
             let mut bytes = &level[..];
@@ -121,7 +124,8 @@ impl<S: System> Finder<'_, S> {
 
     /// The steps from the start to the state that this step leads to.
     fn choices(&self, last: (u32, u16)) -> Vec<u16> {
-        let (mut choices, mut index) = (vec![last.1], last.0);
+        let mut choices = vec![last.1];
+        let mut index = last.0;
         while index != 0 {
             let (before, choice) = self.parents[index as usize];
             choices.push(choice);

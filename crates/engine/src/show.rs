@@ -20,7 +20,8 @@ impl Receivers {
 impl<M: fmt::Debug> Envelope<M> {
     /// The message with its sender and receiver, on one line.
     pub fn describe<S: System<Message = M>>(&self, system: &S) -> String {
-        let (src, to) = (system.node_name(self.src), self.to.describe(system));
+        let src = system.node_name(self.src);
+        let to = self.to.describe(system);
         format!("{src} -> {to}: {:?}", self.message)
     }
 }
@@ -30,7 +31,8 @@ impl<M: fmt::Debug, E: fmt::Debug> Action<M, E> {
     pub fn describe<S: System<Message = M, Event = E>>(&self, system: &S) -> String {
         match self {
             Action::Deliver { envelope, node } => {
-                let (src, taker) = (system.node_name(envelope.src), system.node_name(*node));
+                let src = system.node_name(envelope.src);
+                let taker = system.node_name(*node);
                 format!("{src} -> {taker}: {:?}", envelope.message)
             }
             Action::Fire { node, event } => format!("{}: {event:?}", system.node_name(*node)),

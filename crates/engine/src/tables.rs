@@ -196,9 +196,12 @@ impl<S: System> Tables<S> {
     }
 
     fn compute(&self, place: u32, post: u32) -> (u32, Option<LocalStep>) {
-        let (place, post) = (self.places.get(place), self.posts.get(post));
-        let (node, local) = (place.node, &place.local);
-        let (src, message) = (post.envelope.src, &post.envelope.message);
+        let place = self.places.get(place);
+        let post = self.posts.get(post);
+        let node = place.node;
+        let local = &place.local;
+        let src = post.envelope.src;
+        let message = &post.envelope.message;
         if post.receivers >> node & 1 == 0 {
             // Asked about the sender: is the message moot?
             let is_moot = self.system.is_moot(node, local, message);

@@ -31,8 +31,8 @@ impl<S: System> Tables<S> {
     pub fn each_step(&self, mut show: impl FnMut(Taken<'_, S>)) {
         for map in self.fact_maps() {
             for (key, fact) in map.iter() {
-                let (place, post) =
-                    (self.places.get((key >> 32) as u32), self.posts.get(*key as u32));
+                let place = self.places.get((key >> 32) as u32);
+                let post = self.posts.get(*key as u32);
                 if post.receivers >> place.node & 1 == 1 {
                     let cause = Cause::Message(&post.envelope);
                     show(self.taken(place, cause, fact.step()));

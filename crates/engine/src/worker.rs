@@ -57,7 +57,8 @@ impl<'t, S: System> Examiner<'t, S> {
         mut touched: Touched,
         mut count: impl FnMut(Jump),
     ) -> Evaluation {
-        let (mut verdict, mut suspects) = (Evaluation::NOTHING, touched);
+        let mut verdict = Evaluation::NOTHING;
+        let mut suspects = touched;
         for _ in 0..EAGER_STEPS_MAX {
             let Some(eager) = self.reader.eager(state, suspects) else { return verdict };
             verdict = verdict.and(self.reader.judge(state, touched.nodes));
@@ -77,7 +78,8 @@ impl<'t, S: System> Examiner<'t, S> {
             verdict = verdict.and(self.reader.tables.system.judge_idle(&locals));
         }
         if let Some(known) = known {
-            let (walker, reader) = (&mut self.walker, &mut self.reader);
+            let walker = &mut self.walker;
+            let reader = &mut self.reader;
             verdict = verdict.and(walker.follow(reader, state, known));
             if self.may_lose {
                 verdict = verdict.and(walker.follow_without_messages(reader, state, known));

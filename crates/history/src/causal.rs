@@ -42,7 +42,9 @@ impl Conflicts {
             (read.key, read.source)
         };
         by_source.sort_unstable_by_key(group);
-        let (mut musts, mut stale, mut start) = (Vec::new(), Vec::new(), 0);
+        let mut musts = Vec::new();
+        let mut stale = Vec::new();
+        let mut start = 0;
         let mut too_many = false;
         for readers in by_source.chunk_by(|a, b| group(a) == group(b)) {
             if group_is_stale(order, readers, &mut musts) {
@@ -103,7 +105,8 @@ pub fn causal(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
 fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
     let ground =
         Ground { history: order.history, reads: order.reads, links: &order.links, musts: None };
-    let (mut walk, mut best) = (Walk::on(ground), None);
+    let mut walk = Walk::on(ground);
+    let mut best = None;
     for range in &conflicts.stale {
         let group = conflicts.group(order, *range);
         let far = best.as_ref().map_or(NONE, |found: &Stale| found.steps() - 1);
@@ -199,7 +202,8 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
                 let open =
                     |first: &u32| *first != read.source && !order.is_before(*first, read.source);
                 if let Some(first) = last.filter(open) {
-                    let (run, pos) = (number as u32, order.pos(first));
+                    let run = number as u32;
+                    let pos = order.pos(first);
                     musts.push(Must { run, pos, first, second: read.source });
                 }
             }
@@ -293,19 +297,25 @@ fn trim(order: &Order<'_>, musts: &[(u32, u32)], is_core: &mut [bool], direction
                     visit(txn + 1);
                 }
                 let readers = order.links.readers_of(txn).iter();
-                readers.for_each(|place| visit(order.reads[*place as usize].txn));
+                for place in readers {
+                    visit(order.reads[*place as usize].txn);
+                }
             }
             Direction::Backward => {
                 if txn > session.start {
                     visit(txn - 1);
                 }
                 let sources = order.reads[order.links.reads_of(txn)].iter().map(|read| read.source);
-                sources.filter(|source| *source != NONE).for_each(&mut *visit);
+                for source in sources.filter(|source| *source != NONE) {
+                    visit(source);
+                }
             }
         }
         let first = musts.partition_point(|(from, _)| *from < txn);
         let own = musts[first..].iter().take_while(|(from, _)| *from == txn);
-        own.for_each(|(_, to)| visit(*to));
+        for (_, to) in own {
+            visit(*to);
+        }
     };
     let mut waits = vec![0_u32; is_core.len()];
     let all = 0..is_core.len() as u32;

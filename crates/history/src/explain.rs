@@ -103,13 +103,15 @@ impl<'a> Explainer<'a> {
         let mut cycle: Vec<_> = source.iter().map(|step| self.link(order, step, derived)).collect();
         self.mention_writes(newer, read.key);
         self.mention_writes(read.source, read.key);
-        let (first, second) = (self.node(newer), self.node(read.source));
+        let first = self.node(newer);
+        let second = self.node(read.source);
         if source.is_empty() {
             cycle.push(Link { from: second, to: first, why: Why::Initial });
         }
         let past = past.iter().map(|step| self.link(order, step, derived)).collect();
         self.mention(read.txn, read.op);
-        let (key, reader) = (self.key(read.key), self.node(read.txn));
+        let key = self.key(read.key);
+        let reader = self.node(read.txn);
         self.reasons.push(Reason { first, second, key, reader, past });
         cycle.push(Link { from: first, to: second, why: Why::Must(self.reasons.len() - 1) });
         self.cycle = cycle;
@@ -121,7 +123,8 @@ impl<'a> Explainer<'a> {
         let key = order.writes.run(run as usize).key;
         self.mention_writes(step.from, key);
         self.mention_writes(step.to, key);
-        let (from, to) = (self.node(step.from), self.node(step.to));
+        let from = self.node(step.from);
+        let to = self.node(step.to);
         let is_known = |reason: &Reason| (reason.first, reason.second) == (from, to);
         if let Some(known) = self.reasons.iter().position(is_known) {
             return Link { from, to, why: Why::Must(known) };
@@ -130,7 +133,8 @@ impl<'a> Explainer<'a> {
         let (past, reader) = way_to_reader(order, step, key, earlier);
         let past = past.iter().map(|step| self.link(order, step, earlier)).collect();
         self.mention(reader.txn, reader.op);
-        let (key, reader) = (self.key(key), self.node(reader.txn));
+        let key = self.key(key);
+        let reader = self.node(reader.txn);
         self.reasons.push(Reason { first: from, second: to, key, reader, past });
         Link { from, to, why: Why::Must(self.reasons.len() - 1) }
     }
@@ -146,7 +150,8 @@ impl<'a> Explainer<'a> {
             }
             Hop::Session | Hop::Must(_) => Why::Session,
         };
-        let (from, to) = (self.node(step.from), self.node(step.to));
+        let from = self.node(step.from);
+        let to = self.node(step.to);
         Link { from, to, why }
     }
 
@@ -203,11 +208,17 @@ impl<'a> Explainer<'a> {
         };
         sorted.sort_by_key(|node| place(self.nodes[*node].0));
         let mut renamed = vec![0; sorted.len()];
-        sorted.iter().enumerate().for_each(|(new, old)| renamed[*old] = new);
+        for (new, old) in sorted.iter().enumerate() {
+            renamed[*old] = new;
+        }
         let operations = sorted.iter().map(|node| self.operation(&self.nodes[*node])).collect();
-        let (mut cycle, mut reasons) = (self.cycle, self.reasons);
+        let mut cycle = self.cycle;
+        let mut reasons = self.reasons;
         let links = reasons.iter_mut().flat_map(|reason| &mut reason.past).chain(&mut cycle);
-        links.for_each(|link| (link.from, link.to) = (renamed[link.from], renamed[link.to]));
+        for link in links {
+            link.from = renamed[link.from];
+            link.to = renamed[link.to];
+        }
         for reason in &mut reasons {
             for node in [&mut reason.first, &mut reason.second, &mut reason.reader] {
                 *node = renamed[*node];

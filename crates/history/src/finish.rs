@@ -33,9 +33,12 @@ impl Recorder {
         self.count_unjudged(&is_read);
         let (txns, renumbered) = self.transactions(&is_read);
         sources.retain(|_, (begun, _)| is_read[*begun] || self.has_failed(*begun));
-        let writer = |begun: usize, op: usize| match self.has_failed(begun) {
-            true => Writer::Failed,
-            false => Writer::Of(renumbered[begun], op as u32),
+        let writer = |begun: usize, op: usize| {
+            if self.has_failed(begun) {
+                Writer::Failed
+            } else {
+                Writer::Of(renumbered[begun], op as u32)
+            }
         };
         let writers =
             sources.into_iter().map(|(written, (begun, op))| (written, writer(begun, op)));
@@ -93,11 +96,10 @@ impl Recorder {
                 if begun.line > 0 { format!(" in line {}", begun.line) } else { String::new() };
             format!("by {session}{line}")
         };
-        let remedy = match begun.iter().any(|begun| begun.outcome == Outcome::Unknown) {
-            true => {
-                "record a write and its retry as one operation, or give the retry another value"
-            }
-            false => "give each write of a key its own value",
+        let remedy = if begun.iter().any(|begun| begun.outcome == Outcome::Unknown) {
+            "record a write and its retry as one operation, or give the retry another value"
+        } else {
+            "give each write of a key its own value"
         };
         let what = format!(
             "{} is written twice, {} and {}, so a read of it does not tell its write: {remedy}",
@@ -110,7 +112,8 @@ impl Recorder {
 
     fn written(&self, op: usize) -> String {
         let Op { key, value, .. } = self.ops[op];
-        let (key, value) = (&self.keys.texts[key as usize], &self.values.texts[value as usize]);
+        let key = &self.keys.texts[key as usize];
+        let value = &self.values.texts[value as usize];
         format!("{}={}", key_name(key), value_name(value))
     }
 
@@ -120,7 +123,8 @@ impl Recorder {
         let Some(initial) = initial.and_then(|initial| self.values.ids.get(&*initial.value)) else {
             return Ok(());
         };
-        let (initial, mut has_begun) = (*initial, vec![false; self.sessions.texts.len()]);
+        let initial = *initial;
+        let mut has_begun = vec![false; self.sessions.texts.len()];
         for begun in 0..self.begun.len() {
             let is_set_up = |op: usize| self.ops[op].is_write && self.ops[op].value == initial;
             let Begun { session, line, .. } = self.begun[begun];
@@ -138,7 +142,8 @@ impl Recorder {
             }
         }
         for op in self.ops.iter_mut().filter(|op| op.value == initial) {
-            (op.value, op.is_write) = (NONE, false);
+            op.value = NONE;
+            op.is_write = false;
         }
         Ok(())
     }
@@ -203,11 +208,14 @@ impl Recorder {
         let mut counted = vec![0; self.sessions.texts.len()];
         let mut all = Vec::new();
         for begun in order {
-            let (told, range) = (self.begun[begun], self.range(begun));
+            let told = self.begun[begun];
+            let range = self.range(begun);
             counted[told.session as usize] += 1;
             if took_place[begun] && !range.is_empty() {
-                let (session, number) = (told.session, counted[told.session as usize]);
-                let (first, end) = (range.start as u32, range.end as u32);
+                let session = told.session;
+                let number = counted[told.session as usize];
+                let first = range.start as u32;
+                let end = range.end as u32;
                 let reads = told.outcome == Outcome::Committed;
                 let txn = Txn {
                     session,
@@ -222,7 +230,8 @@ impl Recorder {
                 all.push((begun, txn));
             }
         }
-        let (mut txns, mut renumbered) = (Vec::<Txn>::new(), vec![NONE; self.begun.len()]);
+        let mut txns = Vec::<Txn>::new();
+        let mut renumbered = vec![NONE; self.begun.len()];
         let mut loose = Vec::new();
         for (place, (begun, mut txn)) in all.iter().copied().enumerate() {
             let last = txns.last().filter(|last| last.session == txn.session);

@@ -62,7 +62,8 @@ pub fn guarantees(
     }
     let mut suspects: Vec<Read> = last.into_values().chain(impossible.iter().copied()).collect();
     suspects.sort_unstable_by_key(|read| (read.txn, read.op));
-    let (mut found, mut steps) = ([None, None, None, None], 0);
+    let mut found = [None, None, None, None];
+    let mut steps = 0;
     let mut observed = Observed { order, session: NONE, looked_at: 0, seen: HashMap::new() };
     for read in suspects {
         observed.up_to(read.txn);
@@ -106,7 +107,8 @@ impl Observed<'_> {
     fn up_to(&mut self, txn: u32) {
         let session = self.order.links.session(self.order.history, txn);
         if self.session != session.start {
-            (self.session, self.looked_at) = (session.start, session.start);
+            self.session = session.start;
+            self.looked_at = session.start;
             self.seen.clear();
         }
         for txn in self.looked_at..=txn {
@@ -152,7 +154,8 @@ impl Asked<'_> {
     }
 
     fn own_write(&self) -> Option<Vec<Edge>> {
-        let (order, reader) = (self.order, self.read.txn);
+        let order = self.order;
+        let reader = self.read.txn;
         let column = order.column(reader);
         let mut runs = order.writes.of_key(self.read.key).map(|number| order.writes.run(number));
         let run = runs.find(|run| run.column == column)?;

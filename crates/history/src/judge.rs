@@ -115,9 +115,10 @@ fn ordered(
     let conflicts = Conflicts::of(order);
     let broken = faults.first().map(explain).or_else(|| causal(order, &conflicts));
     let initial: Vec<Read> = faults.iter().filter_map(|f| f.of_initial(order.history)).collect();
-    let (mut sessions, complete) = match asked(&GUARANTEES) {
-        true => guarantees(order, &conflicts, &initial),
-        false => ([None, None, None, None], true),
+    let (mut sessions, complete) = if asked(&GUARANTEES) {
+        guarantees(order, &conflicts, &initial)
+    } else {
+        ([None, None, None, None], true)
     };
     let is_before = |first, second| order.is_before(first, second);
     let missed = faults.iter().find(|fault| fault.misses_own_write(order.history, is_before));

@@ -125,7 +125,8 @@ impl<'a> View<'a> {
         if self.is_before(first, source) {
             return None;
         }
-        let (run, pos) = (number as u32, order.pos(first));
+        let run = number as u32;
+        let pos = order.pos(first);
         self.musts.push(Must { run, pos, first, second: source });
         if self.is_before(source, first) {
             return Some(self.cycle(source));
@@ -137,9 +138,10 @@ impl<'a> View<'a> {
 
     fn clock(&self, txn: u32) -> &[u32] {
         let width = self.order.width;
-        match self.differs[txn as usize] == self.number {
-            true => &self.clocks[txn as usize * width..][..width],
-            false => self.order.clock(txn),
+        if self.differs[txn as usize] == self.number {
+            &self.clocks[txn as usize * width..][..width]
+        } else {
+            self.order.clock(txn)
         }
     }
 

@@ -16,7 +16,8 @@ impl Names {
         if let Some(id) = self.ids.get(text) {
             return *id;
         }
-        let (id, text) = (self.texts.len() as u32, Arc::<str>::from(text));
+        let id = self.texts.len() as u32;
+        let text = Arc::<str>::from(text);
         self.texts.push(Arc::clone(&text));
         self.ids.insert(text, id);
         id

@@ -83,7 +83,9 @@ impl Links {
     pub fn sorted(&self, history: &History, reads: &[Read]) -> Result<Vec<u32>, Vec<u32>> {
         let n = history.txns.len();
         let mut waits: Vec<u32> = history.txns.iter().map(|txn| u32::from(txn.pos > 1)).collect();
-        reads.iter().filter(|read| read.source != NONE).for_each(|r| waits[r.txn as usize] += 1);
+        for r in reads.iter().filter(|read| read.source != NONE) {
+            waits[r.txn as usize] += 1;
+        }
         let mut order: Vec<u32> = (0..n as u32).filter(|txn| waits[*txn as usize] == 0).collect();
         let mut done = 0;
         while let Some(txn) = order.get(done).copied() {
@@ -136,7 +138,8 @@ pub fn clock_bytes(history: &History) -> u64 {
 }
 
 fn columns(history: &History) -> (Vec<u32>, usize) {
-    let (mut columns, mut width) = (vec![NONE; history.sessions.len()], 0);
+    let mut columns = vec![NONE; history.sessions.len()];
+    let mut width = 0;
     for txn in &history.txns {
         let column = &mut columns[txn.session as usize];
         if *column == NONE && history.ops[txn.ops()].iter().any(|op| op.is_write) {
@@ -152,11 +155,15 @@ impl<'h> Order<'h> {
     pub fn new(history: &'h History, reads: &'h [Read], links: Links, sorted: &[u32]) -> Self {
         let (columns, width) = columns(history);
         let mut rank = vec![0; sorted.len()];
-        (0..).zip(sorted).for_each(|(number, txn)| rank[*txn as usize] = number);
+        for (number, txn) in (0..).zip(sorted) {
+            rank[*txn as usize] = number;
+        }
         let clocks = vec![0; sorted.len() * width];
         let writes = Writes::of(history, &columns);
         let mut order = Self { history, reads, links, columns, width, clocks, rank, writes };
-        sorted.iter().for_each(|txn| order.tick(*txn));
+        for txn in sorted.iter() {
+            order.tick(*txn);
+        }
         order
     }
 
@@ -223,7 +230,8 @@ impl Writes {
         }
         let runs_of = offsets(history.keys.len(), runs.iter().map(|run| run.key));
         let by_txn_of = offsets(history.txns.len(), all.iter().map(|write| write.3));
-        let (mut next, mut by_txn) = (by_txn_of.clone(), vec![0; all.len()]);
+        let mut next = by_txn_of.clone();
+        let mut by_txn = vec![0; all.len()];
         for (number, run) in (0..).zip(&runs) {
             for (.., txn) in &all[run.first as usize..run.end as usize] {
                 by_txn[next[*txn as usize] as usize] = number;
@@ -266,11 +274,13 @@ impl Writes {
 
 /// Takes the maximum of two rows into the second. Says whether that changed it.
 pub fn merge(clocks: &mut [u32], width: usize, from: u32, into: u32) -> bool {
-    let (from, into) = (from as usize * width, into as usize * width);
+    let from = from as usize * width;
+    let into = into as usize * width;
     let (low, high) = clocks.split_at_mut(from.max(into));
-    let (source, target) = match from < into {
-        true => (&low[from..from + width], &mut high[..width]),
-        false => (&high[..width], &mut low[into..into + width]),
+    let (source, target) = if from < into {
+        (&low[from..from + width], &mut high[..width])
+    } else {
+        (&high[..width], &mut low[into..into + width])
     };
     let mut changed = false;
     for (source, target) in source.iter().zip(target) {
@@ -283,8 +293,12 @@ pub fn merge(clocks: &mut [u32], width: usize, from: u32, into: u32) -> bool {
 /// Where the elements of each class begin, once they are sorted by class.
 fn offsets(classes: usize, of: impl Iterator<Item = u32>) -> Vec<u32> {
     let mut offsets = vec![0; classes + 1];
-    of.for_each(|class| offsets[class as usize + 1] += 1);
-    (1..=classes).for_each(|class| offsets[class] += offsets[class - 1]);
+    for class in of {
+        offsets[class as usize + 1] += 1;
+    }
+    for class in 1..=classes {
+        offsets[class] += offsets[class - 1];
+    }
     offsets
 }
 

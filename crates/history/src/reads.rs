@@ -64,7 +64,8 @@ impl Fault {
 /// Transactions are atomic: a read sees its own transaction's last write of the key, if there is one, and of
 /// another transaction only the last.
 pub fn resolve(history: &History) -> (Vec<Read>, Vec<Fault>) {
-    let (mut reads, mut faults) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut faults = Vec::new();
     let mut own = HashMap::new();
     for (number, txn) in history.txns.iter().enumerate() {
         own.clear();
@@ -74,7 +75,9 @@ pub fn resolve(history: &History) -> (Vec<Read>, Vec<Fault>) {
         }
         for op in txn.ops() {
             let said = history.ops[op];
-            let (txn, op, key) = (number as u32, op as u32, said.key);
+            let txn = number as u32;
+            let op = op as u32;
+            let key = said.key;
             if said.is_write {
                 own.insert(key, op);
                 continue;

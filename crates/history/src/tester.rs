@@ -146,9 +146,10 @@ where
         if session.pending.replace(op).is_some() {
             self.is_valid = false;
         }
-        match self.is_valid {
-            true => Ok(self),
-            false => Err(format!("{thread:?} does two things at once, or another one did")),
+        if self.is_valid {
+            Ok(self)
+        } else {
+            Err(format!("{thread:?} does two things at once, or another one did"))
         }
     }
 
@@ -158,9 +159,10 @@ where
             Some(op) => session.returned.push((op, ret)),
             None => self.is_valid = false,
         }
-        match self.is_valid {
-            true => Ok(self),
-            false => Err(format!("{thread:?} returns from nothing, or another one did")),
+        if self.is_valid {
+            Ok(self)
+        } else {
+            Err(format!("{thread:?} returns from nothing, or another one did"))
         }
     }
 

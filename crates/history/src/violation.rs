@@ -194,18 +194,19 @@ impl Violation {
         let past = self.reasons.iter().flat_map(|reason| &reason.past);
         let others = past.filter(|link| !self.cycle.contains(link)).map(|link| arrow(link, false));
         let mut arrows: Vec<CycleArrow> = in_cycle.collect();
-        others.for_each(|arrow| {
+        for arrow in others {
             if !arrows.contains(&arrow) {
                 arrows.push(arrow)
             }
-        });
+        }
         let claim = format!("{:?}: {}.", self.pattern, self.pattern.meaning());
         cycle_svg(&Cycle { title: title.to_owned(), claim, boxes: boxes.collect(), arrows })
     }
 
     /// A link in words.
     pub fn because(&self, link: &Link) -> String {
-        let (from, to) = (letter(link.from), letter(link.to));
+        let from = letter(link.from);
+        let to = letter(link.to);
         match &link.why {
             Why::Initial => "the initial values come first".to_owned(),
             Why::Session => {
@@ -248,7 +249,8 @@ impl fmt::Display for Violation {
         };
         writeln!(f, "{shortest}:")?;
         let line = |f: &mut fmt::Formatter<'_>, indent: &str, link: &Link| {
-            let (from, to) = (letter(link.from), letter(link.to));
+            let from = letter(link.from);
+            let to = letter(link.to);
             writeln!(f, "{indent}{from} before {to}: {}", self.because(link))
         };
         for link in &self.cycle {

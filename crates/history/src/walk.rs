@@ -144,8 +144,12 @@ impl<'a> Walk<'a> {
     fn reset(&mut self) {
         self.round += 1;
         self.queue.clear();
-        self.touched.0.drain(..).for_each(|session| self.sessions[session as usize] = NONE);
-        self.touched.1.drain(..).for_each(|run| self.runs[run as usize] = NONE);
+        for session in self.touched.0.drain(..) {
+            self.sessions[session as usize] = NONE;
+        }
+        for run in self.touched.1.drain(..) {
+            self.runs[run as usize] = NONE;
+        }
     }
 
     fn reach(&mut self, step: Edge, distance: u32) {

@@ -37,7 +37,9 @@ impl Oracle {
 
         let mut recovered = checkpoint;
         let value = recovered.value().clone();
-        journal.iter().for_each(|change| recovered.commit(manager.rules(), change));
+        for change in journal.iter() {
+            recovered.commit(manager.rules(), change);
+        }
 
         let history = std::mem::take(&mut proved.value);
         let value = replay(&names, manager.membership, value, &history)?;
@@ -59,7 +61,8 @@ impl Oracle {
         pieces: &[chinwag::protocol::Gossip<S>],
     ) -> Result<(), Mismatch> {
         // The fragments do not depend on the sender and the receiver.
-        let (from, to) = (0, 1);
+        let from = 0;
+        let to = 1;
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
         let nothing = Replica::empty(membership.writable.into());

@@ -67,25 +67,34 @@ impl Program {
             budget.steps -= 1;
             match &self.terms[term as usize] {
                 Term::Variable(place) => return lookup(&scope, *place),
-                Term::Global(global) => (term, scope) = (self.globals[*global], None),
+                Term::Global(global) => {
+                    term = self.globals[*global];
+                    scope = None;
+                }
                 Term::Apply(function, arguments) => {
                     if let Some(body) = self.body(*function, arguments.len()) {
                         let mut inner = None;
                         for argument in arguments {
                             inner = bind(self.operand(*argument, &scope, budget)?, inner);
                         }
-                        (term, scope) = (body, inner);
+                        term = body;
+                        scope = inner;
                         continue;
                     }
                     let function = self.operand(*function, &scope, budget)?;
                     let arguments = self.each(arguments, &scope, budget)?;
                     match self.enter(function, arguments, budget)? {
                         Entered::Done(value) => return Ok(value),
-                        Entered::Body(body, inner) => (term, scope) = (body, inner),
+                        Entered::Body(body, inner) => {
+                            term = body;
+                            scope = inner;
+                        }
                     }
                 }
                 Term::Lambda(arity, body) => {
-                    let (arity, body, given) = (*arity, *body, Vec::new());
+                    let arity = *arity;
+                    let body = *body;
+                    let given = Vec::new();
                     let closure = Closure { arity, body, scope, given };
                     return Ok(Value::Function(Rc::new(closure)));
                 }
@@ -103,7 +112,8 @@ impl Program {
                 }
                 Term::Let(bound, body) => {
                     let value = self.operand(*bound, &scope, budget)?;
-                    (term, scope) = (*body, bind(value, scope));
+                    term = *body;
+                    scope = bind(value, scope);
                 }
                 Term::Arithmetic(function) => {
                     return compute(*function, &lookup(&scope, 1)?, &lookup(&scope, 0)?);
@@ -177,7 +187,8 @@ impl Program {
             if rest.is_empty() {
                 return Ok(Entered::Body(body, scope));
             }
-            (function, arguments) = (self.eval(body, scope, budget)?, rest);
+            function = self.eval(body, scope, budget)?;
+            arguments = rest;
         }
     }
 }
@@ -293,7 +304,8 @@ mod tests {
             let result = call_in(&native, function, vec![a.encode(), b.encode()]);
             format!("{:?}", result.expect("64-bit numbers are computed"))
         };
-        let (large, small) = (u64::MAX, 1 << 32);
+        let large = u64::MAX;
+        let small = 1 << 32;
         assert_eq!(of("add", large, large), (2 * u128::from(large)).to_string());
         assert_eq!(of("sub", large, small), (large - small).to_string());
         assert_eq!(of("ltb", small - 1, small), "True of 0 fields");

@@ -61,7 +61,8 @@ impl Oracle {
     /// If a handler is missing.
     pub fn over(program: Program) -> Result<Oracle, Error> {
         let mut program = program.with_native_arithmetic()?;
-        let (apply, also) = (note(&mut program, APPLY)?, note(&mut program, ALSO)?);
+        let apply = note(&mut program, APPLY)?;
+        let also = note(&mut program, ALSO)?;
         Ok(Oracle {
             on_start: program.find("on_start")?,
             on_copy: program.find("on_copy")?,
@@ -171,7 +172,8 @@ impl Oracle {
         before: &ManagerState<S>,
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
-        let (mut after, mut fx) = (before.clone(), Effects::default());
+        let mut after = before.clone();
+        let mut fx = Effects::default();
         manager.handle(&mut after, input.clone(), &mut fx);
 
         let names = Names::of(&before.replica, before.waiting.keys().copied(), Some(input));
@@ -234,7 +236,8 @@ impl Oracle {
         let writable = u64::from(membership.writable).encode();
         let read_only = u64::from(membership.replicas - membership.writable).encode();
         let nothing = Vec::<u64>::new().encode();
-        let (apply, also) = (noting(self.apply), noting(self.also));
+        let apply = noting(self.apply);
+        let also = noting(self.also);
         Value::made(Tag::PARAMS, [writable, read_only, apply, also, nothing])
     }
 }

@@ -63,18 +63,21 @@ impl Oracle {
         before: &ManagerState<S>,
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
-        let (mut after, mut fx) = (before.clone(), Effects::default());
+        let mut after = before.clone();
+        let mut fx = Effects::default();
         manager.handle(&mut after, input.clone(), &mut fx);
 
         let names = Rc::new(Names::with_ordered(before, Some(input), &after, &fx.journal));
         let me = manager.id.0.into();
-        let (state, given) = (orderer(&names, me, before), given(&names, me, input)?);
+        let state = orderer(&names, me, before);
+        let given = given(&names, me, input)?;
         let proved = self.handle(manager, &names, before.replica.value(), &state, &given)?;
         let rust = orderer(&names, me, &after);
         same_vote(&rust, &proved)?;
 
         let mut causal = Effects { events: fx.events.clone(), ..Effects::default() };
-        let (mut notes, mut promises) = (Vec::new(), Vec::new());
+        let mut notes = Vec::new();
+        let mut promises = Vec::new();
         for (to, message) in &fx.sends {
             match (to, message) {
                 (Destination::Replica(to), Message::Sequencing(message)) => {

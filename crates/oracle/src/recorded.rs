@@ -28,9 +28,10 @@ fn kept<'a, S: Hashable>(
     else {
         return boot;
     };
-    match last.after.replica == *replica {
-        true => boot,
-        false => &boot[..boot.partition_point(|step| step.commit < last.commit)],
+    if last.after.replica == *replica {
+        boot
+    } else {
+        &boot[..boot.partition_point(|step| step.commit < last.commit)]
     }
 }
 

@@ -145,7 +145,8 @@ impl Mirror for Change {
 
     fn decode(value: &Value) -> Result<Self, Error> {
         if let Ok([replica_ts, records]) = value.fields(Tag::LOG) {
-            let (replica_ts, records) = (Ts::decode(replica_ts)?, Vec::decode(records)?);
+            let replica_ts = Ts::decode(replica_ts)?;
+            let records = Vec::decode(records)?;
             return Ok(Change::Log { replica_ts, records });
         }
         let [upto] = value.fields(Tag::DISCARD)?;

@@ -49,7 +49,8 @@ impl Mirror for Plain {
 
     fn decode(value: &Value) -> Result<Self, Error> {
         let [key, id, value, stamps] = value.fields(Tag::SIBLING)?;
-        let (key, id) = (Vec::decode(key)?, Id::decode(id)?);
+        let key = Vec::decode(key)?;
+        let id = Id::decode(id)?;
         Ok(Plain { key, id, value: Vec::decode(value)?, stamps: Vec::decode(stamps)? })
     }
 }
@@ -84,12 +85,11 @@ impl<'a> Registers<'a> {
         let mut arguments = vec![id.encode(), op, stamp(update.prev), stamp(update.ts)];
         arguments.push(self.value.clone());
         let program = &self.oracle.program;
-        let function = match first {
-            true => {
-                arguments.insert(0, self.writable.encode());
-                program.find("put_or_delete")?
-            }
-            false => program.find("stamp_again")?,
+        let function = if first {
+            arguments.insert(0, self.writable.encode());
+            program.find("put_or_delete")?
+        } else {
+            program.find("stamp_again")?
         };
         self.value = program.call(function, arguments, self.oracle.depth_max)?;
         Ok(())

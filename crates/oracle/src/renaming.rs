@@ -119,13 +119,17 @@ impl<S: Hashable> Names<S> {
         };
         updates.extend(replica.log().map(|record| &record.update));
         ids.extend(replica.executed().keys().copied());
-        replica.watermarks().iter().for_each(|(front_end, low)| name(*front_end, *low));
+        for (front_end, low) in replica.watermarks().iter() {
+            name(*front_end, *low);
+        }
         for update in updates {
             name(update.id.front_end, update.id.serial);
             name(update.id.front_end, update.acknowledged);
             ops.insert(&update.op);
         }
-        ids.into_iter().for_each(|id| name(id.front_end, id.serial));
+        for id in ids {
+            name(id.front_end, id.serial);
+        }
         let ranked = |(front_end, serials): (_, BTreeSet<_>)| {
             (front_end, serials.into_iter().collect::<Vec<_>>())
         };
@@ -361,7 +365,8 @@ pub(crate) fn replay<S: Hashable>(
         let unknown = || Error::Shape { expected: "a known update", found: format!("{done:?}") };
         let id = names.request_id(done.id).ok_or_else(unknown)?;
         let op = names.op(done.op).ok_or_else(unknown)?;
-        let (prev, ts) = (timestamp(membership, &done.prev)?, timestamp(membership, &done.ts)?);
+        let prev = timestamp(membership, &done.prev)?;
+        let ts = timestamp(membership, &done.ts)?;
         let update = AppliedUpdate { op, id, prev: &prev, ts: &ts };
         match done.origin {
             APPLY => value.apply(update),
@@ -372,7 +377,8 @@ pub(crate) fn replay<S: Hashable>(
 }
 
 fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
-    let (entries, length) = (ts.entries(), usize::from(membership.writable));
+    let entries = ts.entries();
+    let length = usize::from(membership.writable);
     if entries.len() > length + 1 {
         let found = format!("{} entries", entries.len());
         return Err(Error::Shape { expected: "an entry for each replica", found });

@@ -106,7 +106,8 @@ impl Oracle {
             let mut went_on = false;
             for ((manager, events), next) in trace.iter().zip(&mut next) {
                 while *next < events.len() && checker.step(manager, *next, &events[*next])? {
-                    (went_on, *next) = (true, *next + 1);
+                    went_on = true;
+                    *next = *next + 1;
                 }
             }
             let left = trace.iter().zip(&next).filter(|((_, events), next)| **next < events.len());

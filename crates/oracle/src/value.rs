@@ -184,7 +184,8 @@ impl<A: Mirror> Mirror for Vec<A> {
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
-        let (mut items, mut rest) = (Vec::new(), value);
+        let mut items = Vec::new();
+        let mut rest = value;
         while !matches!(rest, Value::Made(Tag::NIL, _)) {
             let [item, more] = rest.fields(Tag::CONS)?;
             items.push(A::decode(item)?);

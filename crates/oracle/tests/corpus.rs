@@ -254,7 +254,8 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_negative_control_has_a_case_or_a_reason() {
-    let (mut shown, mut not) = (0, 0);
+    let mut shown = 0;
+    let mut not = 0;
     for (name, shows) in CONTROLS.iter().chain(SOLVERS) {
         let expected = match shows {
             Shows::Seeded(.., part) => part,
@@ -276,7 +277,8 @@ fn every_negative_control_has_a_case_or_a_reason() {
 /// The controls `forged_is_no_run` and `dropped_refused`.
 #[test]
 fn gossip_that_nobody_sent_is_rejected() {
-    let (mut rm0, mut rm1) = (Rm::new(0), Rm::new(1));
+    let mut rm0 = Rm::new(0);
+    let mut rm1 = Rm::new(1);
     let takes = |rm: &mut Rm, input: Input<Transcript>| {
         let effects = rm.takes(input.clone());
         let replica = &rm.1.replica;
@@ -291,7 +293,8 @@ fn gossip_that_nobody_sent_is_rejected() {
     let came = takes(&mut rm1, heard(0, gossip));
     let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
         let node = |id| ReplicaManager::new(ReplicaId(id), Membership::of(3));
-        let (trace, oracle) = ([(node(0), first), (node(1), second)], oracle());
+        let trace = [(node(0), first), (node(1), second)];
+        let oracle = oracle();
         let accepted = oracle.accepts(Membership::of(3), &trace);
         let [(_, first), (_, second)] = trace;
         (accepted, first, second)

@@ -99,7 +99,8 @@ fn gossip_with_120_records_equals_the_proved_one() {
         };
         let mut state = start(&sender);
         for number in 0..records {
-            let (acknowledged, prev) = (Serial::default(), Timestamp::zero(2));
+            let acknowledged = Serial::default();
+            let prev = Timestamp::zero(2);
             let update = Update { id: id(MANY, number), acknowledged, prev, op: 1 };
             let input = Input::Message(Sender::FrontEnd(MANY), Message::Update(update));
             sender.handle(&mut state, input, &mut Effects::default());

@@ -33,7 +33,8 @@ fn oracle() -> Oracle {
 /// Compares all steps in these models. Returns the number of different steps, and how many transitions of the
 /// whole system contain them.
 fn compare_all(models: &[&Model]) -> (usize, u64) {
-    let (next, sum) = (AtomicUsize::new(0), Mutex::new((0, 0)));
+    let next = AtomicUsize::new(0);
+    let sum = Mutex::new((0, 0));
     let work = || {
         let oracle = oracle();
         while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
@@ -49,7 +50,11 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
         }
     };
     let threads = thread::available_parallelism().map_or(1, |n| n.get().min(models.len()));
-    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
     sum.into_inner().expect("no other thread panicked")
 }
 
@@ -163,7 +168,8 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
             && !OF_FRONT_ENDS.contains(&mutant.name)
             && !of_immediate(mutant)
     };
-    let (mut found, mut missed) = (0, BTreeSet::new());
+    let mut found = 0;
+    let mut missed = BTreeSet::new();
     for mutant in MUTANTS.iter().filter(of_managers) {
         match hunt(&oracle, mutant) {
             Some((model, part)) => {

@@ -116,7 +116,8 @@ impl<'a> Cluster<'a> {
         };
         let client = |number: usize| {
             let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
-            let (acknowledged, prev) = (Serial::default(), membership.zero());
+            let acknowledged = Serial::default();
+            let prev = membership.zero();
             Client { update: Update { id, acknowledged, prev, op: 0 }, seen: membership.zero() }
         };
         Ok(Self {
@@ -131,13 +132,15 @@ impl<'a> Cluster<'a> {
     }
 
     fn play(&mut self, (kind, choice): (u8, usize)) -> Result<(), Mismatch> {
-        let (nodes, flying) = (self.nodes.len(), self.network.len());
+        let nodes = self.nodes.len();
+        let flying = self.network.len();
         match kind {
             0..=2 => self.update(choice % CLIENTS, choice / CLIENTS % nodes, true),
             3 => self.update(choice % CLIENTS, choice / CLIENTS % nodes, false),
             4 => self.step(choice % nodes, Input::Timer(Timer::Order)),
             5..=6 => {
-                let (from, to) = (choice % nodes, choice / nodes % nodes);
+                let from = choice % nodes;
+                let to = choice / nodes % nodes;
                 let to = ReplicaId(to as u16);
                 if from == to.index() {
                     return Ok(());
@@ -174,11 +177,13 @@ impl<'a> Cluster<'a> {
         if new {
             self.next_op += 1;
             update.id.serial.number += 1;
-            (update.prev, update.op) = (seen.clone(), self.next_op);
+            update.prev = seen.clone();
+            update.op = self.next_op;
         } else if Applied::order(&update.op) == Order::Forced {
             self.counts.repeats += 1;
         }
-        let (id, message) = (update.id.front_end, Message::Update(update.clone()));
+        let id = update.id.front_end;
+        let message = Message::Update(update.clone());
         self.step(to, Input::Message(Sender::FrontEnd(id), message))
     }
 
@@ -188,7 +193,8 @@ impl<'a> Cluster<'a> {
         let serial = Serial { number: self.next_op, ..Serial::default() };
         // Queries have identifiers of their own, so that the last update can still be repeated.
         let front_end = ClientId((CLIENTS + client) as u64);
-        let (id, prev) = (RequestId { front_end, serial }, self.clients[client].seen.clone());
+        let id = RequestId { front_end, serial };
+        let prev = self.clients[client].seen.clone();
         let message = Message::Query { id, prev, query: () };
         self.step(to, Input::Message(Sender::FrontEnd(front_end), message))
     }
@@ -367,8 +373,8 @@ fn broken_proved_votes_differ_from_the_steps() {
 fn candidate_drops_the_same_answers_as_the_proved_one() {
     let membership = Membership::of(5);
     let manager = ReplicaManager::new(ReplicaId(0), membership);
-    let (old, view) =
-        (View { round: 1, leader: ReplicaId(4) }, View { round: 2, leader: manager.id });
+    let old = View { round: 1, leader: ReplicaId(4) };
+    let view = View { round: 2, leader: manager.id };
     let forced = |client, prev| {
         let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
         Update::<Applied> { id, acknowledged: id.serial, prev, op: 1 }

@@ -98,8 +98,12 @@ fn clusters() -> BoxedStrategy<Setting> {
 /// with an update that it depends on.
 fn three() -> BoxedStrategy<Setting> {
     let setting = |(batch, pulls, first)| {
-        let (writable, read_only, clients, copies) = (3, 0, 3, 1);
-        let (ring, relays) = (false, false);
+        let writable = 3;
+        let read_only = 0;
+        let clients = 3;
+        let copies = 1;
+        let ring = false;
+        let relays = false;
         Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
     };
     (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
@@ -112,7 +116,8 @@ fn uniform() -> BoxedStrategy<Step> {
 
 /// Chooses first the kind of step, and then a step of this kind.
 fn by_kind() -> BoxedStrategy<Step> {
-    let (n, m) = (0..64usize, 0..9u16);
+    let n = 0..64usize;
+    let m = 0..9u16;
     prop_oneof![
         5 => n.clone().prop_map(Step::Update),
         1 => n.clone().prop_map(Step::Independent),
@@ -135,7 +140,8 @@ fn by_kind() -> BoxedStrategy<Step> {
 /// Chooses larger steps, so that short runs make progress: requests with their replies, and gossip that
 /// arrives, sometimes in reverse order.
 fn runs() -> BoxedStrategy<Step> {
-    let (n, m) = (0..64usize, 0..9u16);
+    let n = 0..64usize;
+    let m = 0..9u16;
     let post = (n.clone(), m.clone()).prop_map(|(a, b)| Step::Post(a, b));
     prop_oneof![
         8 => post,
@@ -163,7 +169,8 @@ fn play<S: Numbered>(
     config: Config,
 ) -> (usize, Option<(&'static str, String)>) {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let (compared, part) = (Cell::new(0), Cell::new(None));
+    let compared = Cell::new(0);
+    let part = Cell::new(None);
     let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
     let config = Config { failure_persistence: None, ..config };
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {

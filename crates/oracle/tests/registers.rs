@@ -36,7 +36,8 @@ trait Mapped: Service {
 impl Mapped for Store {
     fn operations() -> Vec<StoreOp> {
         let operation = |choice: u8| {
-            let (key, value) = ((choice / 6).to_string(), choice.to_string());
+            let key = (choice / 6).to_string();
+            let value = choice.to_string();
             if choice % 3 == 1 { StoreOp::Delete(key) } else { StoreOp::Put { key, value } }
         };
         (0..8).map(operation).collect()
@@ -128,7 +129,8 @@ impl Add for Executed {
     type Output = Executed;
 
     fn add(self, other: Executed) -> Executed {
-        let (records, further) = (self.records + other.records, self.further + other.further);
+        let records = self.records + other.records;
+        let further = self.further + other.further;
         Executed { records, further }
     }
 }
@@ -137,18 +139,22 @@ impl Add for Executed {
 /// order.
 fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
     let mut world = World::<S>::of(MANAGERS, 3, Rc::new(|_| S::operations()));
-    moves.iter().for_each(|step| drop(world.step(step)));
+    for step in moves.iter() {
+        world.step(step);
+    }
     let mut picks = picks.iter().cycle();
     let order = world.replay(|ready| usize::from(*picks.next().expect("not empty")) % ready).order;
-    let (mut rust, mut executed) = (S::default(), BTreeSet::new());
+    let mut rust = S::default();
+    let mut executed = BTreeSet::new();
     let mut proved = Registers::new(oracle, MANAGERS);
     for place in &order {
         let record = &world.records[*place];
         let AppliedUpdate { id, prev, ts, op } = record.applied();
         let first = executed.insert(id);
-        match first {
-            true => rust.apply(record.applied()),
-            false => rust.merge_duplicate(record.applied()),
+        if first {
+            rust.apply(record.applied());
+        } else {
+            rust.merge_duplicate(record.applied());
         }
         let op = S::as_mapped(op);
         proved.execute(first, AppliedUpdate { op: &op, id, prev, ts }).expect("the oracle can say");
@@ -195,7 +201,8 @@ fn set_that_ignores_further_records_is_found() {
     };
     let add = OrSetOp::Add("x".into());
     let op = OrSet::as_mapped(&add);
-    let (mut rust, mut proved) = (OrSet::default(), Registers::new(&oracle, 2));
+    let mut rust = OrSet::default();
+    let mut proved = Registers::new(&oracle, 2);
     rust.apply(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm0 });
     for (first, ts) in [(true, &at_rm0), (false, &at_rm1)] {
         proved

@@ -126,7 +126,8 @@ fn put(clients: &mut [UdpClient<Store>], number: usize) {
 /// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
 fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
     let config = config();
-    let (stop, stop_rm1) = (AtomicBool::new(false), AtomicBool::new(false));
+    let stop = AtomicBool::new(false);
+    let stop_rm1 = AtomicBool::new(false);
     thread::scope(|scope| {
         let _also_after_a_panic = (Stops(&stop), Stops(&stop_rm1));
         let serves = |id, is_first, stop| {
@@ -137,12 +138,16 @@ fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
         serves(2, true, &stop);
         let rm1 = serves(1, true, &stop_rm1);
         let mut clients = [client(&config), client(&config)];
-        (0..UPDATES / 2).for_each(|number| put(&mut clients, number));
+        for number in 0..UPDATES / 2 {
+            put(&mut clients, number);
+        }
         keep_busy(&config, 1);
         stop_rm1.store(true, Ordering::Relaxed);
         rm1.join().expect("it ends well");
         serves(1, false, &stop);
-        (UPDATES / 2..UPDATES).for_each(|number| put(&mut clients, number));
+        for number in UPDATES / 2..UPDATES {
+            put(&mut clients, number);
+        }
         keep_busy(&config, 1);
         thread::sleep(Duration::from_millis(300));
     });
@@ -183,7 +188,8 @@ fn serves_until_it_is_killed() {
     let directory = Path::new(&directory);
     let text = fs::read_to_string(directory.join("config")).expect("it was written");
     let config: Config = serde_json::from_str(&text).expect("it is a configuration");
-    let (id, is_first) = (id.parse().expect("a number"), is_first == "true");
+    let id = id.parse().expect("a number");
+    let is_first = is_first == "true";
     serve(&config, id, directory, is_first, &AtomicBool::new(false));
 }
 
@@ -266,7 +272,8 @@ fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
     let places = journalling(&trace);
     assert_eq!(places.len(), 9, "three of each replica");
     for (manager, event) in &places {
-        let (manager, event) = (*manager, *event);
+        let manager = *manager;
+        let event = *event;
         let left_out = trace[manager].1.remove(event);
         assert!(is_refused(oracle, &trace), "without event {event} of rm{manager}");
         trace[manager].1.insert(event, left_out);
@@ -290,7 +297,8 @@ fn udp_recording_conforms_to_the_proved_system() {
     let model = run(directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let trace = read(directory.path());
-    let (membership, ran) = (trace[0].0.membership, begin.elapsed());
+    let membership = trace[0].0.membership;
+    let ran = begin.elapsed();
 
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     let starts = trace.iter().flat_map(|(_, events)| events);

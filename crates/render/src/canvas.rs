@@ -172,9 +172,10 @@ impl<'a> Canvas<'a> {
         }
         draw_line(row, from, to);
         let before = if from < to { to - 1 } else { to + 1 };
-        let (symbol, ink) = match lost {
-            true => ('×', Ink::Bad),
-            false => (if from < to { '▶' } else { '◀' }, Ink::Arrow),
+        let (symbol, ink) = if lost {
+            ('×', Ink::Bad)
+        } else {
+            (if from < to { '▶' } else { '◀' }, Ink::Arrow)
         };
         row[before] = Cell { sides: 0, symbol: Some(symbol), ink };
         if lost {
@@ -225,7 +226,8 @@ impl<'a> Canvas<'a> {
 
 /// Draws a horizontal line between two columns. Its ends keep the sides they had.
 fn draw_line(row: &mut [Cell], from: usize, to: usize) {
-    let (left, right) = (from.min(to), from.max(to));
+    let left = from.min(to);
+    let right = from.max(to);
     row[left].sides |= EAST;
     row[right].sides |= WEST;
     for cell in &mut row[left + 1..right] {

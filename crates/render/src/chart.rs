@@ -78,11 +78,10 @@ fn draw<'a>(
     for one in series {
         let colour = COLOURS[one.colour % COLOURS.len()];
         let points = one.points.iter().map(|(x, y)| (*x, height(*y)));
-        let drawn = match one.dots {
-            true => chart.draw_series(points.map(|at| Circle::new(at, 3, colour.filled())))?,
-            false => {
-                chart.draw_series(LineSeries::new(points, colour.stroke_width(2)).point_size(3))?
-            }
+        let drawn = if one.dots {
+            chart.draw_series(points.map(|at| Circle::new(at, 3, colour.filled())))?
+        } else {
+            chart.draw_series(LineSeries::new(points, colour.stroke_width(2)).point_size(3))?
         };
         let legend = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour);
         drawn.label(&one.name).legend(legend);

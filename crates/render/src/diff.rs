@@ -80,7 +80,9 @@ fn child(path: &str, key: &str) -> String {
 
 fn change(path: &str, before: Option<&Value>, after: Option<&Value>) -> Change {
     let path = if path.is_empty() { "state" } else { path };
-    let (path, before, after) = (path.to_owned(), before.map(compact), after.map(compact));
+    let path = path.to_owned();
+    let before = before.map(compact);
+    let after = after.map(compact);
     Change { path, name: None, before, after }
 }
 

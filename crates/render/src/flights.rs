@@ -83,10 +83,12 @@ impl Flight {
             told.map(|(what, at)| format!("{what} at {}", numbers(run, &at))).collect();
         // Only parties of the protocol describe their received messages.
         let to = self.to.and_then(|to| run.lanes.get(to));
-        match to.is_some_and(|lane| lane.kind == LaneKind::Other) {
-            _ if !told.is_empty() => told.join(", "),
-            true => "its fate is not recorded".to_owned(),
-            false => "does not arrive".to_owned(),
+        if !told.is_empty() {
+            told.join(", ")
+        } else if to.is_some_and(|lane| lane.kind == LaneKind::Other) {
+            "its fate is not recorded".to_owned()
+        } else {
+            "does not arrive".to_owned()
         }
     }
 }

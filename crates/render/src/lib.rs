@@ -232,10 +232,12 @@ impl Run {
     /// counterexample, or the repeated part.
     fn part_beginning_at(&self, index: usize) -> Option<String> {
         if self.repeats_from == Some(index) {
-            let (first, last) = (self.number(index), self.number(self.steps.len() - 1));
-            return Some(match first == last {
-                true => format!("step {first} repeats forever"),
-                false => format!("steps {first} to {last} repeat forever"),
+            let first = self.number(index);
+            let last = self.number(self.steps.len() - 1);
+            return Some(if first == last {
+                format!("step {first} repeats forever")
+            } else {
+                format!("steps {first} to {last} repeat forever")
             });
         }
         let begins = self.steps[index].fair && (index == 0 || !self.steps[index - 1].fair);

@@ -145,11 +145,15 @@ pub fn hostile() -> Run {
     run.verdict = bad.to_owned();
     run.explain = vec![bad.to_owned()];
     run.replay = bad.to_owned();
-    run.lanes.iter_mut().for_each(|lane| lane.name = bad.to_owned());
+    for lane in &mut run.lanes {
+        lane.name = bad.to_owned();
+    }
     for step in &mut run.steps {
         step.action = bad.to_owned();
         step.violates = step.violates.as_ref().map(|_| bad.to_owned());
-        step.sent.iter_mut().for_each(|sent| sent.label = bad.to_owned());
+        for sent in &mut step.sent {
+            sent.label = bad.to_owned();
+        }
         for change in &mut step.changes {
             change.path = bad.to_owned();
             change.before = Some(bad.to_owned());
@@ -200,7 +204,8 @@ pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
             }
         }
         for _ in 0..below(3) {
-            let (id, to) = (index as u64 * 10 + below(9) as u64, below(lanes));
+            let id = index as u64 * 10 + below(9) as u64;
+            let to = below(lanes);
             let label = format!("gossip [0,{index}]..[1,{id}] +{}", below(4));
             under_way.push((id, to, label.clone()));
             step = step.sends(id, to, &label);

@@ -30,7 +30,9 @@ pub fn shiviz(run: &Run) -> String {
         if let Some(received) = &step.received
             && let Some((_, theirs)) = sent.iter().rev().find(|(id, _)| *id == received.id)
         {
-            clock.iter_mut().zip(theirs).for_each(|(ours, theirs)| *ours = *theirs.max(ours));
+            for (ours, theirs) in clock.iter_mut().zip(theirs) {
+                *ours = *theirs.max(ours);
+            }
         }
         clock[step.lane] += 1;
         sent.extend(step.sent.iter().map(|message| (message.id, clock.clone())));

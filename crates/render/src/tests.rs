@@ -71,9 +71,9 @@ fn invalid_indices_are_harmless() {
             let mut run = sample::busy(6, 30, seed);
             run.lanes.truncate(lanes);
             run.repeats_from = Some(99);
-            run.steps.iter_mut().flat_map(|step| &mut step.sent).for_each(|sent| {
+            for sent in run.steps.iter_mut().flat_map(|step| &mut step.sent) {
                 sent.to = sent.to.filter(|to| *to != 1);
-            });
+            }
             assert!(!text(&run, &TextStyle::plain(80)).is_empty());
             assert_eq!(well_formed(&svg(&run)), Ok(()));
             assert!(!shiviz(&run).is_empty() && itf(&run).is_object());

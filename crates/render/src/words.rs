@@ -46,13 +46,14 @@ const NAME_CHARACTERS_MAX: usize = 48;
 ///
 /// Long names are shortened in the middle, because generated names often differ at the end.
 pub fn legible(name: &str) -> String {
-    let (length, half) = (name.chars().count(), NAME_CHARACTERS_MAX / 2);
-    let name = match length > NAME_CHARACTERS_MAX {
-        true => {
-            let (start, end) = (name.chars().take(half), name.chars().skip(length - half));
-            start.chain(['…']).chain(end).collect()
-        }
-        false => name.to_owned(),
+    let length = name.chars().count();
+    let half = NAME_CHARACTERS_MAX / 2;
+    let name = if length > NAME_CHARACTERS_MAX {
+        let start = name.chars().take(half);
+        let end = name.chars().skip(length - half);
+        start.chain(['…']).chain(end).collect()
+    } else {
+        name.to_owned()
     };
     visible(&name).replace('\n', "\\n")
 }

@@ -102,7 +102,8 @@ impl Judge for BySums {
         if step.stopped {
             return;
         }
-        let (me, replica) = (step.me.index(), &step.state.replica);
+        let me = step.me.index();
+        let replica = &step.state.replica;
         let grows = replica.replica_ts().covers(&self.known[me].replica_ts)
             && replica.value_ts().covers(&self.known[me].value_ts)
             && step
@@ -124,7 +125,8 @@ impl Judge for BySums {
     fn read_back(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) -> ReadBack {
         let known = &mut self.known[me.index()];
         let sound = state.replica.replica_ts().covers(&known.told);
-        (known.ran, known.looked_at) = (Tags::default(), 0);
+        known.ran = Tags::default();
+        known.looked_at = 0;
         known.told = state.replica.replica_ts().clone();
         self.take(me, state);
         if sound { ReadBack::Sound } else { ReadBack::Less }
@@ -145,11 +147,18 @@ impl Judge for BySums {
         for (caller, gone) in callers.iter().zip(vanished) {
             let ran = |own: &Tags| self.known.iter().map(|k| k.ran.meet(own)).collect::<Vec<_>>();
             let mut abandoned = Tags::default();
-            caller.abandoned.iter().for_each(|tag| _ = abandoned.add(*tag));
-            ran(&abandoned).iter().for_each(|ran| asked.merge(ran));
-            match gone {
-                true => ran(&caller.own).iter().for_each(|ran| asked.merge(ran)),
-                false => asked.merge(&caller.own),
+            for tag in &caller.abandoned {
+                abandoned.add(*tag);
+            }
+            for ran in ran(&abandoned).iter() {
+                asked.merge(ran);
+            }
+            if *gone {
+                for ran in ran(&caller.own).iter() {
+                    asked.merge(ran);
+                }
+            } else {
+                asked.merge(&caller.own)
             }
         }
         let first = &self.known[0];
@@ -184,7 +193,8 @@ impl BySums {
         let replica = &state.replica;
         let causes = Rc::clone(&self.causes);
         let known = &mut self.known[me.index()];
-        let (mut once, mut causal) = (true, true);
+        let mut once = true;
+        let mut causal = true;
         for tag in &replica.value().ran[known.looked_at..] {
             causal &= causes.borrow().get(tag).is_some_and(|past| past.within(&known.ran));
             once &= known.ran.add(*tag);
@@ -240,7 +250,8 @@ impl BySums {
     fn judge_pairs(&mut self, me: usize) {
         let membership = self.common.membership;
         let mine = &self.known[me];
-        let (mut true_of, mut everywhere) = (true, true);
+        let mut true_of = true;
+        let mut everywhere = true;
         for (j, theirs) in self.known.iter().enumerate().filter(|(j, _)| *j != me) {
             true_of &= theirs.replica_ts.covers(&mine.table[j]);
             let matters = [me, j].iter().any(|i| membership.is_writable(ReplicaId(*i as u16)));

@@ -99,8 +99,9 @@ impl<J: Judge> Cluster<J> {
             DurabilityLevel::Interval => Durability::Interval(Duration::from_millis(50)),
             DurabilityLevel::Os => Durability::Os,
         };
-        let (ack_replicas, batch, fragment) =
-            (ack_replicas as u16, batch as u32, fragment as usize);
+        let ack_replicas = ack_replicas as u16;
+        let batch = batch as u32;
+        let fragment = fragment as usize;
         let replaced = plan.replaced();
         let common =
             Common { membership, replaced, durability, ack_replicas, batch, fragment, slip };
@@ -138,7 +139,9 @@ impl<J: Judge> Cluster<J> {
 
     /// Completes all recordings, and counts the clients that still wait.
     pub fn finish(&mut self) {
-        self.nodes.iter_mut().for_each(Node::finish);
+        for node in &mut self.nodes {
+            node.finish();
+        }
         let in_vain = |c: &&J::Caller| !c.is_through() && self.judge.waits_in_vain(c);
         self.counts.in_vain = self.callers.iter().filter(in_vain).count() as u64;
     }
@@ -153,9 +156,13 @@ impl<J: Judge> Cluster<J> {
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }
         let times = self.plan.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
-        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Scheduled::Fault(i)));
+        for (i, ms) in times.iter().enumerate() {
+            self.at(ms * 1_000, Scheduled::Fault(i));
+        }
         let times = self.plan.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
-        times.iter().enumerate().for_each(|(i, ms)| self.at(ms * 1_000, Scheduled::Errand(i)));
+        for (i, ms) in times.iter().enumerate() {
+            self.at(ms * 1_000, Scheduled::Errand(i));
+        }
     }
 
     fn at(&mut self, moment: u64, event: Scheduled) {
@@ -306,7 +313,8 @@ impl<J: Judge> Cluster<J> {
             inputs.push(input);
         }
         let more = !node.inbox.is_empty();
-        let (slip, codec) = (self.common.slip, self.common.codec(node.knows));
+        let slip = self.common.slip;
+        let codec = self.common.codec(node.knows);
         let mut handle = || {
             for (from, bytes) in &inputs {
                 if !is_ignored::<J::Service>(slip, &codec, bytes)? {

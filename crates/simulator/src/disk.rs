@@ -73,7 +73,8 @@ impl Disk for SimDisk {
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         // The reserve contains only zeros, so it has nothing to lose.
         if name != RESERVE {
-            (self.dirty, self.truly_dirty) = (true, true);
+            self.dirty = true;
+            self.truly_dirty = true;
         }
         let done = self.disk.write_at(name, offset, bytes);
         self.leave();
@@ -94,7 +95,8 @@ impl Disk for SimDisk {
         let done = self.disk.sync(name);
         self.leave();
         done?;
-        (self.dirty, self.truly_dirty) = (false, false);
+        self.dirty = false;
+        self.truly_dirty = false;
         Ok(())
     }
 
@@ -110,13 +112,12 @@ impl Disk for SimDisk {
 
     fn sync_directory(&mut self) -> io::Result<()> {
         self.has_lied |= self.lies;
-        match self.lies || self.slip == Some(DiskSlip::NamesAreNotSynced) {
-            true => Ok(()),
-            false => {
-                let done = self.disk.sync_directory();
-                self.leave();
-                done
-            }
+        if self.lies || self.slip == Some(DiskSlip::NamesAreNotSynced) {
+            Ok(())
+        } else {
+            let done = self.disk.sync_directory();
+            self.leave();
+            done
         }
     }
 

@@ -37,7 +37,8 @@ pub fn with_crashing_leaders(seed: u64, large: bool) -> Plan {
     let Plan { errands, faults, set, serves, .. } = &mut plan;
     for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
         let at_ms = random.one(errands).at_ms + random.between(1, 6 * set.delay_ms);
-        let (much, for_ms) = (random.below(5), random.one(&[10, 300, 1_000, 3_000]));
+        let much = random.below(5);
+        let for_ms = random.one(&[10, 300, 1_000, 3_000]);
         faults.push(Fault { at_ms, kind: Kind::CrashLeader, who: 0, much, for_ms });
     }
     faults.sort_by_key(|fault| fault.at_ms);
@@ -76,10 +77,12 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         1 => DurabilityLevel::Os,
         _ => DurabilityLevel::Fsync,
     };
-    let serves = match is_bank {
-        true if !large && seed.is_multiple_of(3) => INTEREST,
-        true => BANK,
-        false => random.one(&serves),
+    let serves = if !is_bank {
+        random.one(&serves)
+    } else if !large && seed.is_multiple_of(3) {
+        INTEREST
+    } else {
+        BANK
     };
     let serves = users::operations(seed).unwrap_or(serves);
     let level = if serves.has_order() { DurabilityLevel::Fsync } else { level };
@@ -112,18 +115,22 @@ fn in_pieces(seed: u64, set: Setting) -> Setting {
         return set;
     }
     let replicas = random.one(&[3, 3, 3, 4, 5]);
-    let (writable, ack_replicas) = (replicas, 1);
+    let writable = replicas;
+    let ack_replicas = 1;
     let fragment = random.one(&[1, 1, 1, 2, 3]);
-    let (copies, loss) = (random.between(2, 3), random.one(&[100, 300, 500]));
-    let (stray, delay_ms) = (random.one(&[20, 200]), random.one(&[5, 20, 100]));
+    let copies = random.between(2, 3);
+    let loss = random.one(&[100, 300, 500]);
+    let stray = random.one(&[20, 200]);
+    let delay_ms = random.one(&[5, 20, 100]);
     let several = Setting { replicas, writable, ack_replicas, ..set };
     Setting { fragment, copies, loss, stray, delay_ms, ..several }
 }
 
 fn errands(random: &mut Random, set: &Setting, length: u64) -> Vec<Errand> {
-    let (tasks, updates_max) = match set.large == 1 {
-        true => (random.between(2_500, 6_000), 3_000),
-        false => (random.between(4, 60), chinwag_models::application::TAGS_MAX),
+    let (tasks, updates_max) = if set.large == 1 {
+        (random.between(2_500, 6_000), 3_000)
+    } else {
+        (random.between(4, 60), chinwag_models::application::TAGS_MAX)
     };
     let independent = random.chance(300);
     let mut updates = 0;
@@ -196,7 +203,9 @@ fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
     for (who, much) in (0..set.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
         let goes = !stay.contains(&[who, much]) && !stay.contains(&[much, who]);
         if goes && random.chance(500) {
-            let (at_ms, kind, who) = (random.below(length), Kind::Sever, who as u16);
+            let at_ms = random.below(length);
+            let kind = Kind::Sever;
+            let who = who as u16;
             faults.push(Fault { at_ms, kind, who, much, for_ms: 0 });
         }
     }
@@ -207,7 +216,8 @@ fn severed(seed: u64, set: &Setting, length: u64) -> Vec<Fault> {
 /// random numbers, so that the rest of a seed's plan does not change.
 fn later(seed: u64, set: &Setting, level: DurabilityLevel) -> Vec<Fault> {
     let mut random = Random::of(&[seed, set.large, 0x1a7e]);
-    let (length, mut faults) = (set.calm_ms, Vec::new());
+    let length = set.calm_ms;
+    let mut faults = Vec::new();
     for kind in [Kind::Return, Kind::CrashStart, Kind::Boast] {
         let is_on = random.chance(250) && is_fair(kind, level);
         for _ in 0..if is_on { random.between(1, 3) } else { 0 } {
@@ -246,7 +256,8 @@ fn replaced(seed: u64, set: &Setting, level: DurabilityLevel) -> Vec<Fault> {
     let mut faults = Vec::new();
     if random.chance(250) {
         for _ in 0..random.between(1, 4) {
-            let (at_ms, who) = (random.between(1, set.calm_ms), random.below(set.clients) as u16);
+            let at_ms = random.between(1, set.calm_ms);
+            let who = random.below(set.clients) as u16;
             faults.push(Fault { at_ms, kind: Kind::Renew, who, much: 0, for_ms: 0 });
         }
     }
@@ -254,8 +265,10 @@ fn replaced(seed: u64, set: &Setting, level: DurabilityLevel) -> Vec<Fault> {
     if !may || !random.chance(250) {
         return faults;
     }
-    let (at_ms, who) = (random.between(1_000, set.calm_ms), random.below(set.replicas) as u16);
-    let (runs_on, cut) = (random.below(2), level == DurabilityLevel::Fsync && random.chance(300));
+    let at_ms = random.between(1_000, set.calm_ms);
+    let who = random.below(set.replicas) as u16;
+    let runs_on = random.below(2);
+    let cut = level == DurabilityLevel::Fsync && random.chance(300);
     let much = runs_on + if cut { 2 * random.between(1, 30) } else { 0 };
     let for_ms = random.one(&[100, 1_000, 5_000]);
     faults.push(Fault { at_ms, kind: Kind::Replace, who, much, for_ms });
@@ -306,7 +319,8 @@ fn draw(random: &mut Random, set: &Setting, (kind, at_ms): (Kind, u64), faults: 
     if kind == Kind::Clog && random.chance(300) {
         // Swizzle: links clog one after the other, and recover in a different order.
         for other in 0..set.replicas {
-            let (at_ms, for_ms) = (at_ms + random.below(300), random.between(200, 3_000));
+            let at_ms = at_ms + random.below(300);
+            let for_ms = random.between(200, 3_000);
             faults.push(Fault { at_ms, who: other as u16, much: u64::from(who), for_ms, ..fault });
             let at_ms = at_ms + random.below(300);
             faults.push(Fault { at_ms, much: other, for_ms: random.between(200, 3_000), ..fault });

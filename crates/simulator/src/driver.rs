@@ -25,7 +25,8 @@ impl<S: Service> Driver<S> {
     /// Creates a session that has seen nothing.
     pub fn new(setup: ClientSetup, common: &Common) -> Self {
         let zero = setup.codec.membership.zero();
-        let (waiting, told) = (VecDeque::new(), Vec::new());
+        let waiting = VecDeque::new();
+        let told = Vec::new();
         Self { session: open(setup, zero, common), waiting, told, was_told: false }
     }
 

@@ -61,7 +61,8 @@ impl Judge for Exact {
     fn new(plan: &Plan, common: &Common) -> Self {
         let membership = common.membership(true);
         let lawful = !matches!(plan.serves, Serves::Transcript | Serves::User(_));
-        let (asked, replaced) = (Tags::default(), common.replaced);
+        let asked = Tags::default();
+        let replaced = common.replaced;
         let setting = Setting { membership, honest: true, whole: true, lawful, asked, replaced };
         let local = |id| {
             let empty = Replica::empty(membership.writable.into());
@@ -211,9 +212,12 @@ impl Judge for Exact {
             return self.changed(callers, judged);
         }
         let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.or(local.ran()));
-        let asked = callers.iter().zip(vanished).map(|(caller, gone)| match gone {
-            true => (caller.local.own.0 | caller.abandoned.0) & ran.0,
-            false => caller.local.own.0 | caller.abandoned.0 & ran.0,
+        let asked = callers.iter().zip(vanished).map(|(caller, gone)| {
+            if *gone {
+                (caller.local.own.0 | caller.abandoned.0) & ran.0
+            } else {
+                caller.local.own.0 | caller.abandoned.0 & ran.0
+            }
         });
         self.setting.asked = Tags(asked.fold(0, |all, one| all | one));
         self.looks += 1;
@@ -283,13 +287,19 @@ impl Exact {
         for a in &new {
             looks += 1;
             look(&[*a], &[]);
-            all.iter().filter(|b| *b != a).for_each(|b| look(&[*a, *b], &[]));
-            callers.iter().for_each(|caller| look(&[*a], &[caller.shown()]));
+            for b in all.iter().filter(|b| *b != a) {
+                look(&[*a, *b], &[]);
+            }
+            for caller in callers.iter() {
+                look(&[*a], &[caller.shown()]);
+            }
         }
         for caller in callers.iter().filter(|caller| caller.is_new.take()) {
             looks += 1;
             look(&[], &[caller.shown()]);
-            old.iter().for_each(|a| look(&[*a], &[caller.shown()]));
+            for a in old.iter() {
+                look(&[*a], &[caller.shown()]);
+            }
         }
         self.looks += looks;
         self.new.clear();

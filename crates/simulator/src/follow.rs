@@ -81,8 +81,8 @@ impl Follower for &mut Followers {
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
         self.power_losses += 1;
         let Member { host, config, .. } = &mut self.hosts[id.index()];
-        let (left, config) =
-            (host.storage_mut().file.disk().lose_power(1, || false), config.clone());
+        let left = host.storage_mut().file.disk().lose_power(1, || false);
+        let config = config.clone();
         self.hosts[id.index()].host = self.open(&config, left, None)?;
         follower::compare(*self, id, state)
     }
@@ -96,7 +96,8 @@ impl Follower for &mut Followers {
 
     fn restore(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
         let Member { config, backup, .. } = &self.hosts[id.index()];
-        let (config, copy) = (HostConfig { grace: GRACE, ..config.clone() }, backup.clone());
+        let config = HostConfig { grace: GRACE, ..config.clone() };
+        let copy = backup.clone();
         self.hosts[id.index()].host = self.open(&config, copy, None)?;
         follower::compare(*self, id, state)
     }
@@ -121,7 +122,8 @@ impl Followers {
         first: Option<u64>,
     ) -> Result<SimHost, String> {
         let now = self.pass_time();
-        let (id, membership) = (config.node.id, config.node.membership);
+        let id = config.node.id;
+        let membership = config.node.membership;
         let common = common(&config.node);
         let file =
             FileStorage::on(disk, &common.identity(id, false), first).map_err(told("a disk"))?;
@@ -136,7 +138,9 @@ impl Followers {
         let host = Host::open(config.clone(), storage, (), now);
         let mut host = host.map_err(told("the start of a host"))?;
         host.commit(now).map_err(told("the journal"))?;
-        membership.members().for_each(|peer| host.set_peer(peer, address(peer.0)));
+        for peer in membership.members() {
+            host.set_peer(peer, address(peer.0));
+        }
         Ok(host)
     }
 }
@@ -183,7 +187,8 @@ fn address(place: u16) -> SocketAddr {
 
 /// Returns the settings that all hosts share.
 fn common(node: &ReplicaManager) -> Common {
-    let (membership, batch) = (node.membership, node.batch);
+    let membership = node.membership;
+    let batch = node.batch;
     let durability = Durability::Fsync;
     let replaced = None;
     Common { membership, replaced, durability, ack_replicas: 1, batch, fragment: 0, slip: None }

@@ -63,7 +63,8 @@ impl Sum {
 }
 
 fn happened(outcome: &RunResult) -> Vec<(String, u64)> {
-    let (weather, counts) = (&outcome.weather, &outcome.counts);
+    let weather = &outcome.weather;
+    let counts = &outcome.counts;
     let mut all = vec![
         ("datagrams sent", weather.sent),
         ("datagrams lost", weather.lost),
@@ -107,7 +108,8 @@ pub fn seeds(
 ) -> Sum {
     let begun = Instant::now();
     // Counts from the first seed, because there may be no number after the last one.
-    let (next, over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let over = AtomicBool::new(false);
     let others = seeds.end() - seeds.start();
     let sum = Mutex::new(Sum::default());
     thread::scope(|scope| {

@@ -22,7 +22,8 @@ pub struct Tags(Vec<u8>);
 impl Tags {
     /// Adds an update. Returns whether it was new.
     pub fn add(&mut self, tag: u32) -> bool {
-        let (byte, bit) = (tag as usize / 8, 1 << (tag % 8));
+        let byte = tag as usize / 8;
+        let bit = 1 << (tag % 8);
         if self.0.len() <= byte {
             self.0.resize(byte + 1, 0);
         }
@@ -48,7 +49,9 @@ impl Tags {
         if self.0.len() < other.0.len() {
             self.0.resize(other.0.len(), 0);
         }
-        self.0.iter_mut().zip(&other.0).for_each(|(byte, more)| *byte |= more);
+        for (byte, more) in self.0.iter_mut().zip(&other.0) {
+            *byte |= more;
+        }
     }
 
     /// Returns the updates that are in both sets.

@@ -152,18 +152,17 @@ impl Network {
             arrivals.push((free + after, bytes.clone()));
         }
         let at = free + self.delay(link, &mut dice);
-        match dice.chance(self.set.corrupt) {
-            false => arrivals.push((at, bytes)),
-            true => {
-                self.weather.corrupt += 1;
-                let changed = corrupt(&mut dice, bytes);
-                // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
-                // are dropped here.
-                match codec.decode::<S>(&changed) {
-                    Ok(_) => self.weather.checksum += 1,
-                    Err(_) => arrivals.push((at, changed)),
-                }
+        if dice.chance(self.set.corrupt) {
+            self.weather.corrupt += 1;
+            let changed = corrupt(&mut dice, bytes);
+            // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
+            // are dropped here.
+            match codec.decode::<S>(&changed) {
+                Ok(_) => self.weather.checksum += 1,
+                Err(_) => arrivals.push((at, changed)),
             }
+        } else {
+            arrivals.push((at, bytes));
         }
         arrivals
     }

@@ -114,8 +114,10 @@ impl Common {
 
     /// Returns the identity in the data directory of a replica, before or after the replacement.
     pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
-        let (cluster, service) = ("simulated".to_owned(), "any".to_owned());
-        let (cluster_id, membership) = (self.codec(after).cluster, self.membership(after));
+        let cluster = "simulated".to_owned();
+        let service = "any".to_owned();
+        let cluster_id = self.codec(after).cluster;
+        let membership = self.membership(after);
         Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
     }
 
@@ -245,7 +247,8 @@ impl<S: Service> Node<S> {
         self.notes = Rc::default();
         self.written = Rc::default();
         self.inbox.clear();
-        (self.due, self.slow) = (None, (0, 0));
+        self.due = None;
+        self.slow = (0, 0);
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
@@ -266,7 +269,9 @@ impl<S: Service> Node<S> {
         let membership = config.node.membership;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
-        membership.members().for_each(|peer| host.set_peer(peer, address(peer)));
+        for peer in membership.members() {
+            host.set_peer(peer, address(peer));
+        }
         // The time of the start is unique, so it identifies the process.
         host.identify((now ^ (now >> 16)) as u16);
         let mut random = [1; 24];
@@ -289,7 +294,8 @@ impl<S: Service> Node<S> {
         if !is_earlier {
             return Ok(disk);
         }
-        let (node, next) = (common.manager(self.id, false), common.identity(self.id, true));
+        let node = common.manager(self.id, false);
+        let next = common.identity(self.id, true);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         replacement::record_in::<S, _>(storage, &node, &next)
     }
@@ -304,7 +310,8 @@ impl<S: Service> Node<S> {
         let service = (MODELS_SERVICE, 1);
         let header = TraceHeader::of(&config.node, config.codec.cluster, service);
         let recorder = Recorder::create(directory, &header).map_err(|error| {
-            let (doing, path) = ("record to", directory.clone());
+            let doing = "record to";
+            let path = directory.clone();
             StorageError::Io { doing, path, error }
         });
         Ok(Some(recorder?))

@@ -162,9 +162,10 @@ impl Plan {
         self.can_be_replaced()?;
         self.is_connected()?;
         let few = chinwag_models::application::TAGS_MAX;
-        match large == 0 && self.updates() > few {
-            true => Err(format!("more than {few} updates: set large to 1")),
-            false => Ok(()),
+        if large == 0 && self.updates() > few {
+            Err(format!("more than {few} updates: set large to 1"))
+        } else {
+            Ok(())
         }
     }
 
@@ -219,12 +220,10 @@ impl Plan {
                 reached.extend(new);
             }
         }
-        match reached.len() == usize::from(replicas) {
-            true => Ok(()),
-            false => {
-                Err("the severed links partition the cluster permanently: leave one of them out"
-                    .into())
-            }
+        if reached.len() == usize::from(replicas) {
+            Ok(())
+        } else {
+            Err("the severed links partition the cluster permanently: leave one of them out".into())
         }
     }
 }

@@ -166,7 +166,8 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         return one(&cli.draw(first), slip, cli);
     }
     let shard = cli.shard.unwrap_or(Shard::WHOLE);
-    let (begun, limit) = (Instant::now(), cli.timeout.map(Duration::from_secs));
+    let begun = Instant::now();
+    let limit = cli.timeout.map(Duration::from_secs);
     let sum = hunt::seeds(
         (seeds, shard),
         |seed| cli.draw(seed),
@@ -216,7 +217,9 @@ fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
     };
     if cli.story {
         print!("{plan}");
-        outcome.story.iter().for_each(|line| println!("{line}"));
+        for line in &outcome.story {
+            println!("{line}");
+        }
     }
     show(&outcome);
     if !matches!(outcome.end, End::Broken(_)) {
@@ -231,7 +234,9 @@ fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
         if !cli.story {
             println!("# its end:");
             let story = run(&small, slip, true).story;
-            story.iter().rev().take(24).rev().for_each(|line| println!("# {line}"));
+            for line in story.iter().rev().take(24).rev() {
+                println!("# {line}");
+            }
         }
     }
     Ok(1)
@@ -333,7 +338,8 @@ fn report(sum: &Sum, took: Duration) {
 fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
     let all = slips::all();
-    let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let found = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..cli.threads.max(1) {
             scope.spawn(|| {

@@ -98,7 +98,8 @@ fn go<J: Judge>(cluster: &mut Cluster<J>, calm_at: u64) -> Option<u64> {
 fn heal<J: Judge>(cluster: &mut Cluster<J>, since: u64) -> Option<u64> {
     // A client sends one request after the other. All remaining requests together may take longer, but no
     // single request.
-    let (mut left, mut deadline) = (usize::MAX, 0);
+    let mut left = usize::MAX;
+    let mut deadline = 0;
     for look in 0.. {
         let until = since + look * LOOK_EVERY_MS * 1_000;
         while cluster.next(until) {
@@ -109,7 +110,8 @@ fn heal<J: Judge>(cluster: &mut Cluster<J>, since: u64) -> Option<u64> {
         }
         let still_left = cluster.left();
         if still_left < left {
-            (left, deadline) = (still_left, look + CONVERGE_WITHIN_MS / LOOK_EVERY_MS);
+            left = still_left;
+            deadline = look + CONVERGE_WITHIN_MS / LOOK_EVERY_MS;
         }
         match cluster.unfinished() {
             None => return Some(look * LOOK_EVERY_MS),

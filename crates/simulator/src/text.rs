@@ -33,7 +33,8 @@ impl Plan {
     /// Reads the text form.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut plan = draw::plan(0, false);
-        (plan.errands, plan.faults) = (Vec::new(), Vec::new());
+        plan.errands = Vec::new();
+        plan.faults = Vec::new();
         if text.lines().count() > LINES_MAX {
             return Err(format!("more than {LINES_MAX} lines: leave some out"));
         }

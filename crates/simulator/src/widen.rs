@@ -34,20 +34,27 @@ impl<S: Service> Wide<S> {
     /// Returns the translated step.
     pub fn step(&self, step: &HostStep<'_, S>) -> HostStep<'_, S> {
         let HostStep { me, synced, truly_synced, stopped, .. } = *step;
-        let (state, notes, written) = (&self.state, &self.notes, &self.written[..]);
+        let state = &self.state;
+        let notes = &self.notes;
+        let written = &self.written[..];
         HostStep { me, state, notes, written, synced, truly_synced, stopped }
     }
 }
 
 /// Translates the state of a replica into the timestamps of this group.
 pub fn state<S: Service>(state: &ManagerState<S>, membership: Membership) -> ManagerState<S> {
-    let (entries, rows) = (usize::from(membership.writable), usize::from(membership.replicas));
+    let entries = usize::from(membership.writable);
+    let rows = usize::from(membership.replicas);
     let mut wide = state.clone();
     wide.replica = state.replica.widened(entries);
-    wide.known_by_peer.iter_mut().for_each(|row| *row = row.widened(entries));
+    for row in &mut wide.known_by_peer {
+        *row = row.widened(entries);
+    }
     wide.known_by_peer.resize(rows, membership.zero());
     wide.pending_acks.resize(rows, false);
-    wide.waiting.values_mut().for_each(|query| query.prev = query.prev.widened(entries));
+    for query in wide.waiting.values_mut() {
+        query.prev = query.prev.widened(entries);
+    }
     wide
 }
 
@@ -74,9 +81,13 @@ fn message<S: Service>(message: &Message<S>, entries: usize) -> Message<S> {
         | Message::Pull { replica_ts: ts }
         | Message::Query { prev: ts, .. } => *ts = ts.widened(entries),
         Message::Gossip(Gossip { log, ts, table, .. }) => {
-            log.iter_mut().for_each(|r| *r = Arc::new(r.widened(entries)));
+            for r in log.iter_mut() {
+                *r = Arc::new(r.widened(entries));
+            }
             *ts = ts.widened(entries);
-            table.iter_mut().for_each(|row| *row = row.widened(entries));
+            for row in table.iter_mut() {
+                *row = row.widened(entries);
+            }
         }
         Message::Refused { .. } => {}
         Message::Sequencing(vote) => match vote {

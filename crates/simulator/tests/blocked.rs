@@ -16,7 +16,9 @@ const LOG_RECORDS_MAX: u64 = 60;
 fn cluster() -> Shared<Counter> {
     let cluster = Shared::starting(4, 3);
     cluster.pass(1_000 * MS);
-    (0..4).for_each(|replica| cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX));
+    for replica in 0..4 {
+        cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX);
+    }
     cluster
 }
 
@@ -76,14 +78,20 @@ fn blocked_record_survives_restarts_and_is_applied_once() {
     write_many(&cluster);
     cluster.host(1).checkpoint().unwrap();
     cluster.host(3).checkpoint().unwrap();
-    (0..4).for_each(|id| cluster.restart(id));
+    for id in 0..4 {
+        cluster.restart(id);
+    }
     cluster.pass(2_000 * MS);
 
     cluster.client_of(0, TIMEOUT).update(1).unwrap();
     cluster.pass(2_000 * MS);
-    (0..3).for_each(|id| cluster.send_update(id, after_rm0(0, 1)));
+    for id in 0..3 {
+        cluster.send_update(id, after_rm0(0, 1));
+    }
     cluster.pass(2_000 * MS);
-    (0..4).for_each(|id| cluster.restart(id));
+    for id in 0..4 {
+        cluster.restart(id);
+    }
     cluster.pass(2_000 * MS);
 
     assert_eq!(contents(&cluster), [(1_301, 0, 3); 4], "one identifier for each client");

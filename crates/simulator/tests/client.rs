@@ -27,7 +27,9 @@ fn client_prefers_the_fastest_replica() {
     cluster.delays([40, 2, 20]);
     let mut client = cluster.client(0, TIMEOUT, PLAIN);
 
-    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..10 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     let [_, queries, probes] = cluster.sent();
     assert_eq!(queries, [2, 8, 0], "the first is asked until the answers of others have come");
     assert_eq!(
@@ -50,18 +52,26 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
     let cluster = cluster(2);
     cluster.delays([2, 20]);
     let mut client = cluster.client(0, TIMEOUT, PLAIN);
-    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..10 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     cluster.cut_off(0);
-    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..10 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     let [_, queries, _] = cluster.sent();
     assert_eq!(queries, [11, 10], "one went unanswered, and no further one was risked");
 
     cluster.delays([2, 20]);
     let back = PROBE_INTERVAL + RETRY_AFTER;
     let asked = back.as_millis() as u64 / 40;
-    (0..asked).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..asked {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     cluster.sent();
-    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..10 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     assert_eq!(cluster.sent()[1], [10, 0]);
 }
 
@@ -77,7 +87,9 @@ fn waiting_datagrams_do_not_change_measured_delays() {
     assert_eq!(cluster.sent()[2], [0, 3], "its answers come when no request waits");
 
     cluster.delays([40, 4]);
-    (0..10).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..10 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     let [_, queries, _] = cluster.sent();
     assert_eq!(queries, [2, 8], "the second one: home counts half");
 }
@@ -87,7 +99,9 @@ fn late_query_is_repeated_at_a_second_replica() {
     let cluster = cluster(2);
     cluster.delays([2, 4]);
     let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
-    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..40 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     cluster.sent();
 
     cluster.delays([90, 4]);
@@ -96,7 +110,9 @@ fn late_query_is_repeated_at_a_second_replica() {
     let took = cluster.now() - start;
     assert_eq!(cluster.sent()[1], [1, 1]);
     assert!(took < 30 * MS, "{took:?}");
-    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..40 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     let [_, queries, _] = cluster.sent();
     assert!(queries[0] < 20, "and the slow one is left, {queries:?}");
 }
@@ -106,7 +122,9 @@ fn few_queries_are_repeated_early() {
     let cluster = cluster(2);
     cluster.delays([2, 2]);
     let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
-    (0..40).for_each(|_| assert_eq!(client.query(()).unwrap(), 0));
+    for _ in 0..40 {
+        assert_eq!(client.query(()).unwrap(), 0);
+    }
     cluster.sent();
 
     let mut asked = 0;
@@ -248,9 +266,9 @@ fn timeout_without_evidence_reports_no_lost_updates() {
 fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
     let token = phantom(&refusing);
-    (0..3).for_each(|replica| {
+    for replica in 0..3 {
         refusing.host(replica).set_missing_dependencies(MissingDependencies::Reject)
-    });
+    }
     let mut client = refusing.client(1, TIMEOUT, PLAIN);
     client.merge_token(&token).unwrap();
     let error = client.update(1).unwrap_err();
@@ -281,7 +299,9 @@ fn without_rm2() -> Shared<Counter> {
 #[test]
 fn full_log_refuses_updates_until_absent_replica_returns() {
     let cluster = without_rm2();
-    (0..3).for_each(|replica| cluster.host(replica).set_log_records_max(30));
+    for replica in 0..3 {
+        cluster.host(replica).set_log_records_max(30);
+    }
     let mut client = cluster.client(0, TIMEOUT, PLAIN);
 
     let error = (0..100).find_map(|_| client.update(1).err()).unwrap();
@@ -332,7 +352,9 @@ fn first_update_needs_one_reachable_replica_and_none_else() {
     };
     client(0).update(put("open")).unwrap();
     cluster.pass(1_000 * MS);
-    [0, 1].into_iter().for_each(|replica| cluster.cut_off(replica));
+    for replica in [0, 1] {
+        cluster.cut_off(replica);
+    }
     client(0).update(put("closed")).unwrap();
     let mut reader = client(2);
     assert_eq!(reader.query(get()).unwrap(), StoreAnswer::Values(vec!["closed".into()]));

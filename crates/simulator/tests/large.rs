@@ -48,7 +48,8 @@ fn assert_settled(cluster: &Shared<Texts>, texts: &[String]) {
 
 #[test]
 fn largest_value_crosses_each_link_once() {
-    let (cluster, text) = (Shared::new(3), "a".repeat(VALUE_BYTES_DEFAULT));
+    let cluster = Shared::new(3);
+    let text = "a".repeat(VALUE_BYTES_DEFAULT);
     cluster.set_network(|set| set.delay_ms = 20);
 
     client(&cluster, 0).update(text.clone()).unwrap();
@@ -60,7 +61,12 @@ fn largest_value_crosses_each_link_once() {
 #[test]
 fn long_messages_survive_loss_and_repetition() {
     let cluster = Shared::new(3);
-    cluster.set_network(|set| (set.loss, set.twice, set.late, set.stray) = (150, 50, 20, 50));
+    cluster.set_network(|set| {
+        set.loss = 150;
+        set.twice = 50;
+        set.late = 20;
+        set.stray = 50;
+    });
     let mut client = client(&cluster, 0);
     let sizes =
         [("a", 150_000), ("b", 1), ("!c", 30_000), ("!d", 570), ("e", 1_150), ("!f", 9_000)];
@@ -78,7 +84,9 @@ fn long_messages_survive_loss_and_repetition() {
 #[test]
 fn long_backlogs_merge_after_a_partition() {
     let cluster = Shared::new(3);
-    [0, 1].into_iter().for_each(|peer| cluster.sever(peer, 2));
+    for peer in [0, 1] {
+        cluster.sever(peer, 2);
+    }
     let texts = [("a", 600_000), ("b", 1), ("c", 600_000), ("d", 5_000)].map(|(t, n)| t.repeat(n));
     for (text, replica) in texts.iter().zip([0, 0, 0, 2]) {
         client(&cluster, replica).update(text.clone()).unwrap();
@@ -92,11 +100,14 @@ fn long_backlogs_merge_after_a_partition() {
 
 #[test]
 fn new_leader_receives_a_long_accepted_proposal() {
-    let (cluster, texts) = (Shared::new(3), ["!a".repeat(5_000), "!b".repeat(5_000)]);
+    let cluster = Shared::new(3);
+    let texts = ["!a".repeat(5_000), "!b".repeat(5_000)];
     client(&cluster, 0).update(texts[0].clone()).unwrap();
 
     cluster.cut_off(0);
-    [1, 2].into_iter().for_each(|replica| cluster.restart(replica));
+    for replica in [1, 2] {
+        cluster.restart(replica);
+    }
     client(&cluster, 1).update(texts[1].clone()).unwrap();
 
     cluster.delays([1, 1, 1]);

@@ -304,7 +304,8 @@ fn long_absent_peer_catches_up_in_steps() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn random_restarts_recover_everything_or_stop() {
     for seed in 0..256 {
-        let (cluster, mut random) = (cluster(), Random::of(&[seed]));
+        let cluster = cluster();
+        let mut random = Random::of(&[seed]);
         let mut copies = [0, 1, 2].map(|id| cluster.disk(id));
         for _ in 0..random.below(80) {
             let id = random.below(3) as u16;

@@ -34,7 +34,8 @@ fn difference(script: &Script, hosts: &mut Followers) -> Option<String> {
 
 #[test]
 fn every_scenario_runs_alike_on_simulated_hosts() {
-    let (mut complaints, mut power_losses) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut power_losses = 0;
     let scenarios = scenarios();
     for (name, script) in &scenarios {
         let mut hosts = Followers::default();

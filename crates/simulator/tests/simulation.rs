@@ -12,7 +12,8 @@ use support::{broken, slip};
 fn a_run_depends_on_its_seed_alone() {
     for (seed, large) in [(3, false), (4, false), (1, true)] {
         let plan = Plan::of_seed(seed, large);
-        let (once, again) = (run(&plan, None, false), run(&plan, None, false));
+        let once = run(&plan, None, false);
+        let again = run(&plan, None, false);
         assert_eq!(once, again, "seed {seed}");
         if !large {
             let other = run(&Plan { seed: seed + 1, ..plan }, None, false);
@@ -282,9 +283,12 @@ fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::Pa
 
 #[test]
 fn traces_of_two_clusters_are_reported() {
-    let strange = |name: &str, text: String| match name.starts_with("rm1.") {
-        true => text.replacen(trace::MODELS_SERVICE, "counter", 1),
-        false => text,
+    let strange = |name: &str, text: String| {
+        if name.starts_with("rm1.") {
+            text.replacen(trace::MODELS_SERVICE, "counter", 1)
+        } else {
+            text
+        }
     };
     let why = trace::check_directory::<OnlyModels>(&changed("two-services", strange))
         .expect_err("there are two");

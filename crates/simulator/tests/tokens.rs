@@ -78,7 +78,9 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
     cluster.isolate(&[0, 1, 2]);
     cluster.pass(TIMEOUT);
 
-    (0..3).for_each(|id| cluster.restart_on(id, None));
+    for id in 0..3 {
+        cluster.restart_on(id, None);
+    }
     cluster.isolate(&[]);
     let mut new = writer(&cluster, 0);
 

@@ -140,7 +140,9 @@ impl Cluster {
             outcomes: BTreeMap::new(),
             is_early: false,
         };
-        (0..cluster.nodes.len()).for_each(|id| cluster.start(id));
+        for id in 0..cluster.nodes.len() {
+            cluster.start(id);
+        }
         cluster
     }
 
@@ -172,12 +174,16 @@ impl Cluster {
             *front_end = FrontEnd::new(ClientId(id), 1, membership, Routing::Any);
             *state = front_end.start(membership.zero());
         }
-        membership.members().for_each(|id| self.start(id.index()));
+        for id in membership.members() {
+            self.start(id.index());
+        }
     }
 
     fn carry_out(&mut self, id: usize, fx: Effects<Cinema>) {
         let rules = self.nodes[id].rules();
-        fx.journal.iter().for_each(|change| self.disks[id].commit(rules, change));
+        for change in &fx.journal {
+            self.disks[id].commit(rules, change);
+        }
         self.timers[id].extend(fx.start_timers);
         let me = Sender::Replica(ReplicaId(id as u16));
         self.network.extend(fx.sends.into_iter().map(|(to, message)| (me, to, message)));
@@ -191,7 +197,8 @@ impl Cluster {
     }
 
     fn client(&mut self, id: usize, input: Input<Cinema>) {
-        let (mut fx, (front_end, state)) = (Effects::default(), &mut self.clients[id]);
+        let mut fx = Effects::default();
+        let (front_end, state) = &mut self.clients[id];
         front_end.handle(state, input, &mut fx);
         for event in fx.events {
             if let Event::Acknowledged { id, decided: Some(decided), .. } = event {
@@ -208,8 +215,8 @@ impl Cluster {
     }
 
     fn step(&mut self, choices: &mut Choices, faults: bool) {
-        let (replica, client) =
-            (choices.below(self.nodes.len()), choices.below(self.clients.len()));
+        let replica = choices.below(self.nodes.len());
+        let client = choices.below(self.clients.len());
         match choices.below(100) {
             0..6 if faults => {
                 let seat = choices.below(4) as u8;
@@ -223,7 +230,9 @@ impl Cluster {
             6..13 => {
                 let open = self.clients[client].1.in_flight.keys().next().copied();
                 let retry = |number| Input::Timer(Timer::Retry { number });
-                open.into_iter().for_each(|number| self.client(client, retry(number)));
+                if let Some(number) = open {
+                    self.client(client, retry(number));
+                }
             }
             13..25 => {
                 let due = self.timers[replica].iter().copied().nth(choices.below(self.nodes.len()));
@@ -243,9 +252,10 @@ impl Cluster {
             _ => {
                 let place = choices.below(self.network.len());
                 let repeats = faults && choices.one_in(12) || self.network.len() > 1_000;
-                let (from, to, message) = match repeats {
-                    true => self.network[place].clone(),
-                    false => self.network.swap_remove(place),
+                let (from, to, message) = if repeats {
+                    self.network[place].clone()
+                } else {
+                    self.network.swap_remove(place)
                 };
                 match to {
                     _ if faults && choices.one_in(8) => {}
@@ -305,8 +315,8 @@ fn run_replacing(
     let mut cluster = Cluster::new(replicas, 3, rules);
     for step in 0..500 {
         if step == 250 && replaces != Replaces::Nobody {
-            let (old, next) =
-                (choices.below(replicas.into()), choices.below(usize::from(replicas) - 1));
+            let old = choices.below(replicas.into());
+            let next = choices.below(usize::from(replicas) - 1);
             cluster.replace(old, (old + 1 + next) % usize::from(replicas), replaces);
         }
         cluster.step(&mut choices, true);
@@ -394,7 +404,8 @@ fn missing_dependencies_delay_nothing_else() {
     leader.handle(&mut leads, sell(2, &membership.zero()), &mut fx);
     let from = |id: &ReplicaManager| Sender::Replica(id.id);
     // Delivers the messages between the two replicas until there are none.
-    let (mut sender, mut sends) = (0, fx.sends);
+    let mut sender = 0;
+    let mut sends = fx.sends;
     while !sends.is_empty() {
         let (from, node, state) = match sender {
             0 => (from(&leader), &voter, &mut votes),
@@ -406,7 +417,8 @@ fn missing_dependencies_delay_nothing_else() {
                 node.handle(state, Input::Message(from, message), &mut fx);
             }
         }
-        (sender, sends) = (1 - sender, fx.sends);
+        sender = 1 - sender;
+        sends = fx.sends;
     }
     assert_eq!(votes.replica.value().sales.len(), 1, "the other update is applied");
     assert_eq!(leads.sequencer.requests.len(), 1, "this one waits");

@@ -72,7 +72,8 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
             return Err(Exceeded);
         }
         let pasts = vec![None; operations.len()];
-        let (failed, explained) = (HashSet::new(), HashMap::new());
+        let failed = HashSet::new();
+        let explained = HashMap::new();
         Ok(Self { init, operations, level, pasts, failed, explained, steps: 0 })
     }
 

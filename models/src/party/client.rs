@@ -203,13 +203,16 @@ impl Client {
         input: Input<Application>,
         fx: &mut Effects<Application>,
     ) {
-        let (before, mut own) = (local.state.clone(), Effects::default());
+        let before = local.state.clone();
+        let mut own = Effects::default();
         let node = self.node_of(local);
         node.handle(&mut local.state, input.clone(), &mut own);
         if let Disk::Drops(asked) = self.driver {
             asked.drop_from(&input, &mut own);
         }
-        let (node, before, after) = (&node, &before, &local.state);
+        let node = &node;
+        let before = &before;
+        let after = &local.state;
         if self.duties {
             local.broken |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
         }

@@ -67,7 +67,8 @@ impl ClientStep<'_> {
 
     /// A request has a number that no earlier one had, and keeps its content until it is answered.
     fn requests_stay_the_same(&self) -> bool {
-        let (was, is) = (self.before, self.after);
+        let was = self.before;
+        let is = self.after;
         let unchanged = |(n, sent): (&u64, &_)| is.in_flight.get(n).is_none_or(|same| same == sent);
         let is_sent = |message: &Message<Application>| match message {
             Message::Update(update) => {
@@ -175,7 +176,8 @@ impl ClientStep<'_> {
     /// Requests leave in their order, and the first one that is left needs a reply that has not come, or has
     /// no room.
     fn waits_only_for_replies(&self) -> bool {
-        let (outbox, in_flight) = (&self.after.outbox, &self.after.in_flight);
+        let outbox = &self.after.outbox;
+        let in_flight = &self.after.in_flight;
         let asked = match self.input {
             Input::Request(request) => Some(request),
             _ => None,

@@ -99,7 +99,8 @@ impl ManagerLocal {
                 }
             }
         }
-        let (was, is) = (&before.state.replica, &self.state.replica);
+        let was = &before.state.replica;
+        let is = &self.state.replica;
         let forgotten = was.executed().keys().filter(|id| !is.executed().contains_key(id));
         self.forgotten.extend(forgotten.copied());
         let rows = before.state.known_by_peer.iter().zip(&self.state.known_by_peer);
@@ -157,7 +158,8 @@ impl Manager {
         if self.disk == Disk::Optimistic {
             reply_to_proposals(&mut fx.sends);
         }
-        let (before, after) = (&local.state, &next.state);
+        let before = &local.state;
+        let after = &next.state;
         if self.duties {
             next.broken |= ManagerStep { node, before, input: &input, after, fx: &fx }.judge();
         }
@@ -214,7 +216,8 @@ impl Manager {
         input: &Input<Application>,
         sends: &[Sent],
     ) -> u16 {
-        let (was, is) = (&before.state, &next.state);
+        let was = &before.state;
+        let is = &next.state;
         let timer = |to| *input == Input::Timer(chinwag::protocol::Timer::Gossip { to });
         let sent = |to| {
             sends
@@ -230,7 +233,8 @@ impl Manager {
         };
         let peers = self.node.membership.places();
         peers.fold(0, |said, to| {
-            let (index, says) = (to.index(), timer(to) || sent(to) && !pulled);
+            let index = to.index();
+            let says = timer(to) || sent(to) && !pulled;
             let keeps = before.said >> index & 1 == 1 && same(index);
             said | u16::from(says || keeps) << index
         })
@@ -339,7 +343,9 @@ fn reply_to_proposals(sends: &mut Vec<Sent>) {
     for (_, message) in sends.clone() {
         let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
         sends.extend(proposal.records.iter().map(|r| {
-            let (id, ts, decided) = (r.update.id, r.ts.clone(), Some(r.update.op.clone()));
+            let id = r.update.id;
+            let ts = r.ts.clone();
+            let decided = Some(r.update.op.clone());
             (Destination::FrontEnd(id.front_end), Message::UpdateReply { id, ts, decided })
         }));
     }
@@ -358,7 +364,9 @@ fn fragments_are_faithful(whole: &Gossip<Application>, cut: &[Gossip<Application
     let Some((last, others)) = cut.split_last() else { return broken::FRAGMENTS };
     let carries = |g: &Gossip<Application>| {
         let mut ts = Timestamp::zero(whole.ts.len());
-        g.log.iter().for_each(|r| ts.set(r.origin, r.key().seq));
+        for r in &g.log {
+            ts.set(r.origin, r.key().seq);
+        }
         ts
     };
     let is_part = |g: &Gossip<Application>| {

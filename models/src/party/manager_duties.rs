@@ -106,10 +106,8 @@ impl ManagerStep<'_> {
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 let known = self.before.replica.known(update.id);
-                let expected = match known.executed || known.waiting {
-                    true => None,
-                    false => self.refusal(update),
-                };
+                let expected =
+                    if known.executed || known.waiting { None } else { self.refusal(update) };
                 known.finished || replies(update.id).eq([(true, expected)])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
@@ -157,7 +155,8 @@ impl ManagerStep<'_> {
     /// Identifiers leave the deduplication table only when a log record that acknowledges them is
     /// discarded. Before that, a replica without this record could still record a late duplicate.
     fn forgets_what_is_acknowledged(&self) -> bool {
-        let (was, is) = (&self.before.replica, &self.after.replica);
+        let was = &self.before.replica;
+        let is = &self.after.replica;
         let gone = |r: &&Arc<LogRecord<_>>| is.record(r.key()).is_none();
         let mut acknowledged = BTreeMap::new();
         for record in self.records().filter(gone) {
@@ -174,7 +173,8 @@ impl ManagerStep<'_> {
     /// The value comes from the one before by the operations that ran, each with the dependencies and the
     /// timestamp of its record. Not judged where an update has several records.
     fn computes_its_value(&self) -> bool {
-        let (was, is) = (self.before.replica.value(), self.after.replica.value());
+        let was = self.before.replica.value();
+        let is = self.after.replica.value();
         let has_run = |r: &&Arc<LogRecord<_>>| {
             self.before.replica.record(r.key()).is_some()
                 && self.before.replica.pending().all(|waiting| waiting.key() != r.key())
@@ -198,7 +198,9 @@ impl ManagerStep<'_> {
 
     /// Client requests do not exceed the limits. Updates from gossip were checked by another replica.
     fn keeps_limits(&self) -> bool {
-        let (was, is, limits) = (self.before, self.after, self.node.limits);
+        let was = self.before;
+        let is = self.after;
+        let limits = self.node.limits;
         let pending = is.replica.pending_count();
         let from_client = matches!(self.input, Input::Message(Sender::FrontEnd(_), _));
         is.waiting.len() <= limits.waiting_queries.max(was.waiting.len())
@@ -216,7 +218,8 @@ impl ManagerStep<'_> {
     /// if there are too many, and no others. It claims all that the sender holds, and asks for an
     /// acknowledgement as long as the sender cannot know that the receiver holds as much.
     fn gossip_is_exact(&self) -> bool {
-        let (replica, limits) = (&self.after.replica, self.node.limits);
+        let replica = &self.after.replica;
+        let limits = self.node.limits;
         let held = replica.replica_ts();
         self.gossip().all(|(to, gossip)| {
             let (known, max) = match self.input {
@@ -227,7 +230,9 @@ impl ManagerStep<'_> {
             };
             let mut known = known.clone();
             if !matches!(self.input, Input::Message(_, Message::Pull { .. })) {
-                self.before.claimed.get(&to).into_iter().for_each(|claimed| known.merge(claimed));
+                if let Some(claimed) = self.before.claimed.get(&to) {
+                    known.merge(claimed);
+                }
             }
             known.merge(replica.discarded());
             let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();
@@ -277,7 +282,9 @@ impl ManagerStep<'_> {
         let mut table = self.before.known_by_peer.clone();
         if gossip.complete && reached.covers(&gossip.ts) {
             table[from.index()].merge(&gossip.ts);
-            table.iter_mut().zip(&gossip.table).for_each(|(known, said)| known.merge(said));
+            for (known, said) in table.iter_mut().zip(&gossip.table) {
+                known.merge(said);
+            }
         }
         let known = &self.before.known_by_peer[from.index()];
         let is_old = known.covers(&gossip.ts) && *known != gossip.ts;
@@ -362,9 +369,10 @@ impl ManagerStep<'_> {
         let unsent = self.before.unsent + u32::from(self.makes_record() && self.node.batch > 0);
         let is_full = self.node.batch > 0 && unsent >= self.node.batch;
         let to: Vec<_> = self.gossip().map(|(to, _)| to).collect();
-        match is_full {
-            true => to == self.node.partners && self.after.unsent == 0,
-            false => to.is_empty() && self.after.unsent == unsent,
+        if is_full {
+            to == self.node.partners && self.after.unsent == 0
+        } else {
+            to.is_empty() && self.after.unsent == unsent
         }
     }
 

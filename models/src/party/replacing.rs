@@ -72,9 +72,10 @@ impl Manager {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
                 let peers: Vec<_> = peers.collect();
                 let confirmed = confirmed.count_ones() as usize;
-                match self.node.rules().may_copy(confirmed, peers.len()) {
-                    true => peers.into_iter().map(Turn::Copies).collect(),
-                    false => Vec::new(),
+                if self.node.rules().may_copy(confirmed, peers.len()) {
+                    peers.into_iter().map(Turn::Copies).collect()
+                } else {
+                    Vec::new()
                 }
             }
             _ => Vec::new(),
@@ -105,9 +106,13 @@ impl Manager {
                 let empty = || Replica::empty(self.node.membership.writable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
                 self.reboot(&mut next);
-                (next.life, next.said) = (Life::Restored, 0);
+                next.life = Life::Restored;
+                next.said = 0;
             }
-            Turn::Lost => (next.life, next.backup) = (Life::Lost, None),
+            Turn::Lost => {
+                next.life = Life::Lost;
+                next.backup = None;
+            }
             Turn::Records => {
                 next.life = Life::Recorded;
                 next.said = 0;
@@ -179,7 +184,9 @@ impl Manager {
     fn install(&self, next: &mut ManagerLocal, copy: &[u8]) {
         let Copy { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
-        (next.disk, next.received, next.forgotten) = (replica, received, forgotten);
+        next.disk = replica;
+        next.received = received;
+        next.forgotten = forgotten;
         next.life = Life::Recorded;
         self.reboot(next);
     }
@@ -222,7 +229,8 @@ fn widens_faithfully(replica: &Replica<Application>) -> bool {
     let mut value = replica.value().clone();
     value.resize_timestamps(entries);
     let records = replica.log().zip(wide.log()).all(|(was, is)| {
-        let (ts, prev) = (was.ts.widened(entries), was.update.prev.widened(entries));
+        let ts = was.ts.widened(entries);
+        let prev = was.update.prev.widened(entries);
         (is.key(), &is.ts, &is.update.prev) == (was.key(), &ts, &prev)
     });
     let executed = replica.executed().iter().map(|(id, ts)| (*id, ts.widened(entries)));

@@ -95,11 +95,15 @@ impl Actor for Player {
         match &local {
             Local::Manager(_) => {
                 let peers = self.membership().members().filter(|to| to.index() != usize::from(id));
-                peers.for_each(|to| o.set_timer(Timer::Gossip { to }, model_timeout()));
+                for to in peers {
+                    o.set_timer(Timer::Gossip { to }, model_timeout());
+                }
             }
             Local::Client(client) => {
                 let numbers = client.state.in_flight.keys().copied();
-                numbers.for_each(|number| o.set_timer(Timer::Retry { number }, model_timeout()));
+                for number in numbers {
+                    o.set_timer(Timer::Retry { number }, model_timeout());
+                }
             }
         }
         local

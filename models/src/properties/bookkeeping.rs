@@ -14,7 +14,8 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
     let entries = usize::from(view.setting.membership.writable);
     kept(view, broken::UNSOUND)
         && view.managers.iter().all(|(_, m)| {
-            let (replica, table) = (&m.state.replica, &m.state.known_by_peer);
+            let replica = &m.state.replica;
+            let table = &m.state.known_by_peer;
             replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
                 && table.len() == usize::from(view.setting.membership.replicas)
@@ -83,7 +84,8 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 pub fn log_has_no_holes(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        let (held, gone) = (replica.replica_ts(), replica.discarded());
+        let held = replica.replica_ts();
+        let gone = replica.discarded();
         let complete = held.entries().all(|(origin, count)| {
             (1..=count).all(|seq| {
                 let key = RecordKey { origin, seq };
@@ -126,7 +128,8 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
 pub fn discarded_has_run(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
-        let (ran, replica) = (m.ran(), &m.state.replica);
+        let ran = m.ran();
+        let replica = &m.state.replica;
         let gone = |r: &&crate::view::Record| replica.record(r.key()).is_none();
         m.records()
             .filter(gone)

@@ -11,10 +11,13 @@ use chinwag::{ReplicaId, Timestamp};
 /// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
 pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
-        let (replica, ran) = (&m.state.replica, m.ran());
+        let replica = &m.state.replica;
+        let ran = m.ran();
         let covered = || m.records().filter(|r| replica.value_ts().covers(&r.ts));
         let mut merged = view.setting.membership.zero();
-        covered().for_each(|r| merged.merge(&r.ts));
+        for r in covered() {
+            merged.merge(&r.ts);
+        }
         covered().all(|r| ran.has(r.update.op.tag)) && merged == *replica.value_ts()
     })
 }
@@ -82,8 +85,8 @@ pub fn at_most_once(view: &View<'_>) -> bool {
 /// See `docs/properties.md#no-update-is-mistaken-for-another`.
 pub fn no_false_duplicate(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
-        let (ran, waiting) =
-            (m.ran(), Tags::from_iter(m.state.replica.pending().map(|r| r.update.op.tag)));
+        let ran = m.ran();
+        let waiting = Tags::from_iter(m.state.replica.pending().map(|r| r.update.op.tag));
         m.records().all(|r| ran.has(r.update.op.tag) || waiting.has(r.update.op.tag))
     })
 }

@@ -15,7 +15,8 @@ use chinwag::{
 /// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
     view.managers.iter().all(|(_, m)| {
-        let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
+        let replica = &m.state.replica;
+        let value_ts = m.state.replica.value_ts();
         let waits = |r: &LogRecord<_>| {
             !value_ts.covers(&r.update.prev) || r.awaited_barrier(value_ts).is_some()
         };
@@ -28,7 +29,8 @@ pub fn nothing_ready_waits(view: &View<'_>) -> bool {
 /// See `docs/properties.md#replicas-with-equal-timestamps-have-equal-values`.
 pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
-        let (x, y) = (&a.state.replica, &b.state.replica);
+        let x = &a.state.replica;
+        let y = &b.state.replica;
         let same = || x.value().value == y.value().value || !view.setting.lawful;
         x.value_ts() != y.value_ts() || a.ran() == b.ran() && same()
     })
@@ -54,7 +56,8 @@ pub fn services_own(view: &View<'_>) -> bool {
 /// See `docs/properties.md#idle-replicas-are-equal`.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
-        let (x, y) = (&a.state.replica, &b.state.replica);
+        let x = &a.state.replica;
+        let y = &b.state.replica;
         x.replica_ts() == y.replica_ts() && x.value_ts() == y.value_ts() && a.ran() == b.ran()
     })
 }
@@ -81,7 +84,9 @@ fn lost_updates(view: &View<'_>) -> Tags {
     let alone = view.lost.iter().flat_map(|(_, ghost)| ghost.records()).filter(|r| !held(r));
     let alone: Tags = alone.map(|r| r.update.op.tag).collect();
     let mut asked_for = Tags::default();
-    view.clients.iter().for_each(|c| asked_for = asked_for.or(c.own));
+    for c in &view.clients {
+        asked_for = asked_for.or(c.own);
+    }
     let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
     let stuck = blocked().any(|c| c.must.is_some());
     // An ordered update gets no position without its dependencies, and later requests wait for its reply.

@@ -121,7 +121,8 @@ pub fn told_before_read(view: &View<'_>) -> bool {
 /// A value timestamp counts n updates of a replica, and one of the first n has not run.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
-        let (value_ts, ran) = (a.state.replica.value_ts(), a.ran());
+        let value_ts = a.state.replica.value_ts();
+        let ran = a.ran();
         value_ts.entries().any(|(origin, count)| {
             (1..=count).any(|seq| {
                 let record = b.received.get(&RecordKey { origin, seq });

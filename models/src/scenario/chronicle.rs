@@ -70,14 +70,17 @@ impl<F: Follower> Stage<F> {
     /// Records the loss of a message.
     pub(super) fn lost(&mut self, packet: &Packet) {
         let action = format!("The network loses {}", label(&packet.message));
-        let (lane, kind, received) = (packet.to, StepKind::Loss, Some(arrives(packet)));
+        let lane = packet.to;
+        let kind = StepKind::Loss;
+        let received = Some(arrives(packet));
         let step = RunStep { lane, action, kind, received, ..RunStep::default() };
         self.note(step, serde_json::Value::Null);
     }
 
     /// Records that a replica stops. Its state does not change.
     pub(super) fn stops(&mut self, node: usize) {
-        let (action, kind) = ("stops".to_owned(), StepKind::Fault);
+        let action = "stops".to_owned();
+        let kind = StepKind::Fault;
         self.note(
             RunStep { lane: node, action, kind, ..RunStep::default() },
             serde_json::Value::Null,

@@ -152,7 +152,8 @@ impl Pick {
             Which::After(2) => "3rd ".into(),
             Which::After(others) => format!("{}th ", others + 1),
         };
-        let (kind, again) = (self.kind.word(), if self.again { " again" } else { "" });
+        let kind = self.kind.word();
+        let again = if self.again { " again" } else { "" };
         format!("{which}{kind} {} -> {}{again}", self.from, self.to)
     }
 }
@@ -321,7 +322,8 @@ fn retry(request: &str, via: Option<u16>) -> Result<Command, String> {
 }
 
 fn client(name: &str, home: Option<u16>, rest: &[&str]) -> Result<Command, String> {
-    let (mut copies, mut claims) = (1, None);
+    let mut copies = 1;
+    let mut claims = None;
     for pair in rest.chunks(2) {
         match *pair {
             ["copies", n] => copies = some(n, "copy of each update")?,

@@ -47,10 +47,7 @@ impl Mismatch {
                     _ => {}
                 }
             }
-            match shown.iter().any(|line| *line != "…") {
-                true => shown.join("\n"),
-                false => String::new(),
-            }
+            if shown.iter().any(|line| *line != "…") { shown.join("\n") } else { String::new() }
         })
     }
 }
@@ -61,7 +58,8 @@ mod tests {
 
     fn mismatch(expected: &[&str], printed: &[&str]) -> Mismatch {
         let lines = |of: &[&str]| of.iter().map(|line| (*line).to_owned()).collect();
-        let (expected, printed) = (lines(expected), lines(printed));
+        let expected = lines(expected);
+        let printed = lines(printed);
         Mismatch { line: 1, command: "show 0".into(), expected, printed }
     }
 

@@ -101,7 +101,9 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
         also(links.is_empty(), "no links".into());
-        links.iter().for_each(|(from, to)| also(true, format!("link {from} -> {to}")));
+        for (from, to) in links.iter() {
+            also(true, format!("link {from} -> {to}"));
+        }
     }
     also(model.batch > 0, format!("batch {}", model.batch));
     also(model.pulls, "pulls".into());
@@ -121,11 +123,10 @@ fn client(model: &Model, index: usize) -> String {
     };
     let copies = if model.copies > 1 { format!(" copies {}", model.copies) } else { String::new() };
     let lies = model.liar && index + 1 == model.scripts.len();
-    let claims = match lies {
-        true => {
-            format!(" claims {:?}", Timestamp::zero(model.writable.into()).with(ReplicaId(0), 1))
-        }
-        false => String::new(),
+    let claims = if lies {
+        format!(" claims {:?}", Timestamp::zero(model.writable.into()).with(ReplicaId(0), 1))
+    } else {
+        String::new()
     };
     format!("client fe{index} at {home}{copies}{claims}")
 }
@@ -254,8 +255,10 @@ impl Writer<'_> {
             last if last + 1 == alike.len() => Which::Newest,
             others => Which::After(others),
         };
-        let (from, to) = (stage.node_name(packet.from), stage.node_name(to));
-        let (kind, again) = (kind_of(&packet.message), false);
+        let from = stage.node_name(packet.from);
+        let to = stage.node_name(to);
+        let kind = kind_of(&packet.message);
+        let again = false;
         Pick { kind, from, to, which, again }.written()
     }
 
@@ -297,7 +300,8 @@ impl Writer<'_> {
     }
 
     fn is_unwanted(&self, packet: &Packet, model: &Snapshot) -> bool {
-        let (from, message) = (packet.from, &packet.message);
+        let from = packet.from;
+        let message = &packet.message;
         let local = |node: usize| &model.locals[node];
         let is_dead = |node| self.system.is_dead(node, local(node), from, message);
         let may_be_moot = self.system.may_be_moot(message);
@@ -352,11 +356,13 @@ fn count(letter: &Letter, model: &Snapshot) -> usize {
 fn is_same(here: &Local, there: &Local) -> bool {
     match (here, there) {
         (Local::Manager(here), Local::Manager(there)) => {
-            let (crashes, late) = (there.crashes, there.late);
+            let crashes = there.crashes;
+            let late = there.late;
             ManagerLocal { crashes, late, ..here.clone() } == *there
         }
         (Local::Client(here), Local::Client(there)) => {
-            let (retries, history) = (there.retries, there.history.clone());
+            let retries = there.retries;
+            let history = there.history.clone();
             ClientLocal { retries, history, ..here.clone() } == *there
         }
         _ => false,

@@ -96,9 +96,10 @@ impl<F: Follower> Stage<F> {
 
     /// Fails for a replica that started from an old copy, because it supports no further faults.
     pub fn has_its_own(&self, node: usize) -> Result<(), Stop> {
-        match self.manager(node).is_some_and(ManagerLocal::is_lost) {
-            true => Err(Stop::Unusable(format!("{} has an old copy", self.node_name(node)))),
-            false => Ok(()),
+        if self.manager(node).is_some_and(ManagerLocal::is_lost) {
+            Err(Stop::Unusable(format!("{} has an old copy", self.node_name(node))))
+        } else {
+            Ok(())
         }
     }
 }

@@ -36,7 +36,8 @@ impl<F: Follower> Stage<F> {
 
     /// Returns the index of the selected message among those in flight.
     pub fn find(&self, pick: &Pick) -> Result<Option<usize>, Stop> {
-        let (from, to) = (self.node(&pick.from)?, self.node(&pick.to)?);
+        let from = self.node(&pick.from)?;
+        let to = self.node(&pick.to)?;
         let mut fit = self.fitting(pick.kind, from, to);
         Ok(match pick.which {
             Which::Oldest => fit.next(),

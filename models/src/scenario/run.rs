@@ -45,7 +45,8 @@ impl<F: Follower> Run<F> {
 
     /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
-        let (model, writable) = (self.stage.in_short(), self.stage.model.writable);
+        let model = self.stage.in_short();
+        let writable = self.stage.model.writable;
         let mut recording = self.stage.chronicle.unwrap_or_default().recording;
         recording.run.model = model;
         recording.run.notation = story::notation(writable);
@@ -207,7 +208,8 @@ impl<F: Follower> Run<F> {
             return Err(Stop::Unusable("a replica does not gossip to itself".into()));
         }
         stage.begin()?;
-        let (from, to) = (stage.node(&from.to_string())?, stage.node(&to.to_string())?);
+        let from = stage.node(&from.to_string())?;
+        let to = stage.node(&to.to_string())?;
         stage.has_its_own(from)?;
         if stage.halted[from] {
             out.push(format!("{} is down", stage.node_name(from)));
@@ -300,9 +302,10 @@ impl<F: Follower> Run<F> {
             out.push(NOTHING.into());
             return Ok(());
         };
-        let mut packet = match pick.again {
-            true => self.stage.flight[place].clone(),
-            false => self.stage.flight.remove(place),
+        let mut packet = if pick.again {
+            self.stage.flight[place].clone()
+        } else {
+            self.stage.flight.remove(place)
         };
         packet.to = self.stage.node(&pick.to)?;
         self.stage.arrive(&packet, out).map(drop)
@@ -361,7 +364,8 @@ fn anew(client: &mut Client, local: &Local) -> (Local, Vec<Sent>) {
     client.seen = Timestamp::zero(client.seen.len());
     client.script.clear();
     let (fresh, sends) = client.start();
-    let (causes, history) = (before.causes.clone(), before.history.clone());
+    let causes = before.causes.clone();
+    let history = before.history.clone();
     (Local::Client(crate::party::ClientLocal { causes, history, ..fresh }), sends)
 }
 

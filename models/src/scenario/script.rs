@@ -47,7 +47,8 @@ impl Script {
     /// Reads a scenario. An error names the line and the remedy.
     pub fn read(text: &str) -> Result<Self, String> {
         let mut script = Self::default();
-        let (mut block, mut printed) = (Block::default(), false);
+        let mut block = Block::default();
+        let mut printed = false;
         for (number, line) in (1..).zip(text.lines()) {
             if number > LINES_MAX || line.chars().count() > COLUMNS_MAX {
                 let limits = format!("{LINES_MAX} lines of {COLUMNS_MAX} characters");
@@ -57,7 +58,8 @@ impl Script {
             match line {
                 "" => {
                     script.blocks.extend(block.not_empty());
-                    (block, printed) = (Block::default(), false);
+                    block = Block::default();
+                    printed = false;
                 }
                 RULE => printed = true,
                 line if printed => block.expected.push(line.into()),
@@ -147,7 +149,8 @@ impl Script {
         let differ = pairs.filter(|(a, b)| a.expected != b.expected);
         let mismatch = |(a, b): (&Block, &Block)| {
             let (line, command) = a.lines.last().cloned().unwrap_or_default();
-            let (expected, printed) = (a.expected.clone(), b.expected.clone());
+            let expected = a.expected.clone();
+            let printed = b.expected.clone();
             Mismatch { line, command, expected, printed }
         };
         differ.map(mismatch).collect()

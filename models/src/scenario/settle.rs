@@ -43,7 +43,8 @@ impl<F: Follower> Stage<F> {
         }
         for round in 0..ROUNDS_MAX {
             self.deliver_all(&mut Vec::new())?;
-            let (due, turns) = (self.due(patiently), self.turns_due());
+            let due = self.due(patiently);
+            let turns = self.turns_due();
             if due.is_empty() && turns.is_empty() {
                 self.judge(&[Scope::Idle, Scope::End])?;
                 return Ok(round);

@@ -25,15 +25,18 @@ pub(super) fn arrival<F: Follower>(
     match (before, &packet.message) {
         (Local::Client(before), message) => heard(stage, &to, before, message),
         (Local::Manager(before), Message::Gossip(gossip)) if has_lost(stage, packet.to) => {
-            let (id, from) = (ReplicaId(packet.to as u16), stage.node_name(packet.from));
-            let (known, own) = (gossip.ts.get(id), before.state.replica.count_of(id));
+            let id = ReplicaId(packet.to as u16);
+            let from = stage.node_name(packet.from);
+            let known = gossip.ts.get(id);
+            let own = before.state.replica.count_of(id);
             format!("{to} stops: {from} has seen {known} of its updates, but it has only {own}")
         }
         (Local::Manager(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
             let waits = stage.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
-            match waits {
-                true => format!("{to} blocks it until its value covers {prev:?}"),
-                false => format!("{to} does not reply"),
+            if waits {
+                format!("{to} blocks it until its value covers {prev:?}")
+            } else {
+                format!("{to} does not reply")
             }
         }
         (Local::Manager(_), Message::Update(_)) if sent.is_empty() => {
@@ -105,7 +108,8 @@ fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> Strin
 
 /// A message in flight.
 pub(super) fn message_line<F: Follower>(stage: &Stage<F>, packet: &Packet) -> String {
-    let (from, to) = (stage.node_name(packet.from), stage.receiver_name(packet));
+    let from = stage.node_name(packet.from);
+    let to = stage.receiver_name(packet);
     format!("{from} -> {to} {}", words(stage, &packet.message))
 }
 
@@ -151,12 +155,15 @@ fn log_line<F: Follower>(
     record: &Record,
     awaited: Option<chinwag::protocol::RecordKey>,
 ) -> String {
-    let (key, ts, update) = (record.key(), &record.ts, &record.update);
+    let key = record.key();
+    let ts = &record.ts;
+    let update = &record.update;
     let state = match awaited {
         None => "ready".into(),
         Some(awaited) => format!("waits for {awaited:?}"),
     };
-    let (name, id) = (name(update.op.tag), stage.request_name(update.id));
+    let name = name(update.op.tag);
+    let id = stage.request_name(update.id);
     format!("log {key:?} {name} {id} {ts:?} after {:?}, {state}", update.prev)
 }
 

@@ -121,7 +121,9 @@ impl<F: Follower> Stage<F> {
         }
         self.locals = self.parties.iter().map(|party| party.start().0).collect();
         self.halted = vec![false; self.parties.len()];
-        (0..self.parties.len()).for_each(|node| self.joined(node));
+        for node in 0..self.parties.len() {
+            self.joined(node);
+        }
         Ok(())
     }
 
@@ -156,9 +158,14 @@ impl<F: Follower> Stage<F> {
         }
         let fills = self.fragments && self.follower.has_datagrams();
         let op = if fills { Operations::Of(filling) } else { operation(self.model.serves) };
-        let (script, route) = (Vec::new(), None);
-        let (retries, restarts, keeps_history, gives_up) = (0, 0, true, self.model.replaces);
-        let (driver, duties) = (self.by.disk, self.model.duties);
+        let script = Vec::new();
+        let route = None;
+        let retries = 0;
+        let restarts = 0;
+        let keeps_history = true;
+        let gives_up = self.model.replaces;
+        let driver = self.by.disk;
+        let duties = self.model.duties;
         let client = Client {
             node,
             script,
@@ -336,7 +343,10 @@ impl<F: Follower> Stage<F> {
         let mutant = known.ok_or_else(|| {
             Stop::Unusable("there is no such seeded bug; `check --list` shows them".into())
         })?;
-        self.set_up(|s| (s.by, s.bug) = (By::from(mutant), Some(mutant)))
+        self.set_up(|s| {
+            s.by = By::from(mutant);
+            s.bug = Some(mutant);
+        })
     }
 
     /// Judges only this property, and always that gossip terminates. Single steps are judged only for a
@@ -360,6 +370,7 @@ impl<F: Follower> Stage<F> {
 
 /// An update whose log record fills a datagram.
 fn filling(tag: Tag) -> Op {
-    let (key, value) = ("-".repeat(FILLING), name(tag));
+    let key = "-".repeat(FILLING);
+    let value = name(tag);
     Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
 }

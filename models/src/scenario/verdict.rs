@@ -93,15 +93,16 @@ impl Recording {
         let steps = self.moments.len();
         self.judged = Judged::Good;
         self.run.outcome = Ending::Witnessed;
-        (self.headline, self.run.claim) = match expects {
-            true => (
+        (self.headline, self.run.claim) = if expects {
+            (
                 "Output as expected, and no property is violated".into(),
                 "The output is as expected, and no property is violated".into(),
-            ),
-            false => (
+            )
+        } else {
+            (
                 "No property is violated; the scenario has no expected output".into(),
                 "No property is violated".into(),
-            ),
+            )
         };
         self.run.verdict = format!("confirmed in {steps} steps");
     }

@@ -23,7 +23,8 @@ pub fn describe(local: &Local) -> Value {
 }
 
 fn describe_manager(local: &ManagerLocal) -> Value {
-    let (state, replica) = (&local.state, &local.state.replica);
+    let state = &local.state;
+    let replica = &local.state.replica;
     let executed = replica.executed().iter().map(|(id, ts)| format!("{id:?} {ts:?}"));
     let waiting = state.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
     let rows =
@@ -92,8 +93,10 @@ fn standing(life: Life) -> String {
 
 /// Describes a log record, and the update on which it is blocked.
 fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> String {
-    let (key, update) = (record.key(), &record.update);
-    let (id, tag) = (update.id, name(update.op.tag));
+    let key = record.key();
+    let update = &record.update;
+    let id = update.id;
+    let tag = name(update.op.tag);
     let text = format!("{key:?} {id:?} {tag}");
     let waits = local.state.replica.pending().any(|r| r.key() == key);
     match awaited(&update.prev, value_ts).or_else(|| record.awaited_barrier(value_ts)) {

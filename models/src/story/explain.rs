@@ -89,9 +89,10 @@ pub fn culprits(
     };
     // Two pairs can yield the same explanation.
     found.dedup();
-    match found.is_empty() {
-        true => vec![format!("{}: this does not hold here.", capitalised(sentence))],
-        false => found,
+    if found.is_empty() {
+        vec![format!("{}: this does not hold here.", capitalised(sentence))]
+    } else {
+        found
     }
 }
 
@@ -147,10 +148,12 @@ fn ran_before(view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<Stri
 /// Compares the answer in the last step with the updates that it must contain.
 fn unseen(was: &View<'_>, view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<String> {
     let answer = |(id, before, now): (usize, &ClientLocal, &ClientLocal)| {
-        let (must, seen) = (before.must?, now.last.as_ref()?);
+        let must = before.must?;
+        let seen = now.last.as_ref()?;
         let missing = minus(past(&must), seen.answer.order.iter().copied().collect());
         (now.broken != before.broken && missing != Tags::default()).then(|| {
-            let (missing, shown) = (letters(missing), &seen.answer.order);
+            let missing = letters(missing);
+let shown = &seen.answer.order;
             let shown = if shown.is_empty() { "nothing".to_owned() } else { names(shown) };
             format!(
                 "fe{id} {knew} {missing} before this query, but the answer contains {shown}, at {:?}: \

@@ -159,7 +159,8 @@ fn first_of_loop(trace: &Trace<System>, telling: &Telling<'_>) -> Option<usize> 
 }
 
 fn title(system: &System, about: &About<'_>) -> String {
-    let (name, purpose) = (system.model.name, system.model.purpose);
+    let name = system.model.name;
+    let purpose = system.model.purpose;
     match (about.mutant, about.property) {
         (Some(mutant), _) => format!("Seeded bug \"{}\" in model {name}", mutant.name),
         (None, Some(p)) if p.expectation == Expectation::Sometimes => {

@@ -36,11 +36,10 @@ pub(crate) fn named(changes: Vec<Change>) -> Vec<Change> {
             None => (change.path.clone(), false),
         };
         let change = Change { name: name(&path), path, ..change };
-        match is_in_list {
-            true => {
-                vec![Change { after: None, ..change.clone() }, Change { before: None, ..change }]
-            }
-            false => vec![change],
+        if is_in_list {
+            vec![Change { after: None, ..change.clone() }, Change { before: None, ..change }]
+        } else {
+            vec![change]
         }
     })
     .collect()

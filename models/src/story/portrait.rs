@@ -19,7 +19,8 @@ pub fn portrait(local: &Local) -> Value {
 }
 
 fn manager_portrait(local: &ManagerLocal) -> Value {
-    let (state, value) = (&local.state, local.state.replica.value());
+    let state = &local.state;
+    let value = local.state.replica.value();
     let mut shown = live::portrait(state, usize::MAX, |record| json!(name(record.update.op.tag)));
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());

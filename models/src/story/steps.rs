@@ -39,7 +39,9 @@ impl<'a> Telling<'a> {
     /// Returns the first requests of all clients.
     pub fn begin(system: &'a System, start: &'a Snapshot) -> Self {
         let starts = start.locals.iter().collect();
-        let (steps, begins, ids) = (Vec::new(), Vec::new(), HashMap::new());
+        let steps = Vec::new();
+        let begins = Vec::new();
+        let ids = HashMap::new();
         let mut telling = Self { system, starts, steps, begins, ids, next_id: 1 };
         let scripts = system.model.lines();
         for node in 0..system.nodes() {
@@ -63,7 +65,9 @@ impl<'a> Telling<'a> {
             Action::Drop(_) if step.stage == Stage::Fair => {}
             Action::Drop(letter) => self.lose(letter, step.stage),
             Action::LoseAll => {
-                step.before.in_flight.iter().for_each(|letter| self.lose(letter, step.stage));
+                for letter in &step.before.in_flight {
+                    self.lose(letter, step.stage);
+                }
             }
         }
     }
@@ -131,7 +135,9 @@ pub fn happening(
 ) -> (usize, String, Vec<(Receivers, Message<Application>)>) {
     match action {
         Action::Deliver { envelope, node } => {
-            let (node, src, message) = (*node, envelope.src, &envelope.message);
+            let node = *node;
+            let src = envelope.src;
+            let message = &envelope.message;
             let outcome = system.deliver(node, &before.locals[node], src, message);
             let words = takes(message, &system.node_name(src));
             (node, words, outcome.map_or_else(Vec::new, |outcome| outcome.sends))

@@ -20,7 +20,8 @@ use support::{exact, record};
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn fast_and_exact_checkers_agree_on_small_histories() {
-    let (mut causal, mut others) = (0, 0);
+    let mut causal = 0;
+    let mut others = 0;
     for lengths in [[5, 0, 0], [4, 1, 0], [3, 2, 0], [3, 1, 1], [2, 2, 1], [4, 0, 0], [2, 1, 1]] {
         for history in histories(lengths) {
             let fast = sessions::causal(&history);
@@ -156,7 +157,8 @@ fn histories(lengths: [usize; 3]) -> impl Iterator<Item = History<u8>> {
         let answers = lists(kinds.count_ones() as u8);
         let queries = events - kinds.count_ones() as usize;
         (0..answers.len().pow(queries as u32)).map(move |mut choice| {
-            let (mut event, mut updates) = (0, 0);
+            let mut event = 0;
+            let mut updates = 0;
             let history = lengths.map(|length| {
                 let next = |_| {
                     event += 1;

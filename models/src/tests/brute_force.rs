@@ -86,7 +86,8 @@ fn runs(
     let ready = (0..OPERATIONS).filter(|k| left & 1 << k != 0 && pasts[*k] & left == 0);
     left == 0
         || ready.into_iter().any(|next| {
-            let (mut register, (op, ret)) = (register.clone(), &history[next]);
+            let mut register = register.clone();
+            let (op, ret) = &history[next];
             let returned = register.invoke(op);
             (!shown(next) || returned == *ret)
                 && runs(pasts, history, left & !(1 << next), register, shown)

@@ -13,7 +13,9 @@ use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
 fn opinion(report: &Report) -> Opinion {
-    let (unique, generated, depth) = (report.unique, report.generated, report.depth);
+    let unique = report.unique;
+    let generated = report.generated;
+    let depth = report.depth;
     Opinion { unique, generated, depth, verdicts: verdicts(report) }
 }
 
@@ -66,7 +68,8 @@ fn engines_agree_on_every_bug() {
             if !whole.is_exhaustive() {
                 continue; // Too large, some without end.
             }
-            let (packed, other) = (opinion(&whole), explore(&plain(model, bug), |_| {}));
+            let packed = opinion(&whole);
+            let other = explore(&plain(model, bug), |_| {});
             assert_eq!(packed, other, "{} / {}", model.name, bug.0);
             compared += 1;
         }

@@ -87,7 +87,9 @@ fn nothing_in(complaints: &[String]) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn exported_counterexamples_violate_the_same_property() {
-    let (mut complaints, mut refused, mut exported) = (Vec::new(), Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut refused = Vec::new();
+    let mut exported = 0;
     for mutant in MUTANTS.iter() {
         let Fate::Dies { model, by } = mutant.fate else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
@@ -144,8 +146,11 @@ fn silence() -> PropertyInfo {
 /// A walk of chosen steps. Eager deliveries follow by themselves.
 fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> {
     let model = Interned::over(Arc::clone(tables));
-    let (system, mut state) = (tables.system(), model.init_states().swap_remove(0));
-    let (mut random, mut actions, mut chosen) = (seed * 2 + 1, Vec::new(), 0);
+    let system = tables.system();
+    let mut state = model.init_states().swap_remove(0);
+    let mut random = seed * 2 + 1;
+    let mut actions = Vec::new();
+    let mut chosen = 0;
     while chosen < steps {
         let mut moves = Vec::new();
         model.actions(&state, &mut moves);

@@ -26,14 +26,16 @@ const TOLD: &[Model] = &[
 /// How many different histories there are, and how many of them are refuted. Panics where the judges differ.
 fn judged(model: &Model, name: &str) -> (usize, usize) {
     let (_, rules, disk) = bug(name);
-    let (plain, setting) = (Plain::new(model, rules, disk), model.setting());
+    let plain = Plain::new(model, rules, disk);
+    let setting = model.setting();
     let mut verdicts: HashMap<History<Tag, Word>, bool> = HashMap::new();
     explore(&plain, |state| {
         let locals = plain.locals(state);
         let view = View::of(&setting, locals.iter().copied().enumerate());
         let history = history(&view);
         verdicts.entry(history).or_insert_with_key(|history| {
-            let (fast, exact) = (histories_are_causal(&view), is_explained(history));
+            let fast = histories_are_causal(&view);
+            let exact = is_explained(history);
             assert_eq!(fast, exact, "{} / {name}: {:?}", model.name, sessions::all(history));
             fast
         });

@@ -145,7 +145,8 @@ impl<const FORGETS: bool> Service for Member<FORGETS> {
 
     fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
         if *update.op {
-            (self.is_cancelled, self.cancelled_at) = (true, Some(update.ts.clone()));
+            self.is_cancelled = true;
+            self.cancelled_at = Some(update.ts.clone());
         }
         self.is_active = !self.is_cancelled;
     }

@@ -44,13 +44,18 @@ impl Chronicle {
         let mut recording = Recording::default();
         recording.run.notation = story::notation(membership.writable);
         for id in membership.members() {
-            let (name, kind, start) = (format!("{id:?}"), LaneKind::Manager, Value::Null);
+            let name = format!("{id:?}");
+            let kind = LaneKind::Manager;
+            let start = Value::Null;
             recording.join(Lane { name, kind, start }, Value::Null);
         }
-        let (name, kind, start) = ("clients".to_owned(), LaneKind::Other, Value::Null);
+        let name = "clients".to_owned();
+        let kind = LaneKind::Other;
+        let start = Value::Null;
         recording.join(Lane { name, kind, start }, Value::Null);
         let lines = vec![in_lines(&Value::Null); membership.replicas.into()];
-        let (clients, ids) = (membership.replicas.into(), HashMap::new());
+        let clients = membership.replicas.into();
+        let ids = HashMap::new();
         Self { recording, clients, ids, messages: 0, lines, idle: 0 }
     }
 
@@ -179,12 +184,12 @@ impl Recording {
         self.run.claim = "It is an execution of the model".to_owned();
         self.run.verdict = format!("accepted, in {} steps", summary.steps);
         self.headline = "Accepted: an execution of the model".to_owned();
-        match summary.missing.is_empty() {
-            true => (self.judged, self.run.outcome) = (Judged::Good, Ending::Witnessed),
-            false => {
-                self.headline += ", but the trace is incomplete";
-                self.why = summary.missing;
-            }
+        if summary.missing.is_empty() {
+            self.judged = Judged::Good;
+            self.run.outcome = Ending::Witnessed;
+        } else {
+            self.headline += ", but the trace is incomplete";
+            self.why = summary.missing;
         }
     }
 
@@ -240,7 +245,8 @@ fn in_lines(portrait: &Value) -> Value {
         let rows = portrait[field].as_array().into_iter().flatten();
         rows.map(|row| row["id"].clone()).collect()
     };
-    let (value_ts, replica_ts) = (&portrait["value_ts"], &portrait["replica_ts"]);
+    let value_ts = &portrait["value_ts"];
+    let replica_ts = &portrait["replica_ts"];
     json!({ "value_ts": value_ts, "replica_ts": replica_ts, "log": ids("log"), "queries": ids("queries") })
 }
 

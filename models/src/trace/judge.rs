@@ -84,7 +84,8 @@ impl<S: Service> Judge<S> {
 
     /// A record came into a log.
     fn logged(&mut self, me: ReplicaId, record: &Record<S>) -> Judged {
-        let (key, id) = (record.key(), record.update.id);
+        let key = record.key();
+        let id = record.update.id;
         let past_plus_one = record.update.prev.get(key.origin) < key.seq && record.is_stamped();
         promise(past_plus_one, || format!("{key:?} must cover only its dependencies and itself"))?;
         let seat = &mut self.seats[me.index()];

@@ -272,7 +272,8 @@ impl<'a, S: Service> Merge<'a, S> {
             if !excused {
                 return Err(self.refused(place, self.why_stuck(place)));
             }
-            let (file, line) = (&self.trace.boots[place.boot].file, place.step + 2);
+            let file = &self.trace.boots[place.boot].file;
+            let line = place.step + 2;
             waiting.push(format!(
                 "{file}:{line}: rm{node} continues with an input that was not recorded"
             ));
@@ -292,9 +293,10 @@ impl<'a, S: Service> Merge<'a, S> {
         let explains = |sent: &(Destination, Message<_>)| {
             sent.0 == Destination::Replica(ReplicaId(to)) && is_part(message, &sent.1)
         };
-        let why = match sends.any(explains) {
-            true => format!("{from:?} sends this only after its own effects: a causal cycle"),
-            false => format!("{from:?} never sent this"),
+        let why = if sends.any(explains) {
+            format!("{from:?} sends this only after its own effects: a causal cycle")
+        } else {
+            format!("{from:?} never sent this")
         };
         Objection::new(why)
     }
@@ -309,12 +311,14 @@ impl<'a, S: Service> Merge<'a, S> {
     }
 
     fn refused(&self, place: Place, Objection { why, differences }: Objection) -> Refused {
-        let (boot, step) = (&self.trace.boots[place.boot], self.step(place));
+        let boot = &self.trace.boots[place.boot];
+        let step = self.step(place);
         let input = match &step.input {
             TraceInput::Message { from, message } => format!("from {from:?}: {message:?}"),
             other => format!("{other:?}"),
         };
-        let (node, number) = (boot.header.node, boot.header.boot);
+        let node = boot.header.node;
+        let number = boot.header.boot;
         Refused {
             file: boot.file.clone(),
             line: place.step + 2,

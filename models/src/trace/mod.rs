@@ -179,9 +179,10 @@ fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, 
         fn read<S: Service>(self, ways: Ways<S>) -> Result<Read, TraceError> {
             let trace = Trace::<Witnessed<S>>::read(self.0)?;
             trace.validate()?;
-            Ok(match self.1 {
-                true => Read::Recorded(Box::new(merge::record(&trace, ways))),
-                false => Read::Checked(merge::merge(&trace, ways)),
+            Ok(if self.1 {
+                Read::Recorded(Box::new(merge::record(&trace, ways)))
+            } else {
+                Read::Checked(merge::merge(&trace, ways))
             })
         }
     }

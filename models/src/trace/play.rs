@@ -110,11 +110,12 @@ impl<S: Service> Player<S> {
             let mut differences = Vec::new();
             compare("recovered replica", &recovered, &found, &mut differences);
             let is_new = recovered == Digest::of(&empty());
-            let why = match is_new {
-                true => "the replica starts empty, although it had written a journal: its data \
+            let why = if is_new {
+                "the replica starts empty, although it had written a journal: its data \
                          directory was wiped, or these are the records of two clusters"
-                    .into(),
-                false => "the replica starts with a state that differs from its journal".into(),
+                    .into()
+            } else {
+                "the replica starts with a state that differs from its journal".into()
             };
             return Err(Objection { why, differences });
         }
@@ -153,7 +154,8 @@ impl<S: Service> Player<S> {
                 return Err(Objection::new(format!("it has no timer {timer:?}")));
             }
             TraceInput::TurnedAway { message: Message::Update(update), .. } => {
-                let (id, reason) = (update.id, Refusal::DiskFull);
+                let id = update.id;
+                let reason = Refusal::DiskFull;
                 let refused = Message::Refused { id, reason };
                 fx.sends.push((Destination::FrontEnd(id.front_end), refused));
             }
@@ -237,7 +239,8 @@ fn compare_lists<T: PartialEq>(
         (true, false) => "only the common entries".to_owned(),
         (false, _) => list.join("; "),
     };
-    let (recorded, computed) = (told(only, recorded), told(other, computed));
+    let recorded = told(only, recorded);
+    let computed = told(other, computed);
     differences.push(Difference { what: what.into(), recorded, computed });
 }
 

@@ -152,7 +152,8 @@ impl<S: Service> Boot<S> {
             Ok(_) => return Err(TraceError::at(file, 1, "the header is missing")),
             Err(error) => return Err(TraceError::at(file, 1, error)),
         };
-        let (mut steps, mut last) = (Vec::new(), End::Cut);
+        let mut steps = Vec::new();
+        let mut last = End::Cut;
         for (number, line) in lines {
             let wrong = |problem: String| TraceError::at(file, number, problem);
             if last != End::Cut {
@@ -295,7 +296,8 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
     let text = match String::from_utf8(bytes) {
         Ok(text) => text,
         Err(error) => {
-            let (valid, mut bytes) = (error.utf8_error().valid_up_to(), error.into_bytes());
+            let valid = error.utf8_error().valid_up_to();
+            let mut bytes = error.into_bytes();
             if bytes[valid..].contains(&b'\n') {
                 return Err(TraceError::of(path, "the file is not valid UTF-8"));
             }

@@ -60,9 +60,10 @@ impl<S: Service> Sent<S> {
             Message::Gossip(part) => {
                 let Some(claims) = self.gossip.get(&(from, to)) else { return false };
                 let mut from_any = |all: &Messages<S>| all.iter().any(|g| is_part_of(part, g));
-                match part.complete {
-                    true => claims.get(&part.ts).is_some_and(from_any),
-                    false => claims.values().any(&mut from_any),
+                if part.complete {
+                    claims.get(&part.ts).is_some_and(from_any)
+                } else {
+                    claims.values().any(&mut from_any)
                 }
             }
             Message::Sequencing(vote) => {
@@ -86,13 +87,14 @@ pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
 /// records.
 fn is_part_of<S: Service>(part: &Gossip<S>, whole: &Gossip<S>) -> bool {
     let mut rest = whole.log.iter();
-    let claims = match part.complete {
-        true => whole.complete && part.ts == whole.ts && part.table == whole.table,
-        false => {
-            let mut reached = Timestamp::zero(whole.ts.len());
-            part.log.iter().for_each(|r| reached.set(r.origin, r.key().seq));
-            part.ts == reached && part.table.is_empty() && !part.log.is_empty()
+    let claims = if part.complete {
+        whole.complete && part.ts == whole.ts && part.table == whole.table
+    } else {
+        let mut reached = Timestamp::zero(whole.ts.len());
+        for r in &part.log {
+            reached.set(r.origin, r.key().seq);
         }
+        part.ts == reached && part.table.is_empty() && !part.log.is_empty()
     };
     claims
         && part.asks == whole.asks

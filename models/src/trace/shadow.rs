@@ -62,7 +62,10 @@ impl Shadow {
         nodes: impl Iterator<Item = ReplicaManager>,
     ) -> Self {
         let asked: Tags = tags.values().copied().collect();
-        let (honest, whole, lawful, replaced) = (true, true, true, None);
+        let honest = true;
+        let whole = true;
+        let lawful = true;
+        let replaced = None;
         let setting = Setting { membership, honest, whole, lawful, asked, replaced };
         let manager = |node| Manager {
             node,
@@ -93,8 +96,8 @@ impl Shadow {
         let limits = &mut self.managers[node].node.limits;
         for (_, message) in sends {
             if let Message::Sequencing(Sequencing::Propose(proposal)) = message {
-                (limits.ordered_batch, limits.ordered_batch_bytes) =
-                    (proposal.records.len(), usize::MAX);
+                limits.ordered_batch = proposal.records.len();
+                limits.ordered_batch_bytes = usize::MAX;
             }
         }
     }
@@ -174,7 +177,8 @@ impl Shadow {
                     })
                 };
                 let log = log.iter().map(record).collect();
-                let (ts, table) = (ts.clone(), table.clone());
+                let ts = ts.clone();
+                let table = table.clone();
                 Message::Gossip(Gossip {
                     log,
                     ts,

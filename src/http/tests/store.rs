@@ -83,7 +83,8 @@ fn description_has_every_path_and_method() {
 
 #[test]
 fn value_can_have_a_megabyte() {
-    let (cluster, value) = (Cluster::start::<Store>(2, &open_to_all()), "v".repeat(1 << 20));
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let value = "v".repeat(1 << 20);
 
     let put = cluster.ask(0, "PUT kv/large", &[], &value);
     let too_large = cluster.ask(0, "PUT kv/large", &[], &"v".repeat(1_100_000));
@@ -96,8 +97,10 @@ fn value_can_have_a_megabyte() {
 #[test]
 fn replica_records_the_updates_of_its_own_api() {
     let cluster = Cluster::start::<Store>(3, &open_to_all());
-    let (config, name) = (&cluster.configs[0], (client::random_client_id().unwrap(), 0));
-    let (nothing, patience) = (config.membership().zero(), Duration::from_secs(60));
+    let config = &cluster.configs[0];
+    let name = (client::random_client_id().unwrap(), 0);
+    let nothing = config.membership().zero();
+    let patience = Duration::from_secs(60);
     let mut client = client::connect::<Store>(config, name, nothing, patience).unwrap();
     for at in 0..3 {
         client.set_route(Route::Only(ReplicaId(at)));

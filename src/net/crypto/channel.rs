@@ -163,7 +163,9 @@ impl<T: Transport> Transport for Channel<T> {
                 Ok(Opened::Answer(answer, why)) => {
                     // If this answer is lost, the other side asks again.
                     let _ = self.inner.send(from, &answer);
-                    why.into_iter().for_each(|why| self.count(why));
+                    if let Some(why) = why {
+                        self.count(why);
+                    }
                 }
                 Err(why) => {
                     // Anyone can send datagrams, so only known addresses are remembered.

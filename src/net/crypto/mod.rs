@@ -156,7 +156,9 @@ impl SecureChannel {
         };
         let none_left = !from.iter().any(is_proved);
         if none_left {
-            from.iter().for_each(|address| drop(self.routes.remove(&canonical(*address))));
+            for address in from.iter() {
+                self.routes.remove(&canonical(*address));
+            }
         }
         none_left
     }
@@ -169,7 +171,8 @@ impl SecureChannel {
         let gone: Vec<_> = gone.map(|key| key.id).collect();
         self.ciphers.retain(|(id, _), _| !gone.contains(id));
         self.senders.forget_keys(&gone);
-        (self.ring, self.keys) = (ring, keys);
+        self.ring = ring;
+        self.keys = keys;
     }
 
     /// Encrypts a datagram. Returns a hello instead if the receiver has not validated this address yet. The
@@ -227,7 +230,8 @@ impl SecureChannel {
         version: u8,
         inside: &[u8],
     ) -> Result<Vec<u8>, SealError> {
-        let (boot, number) = (self.boot, self.number);
+        let boot = self.boot;
+        let number = self.number;
         if number > NUMBER_MAX {
             return Err(SealError::Unsealable);
         }
@@ -272,7 +276,8 @@ impl SecureChannel {
                 (cipher.open(&header, datagram), Some(cipher))
             }
         };
-        let (inside, new) = (opened.0.ok_or(SealError::Forged)?, opened.1);
+        let inside = opened.0.ok_or(SealError::Forged)?;
+        let new = opened.1;
         self.take(from, &header, class, &inside, new)
     }
 

@@ -48,7 +48,9 @@ impl KeyRing {
                 "no key has the name {name:?}; `chinwag keys list` shows the names"
             ));
         }
-        self.named.iter_mut().for_each(|key| key.revoked |= key.name == name);
+        for key in &mut self.named {
+            key.revoked |= key.name == name;
+        }
         Ok(())
     }
 

@@ -78,7 +78,9 @@ impl Senders {
         self.clock += 1;
         if let Some(sender) = self.known.get_mut(&name) {
             sender.window.mark(number);
-            (sender.address, sender.proof, sender.heard) = (from, proof, self.clock);
+            sender.address = from;
+            sender.proof = proof;
+            sender.heard = self.clock;
         }
         let (key, class, boot) = name;
         if class == Class::Request {
@@ -118,7 +120,9 @@ impl Senders {
 
     fn void_proofs(&mut self) {
         self.generation += 1;
-        self.known.values_mut().for_each(|sender| sender.proof = 0);
+        for sender in self.known.values_mut() {
+            sender.proof = 0;
+        }
         self.keep_clients();
     }
 

@@ -86,7 +86,9 @@ fn deliver(a: &mut SecureChannel, b: &mut SecureChannel, plain: &[u8]) -> Vec<u8
 #[test]
 fn intended_receiver_decrypts_a_datagram() {
     let ring = ring();
-    let (mut a, mut b, mut c) = (replica(&ring, 1), replica(&ring, 2), client(&ring, 3));
+    let mut a = replica(&ring, 1);
+    let mut b = replica(&ring, 2);
+    let mut c = client(&ring, 3);
     for _ in 0..3 {
         deliver(&mut a, &mut b, &pull());
         deliver(&mut c, &mut b, &status_request());
@@ -102,7 +104,8 @@ fn intended_receiver_decrypts_a_datagram() {
 #[test]
 fn any_changed_bit_is_noticed_and_changes_nothing() {
     let ring = ring();
-    let (mut a, mut b) = (replica(&ring, 1), replica(&ring, 2));
+    let mut a = replica(&ring, 1);
+    let mut b = replica(&ring, 2);
     deliver(&mut a, &mut b, &pull());
     let good = a.seal(at(2), &pull()).unwrap();
     for bit in 0..good.len() * 8 {
@@ -120,7 +123,9 @@ fn any_changed_bit_is_noticed_and_changes_nothing() {
 #[test]
 fn replay_is_rejected_after_the_receiver_restarts() {
     let ring = ring();
-    let (mut a, mut b, mut c) = (replica(&ring, 1), replica(&ring, 2), client(&ring, 3));
+    let mut a = replica(&ring, 1);
+    let mut b = replica(&ring, 2);
+    let mut c = client(&ring, 3);
     let hello = c.seal(at(2), &query(0)).unwrap();
     let recorded: Vec<_> = [pull(), status_request(), query(1), pull(), query(2)]
         .iter()
@@ -137,7 +142,8 @@ fn replay_is_rejected_after_the_receiver_restarts() {
     }
     assert_eq!(c.open(at(2), &reply), Err(SealError::Replayed));
 
-    let (mut restarted, mut again) = (replica(&ring, 4), client(&ring, 5));
+    let mut restarted = replica(&ring, 4);
+    let mut again = client(&ring, 5);
     for datagram in recorded.iter().chain([&hello]) {
         let challenge = answer(restarted.open(at(1), datagram));
         assert!(challenge.len() <= datagram.len(), "{} {}", challenge.len(), datagram.len());
@@ -149,7 +155,8 @@ fn replay_is_rejected_after_the_receiver_restarts() {
 #[test]
 fn replies_to_unvalidated_addresses_are_not_amplified() {
     let ring = ring();
-    let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
+    let mut b = replica(&ring, 2);
+    let mut c = client(&ring, 3);
     deliver(&mut c, &mut b, &query(0));
     for plain in [status_request(), query(1)] {
         let sealed = c.seal(at(2), &plain).unwrap();
@@ -162,7 +169,8 @@ fn replies_to_unvalidated_addresses_are_not_amplified() {
 #[test]
 fn client_key_cannot_impersonate_a_peer() {
     let ring = ring();
-    let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
+    let mut b = replica(&ring, 2);
+    let mut c = client(&ring, 3);
     deliver(&mut c, &mut b, &query(0));
     assert_eq!(c.seal(at(2), &pull()), Err(SealError::Unsealable));
 
@@ -211,11 +219,17 @@ fn keys_change_without_a_datagram_lost() {
     let mut both = old.clone();
     let new = [both.add(KeyUse::Peer).unwrap(), both.add(KeyUse::Client).unwrap()];
     let mut turned = both.clone();
-    new.iter().for_each(|id| turned.make_primary(*id).unwrap());
+    for id in new.iter() {
+        turned.make_primary(*id).unwrap();
+    }
     let mut left = turned.clone();
-    [1, 2].iter().for_each(|id| left.remove(*id).unwrap());
+    for id in [1, 2].iter() {
+        left.remove(*id).unwrap();
+    }
 
-    let (mut a, mut b, mut c) = (replica(&old, 1), replica(&old, 2), client(&old, 3));
+    let mut a = replica(&old, 1);
+    let mut b = replica(&old, 2);
+    let mut c = client(&old, 3);
     let mut works = |who: &str, ring: &KeyRing| {
         match who {
             "a" => a.change_keys(ring.clone()),
@@ -228,7 +242,9 @@ fn keys_change_without_a_datagram_lost() {
         assert_eq!(c.open(at(2), &reply), Ok(Opened::Plain(refused())));
     };
     for ring in [&both, &turned, &left] {
-        ["a", "b", "c"].iter().for_each(|who| works(who, ring));
+        for who in ["a", "b", "c"].iter() {
+            works(who, ring);
+        }
     }
     let mut late = replica(&old, 9);
     let hello = late.seal(at(2), &pull()).unwrap();
@@ -238,7 +254,8 @@ fn keys_change_without_a_datagram_lost() {
 #[test]
 fn datagrams_of_an_evicted_sender_cannot_be_replayed() {
     let ring = ring();
-    let (mut b, mut c) = (replica(&ring, 2), client(&ring, 3));
+    let mut b = replica(&ring, 2);
+    let mut c = client(&ring, 3);
     let recorded = deliver(&mut c, &mut b, &query(0));
     for n in 0..SENDERS_MAX as u64 {
         let name = (2, Class::Request, n + 1_000);
@@ -263,7 +280,8 @@ fn named_key_cannot_use_another_clients_session() {
     let mut alice = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
     let mut stolen_name = ring.issue("mallory").unwrap();
     stolen_name.keys[0].name = Some("alice".into());
-    let (mut mallory, mut b) = (sealer(Role::Client, &stolen_name, 4), replica(&ring, 2));
+    let mut mallory = sealer(Role::Client, &stolen_name, 4);
+    let mut b = replica(&ring, 2);
     let request = request_of(alice.begin_session(ClientId(7)));
     deliver(&mut alice, &mut b, &request);
 
@@ -282,7 +300,8 @@ fn named_key_cannot_forge_a_reply() {
 
     for victim in [&alice, &ring.for_clients(), &ring] {
         for id in 2..=4 {
-            let (mut victim, mut keys) = (sealer(Role::Client, victim, 3), mallory.clone());
+            let mut victim = sealer(Role::Client, victim, 3);
+            let mut keys = mallory.clone();
             keys.keys[0].id = id;
             let reply =
                 replica(&keys, 4).seal_as(Class::Reply, id, victim.boot, &refused()).unwrap();
@@ -297,7 +316,8 @@ fn named_key_cannot_forge_a_reply() {
 fn revoked_key_stays_invalid_after_a_new_one() {
     let mut ring = ring();
     let mut old = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
-    let (request, mut b) = (request_of(old.begin_session(ClientId(7))), replica(&ring, 2));
+    let request = request_of(old.begin_session(ClientId(7)));
+    let mut b = replica(&ring, 2);
     deliver(&mut old, &mut b, &request);
 
     ring.revoke("alice").unwrap();

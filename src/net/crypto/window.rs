@@ -49,7 +49,9 @@ mod tests {
     /// Compares the window with a set of all received numbers.
     #[test]
     fn replay_window_accepts_recent_numbers_once() {
-        let (mut window, mut came, mut state) = (Window::default(), BTreeSet::new(), 7u64);
+        let mut window = Window::default();
+        let mut came = BTreeSet::new();
+        let mut state = 7u64;
         let mut refused = 0;
         for _ in 0..100_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

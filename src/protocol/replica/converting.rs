@@ -12,9 +12,15 @@ impl<S: Service> Replica<S> {
         let widen = |ts: &mut Timestamp| *ts = ts.widened(entries);
         wide.value.resize_timestamps(entries);
         let own = [&mut wide.value_ts, &mut wide.replica_ts, &mut wide.discarded];
-        own.into_iter().for_each(widen);
-        wide.restores.iter_mut().for_each(|restore| restore.resize_timestamps(entries));
-        wide.executed.values_mut().for_each(widen);
+        for ts in own {
+            widen(ts);
+        }
+        for restore in &mut wide.restores {
+            restore.resize_timestamps(entries);
+        }
+        for ts in wide.executed.values_mut() {
+            widen(ts);
+        }
         wide.votes.accepted = wide.votes.accepted.map(|proposal| proposal.widened(entries));
         for record in wide.log.values_mut() {
             *record = Arc::new(record.widened(entries));
@@ -77,7 +83,8 @@ impl<S: Service> Replica<S> {
         }
         let is_passed = |key: &RecordKey| key.seq <= self.discarded.get(key.origin);
         let fits = |(key, r): (&RecordKey, &Arc<LogRecord<S>>)| {
-            let (prev, origin) = (&r.update.prev, r.origin);
+            let prev = &r.update.prev;
+            let origin = r.origin;
             (origin.index() < entries || origin == ReplicaId::SEQUENCER)
                 && (r.ts.len(), prev.len()) == (entries, entries)
                 && r.key() == *key

@@ -41,7 +41,9 @@ impl Restore {
     pub(super) fn resize_timestamps(&mut self, entries: usize) {
         let joined = self.kept.len()..entries;
         self.kept = self.kept.widened(entries);
-        joined.for_each(|place| self.kept.set(ReplicaId(place as u16), u64::MAX));
+        for place in joined {
+            self.kept.set(ReplicaId(place as u16), u64::MAX);
+        }
     }
 }
 
@@ -68,7 +70,9 @@ impl<S: Service> Replica<S> {
         let mut waiting: Vec<_> =
             new.pending().map(|record| (rank(record), record.key())).collect();
         waiting.sort_unstable();
-        waiting.into_iter().for_each(|(_, key)| drop(new.run(rules, new.log[&key].clone())));
+        for (_, key) in waiting {
+            new.run(rules, new.log[&key].clone());
+        }
         new.pending = Pending::default();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
         new.discard(rules, &self.replica_ts);
@@ -119,7 +123,8 @@ impl<S: Service> Replica<S> {
     pub fn agree(&mut self, start: u64, agreed: bool) {
         let restore = self.restores.last_mut().expect("only a restored replica agrees on a start");
         assert!(!restore.agreed && start >= restore.start, "an update may have been numbered");
-        (restore.start, restore.agreed) = (start, agreed);
+        restore.start = start;
+        restore.agreed = agreed;
         self.skip();
     }
 
@@ -128,6 +133,8 @@ impl<S: Service> Replica<S> {
         let start = self.restores.last().map_or(0, |restore| restore.start);
         let ts: Timestamp = self.replica_ts.counts().map(|_| start).collect();
         let ts = ts.with(ReplicaId::SEQUENCER, start);
-        (self.value_ts, self.replica_ts, self.discarded) = (ts.clone(), ts.clone(), ts);
+        self.value_ts = ts.clone();
+        self.replica_ts = ts.clone();
+        self.discarded = ts;
     }
 }

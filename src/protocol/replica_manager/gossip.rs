@@ -139,7 +139,8 @@ impl ReplicaManager {
     /// A read-only replica has no partners. It still sends gossip while its log is not empty, because only
     /// its peers can confirm that they have the records, and they may assume that they have done so.
     fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
-        let (known, replica) = (self.known_through(state, to), &state.replica);
+        let known = self.known_through(state, to);
+        let replica = &state.replica;
         let drains = !self.membership.is_writable(self.id)
             && self.keeps_records_for(to)
             && replica.log().len() > 0;
@@ -154,7 +155,9 @@ impl ReplicaManager {
     fn known_through<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> Timestamp {
         let mut known = state.known_by_peer[to.index()].clone();
         if self.relays {
-            self.needed(state).for_each(|row| known.meet(row));
+            for row in self.needed(state) {
+                known.meet(row);
+            }
         }
         known
     }
@@ -179,7 +182,9 @@ impl ReplicaManager {
     fn gossip<S: Service>(&self, state: &mut ManagerState<S>, to: ReplicaId, fx: &mut Effects<S>) {
         let known = state.known_by_peer[to.index()].clone();
         let mut held = known.clone();
-        state.claimed.get(&to).into_iter().for_each(|claimed| held.merge(claimed));
+        if let Some(claimed) = state.claimed.get(&to) {
+            held.merge(claimed);
+        }
         self.send_gossip(state, to, &held, self.limits.gossip_records, fx);
         state.pending_acks[to.index()] = false;
         let held = state.replica.replica_ts();

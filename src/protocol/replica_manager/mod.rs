@@ -92,11 +92,13 @@ impl ReplicaManager {
     ///
     /// A read-only replica sends gossip only when asked, because it has no updates of its own.
     pub fn new(id: ReplicaId, membership: Membership) -> Self {
-        let partners = match membership.is_writable(id) {
-            true => membership.members().filter(|peer| *peer != id).collect(),
-            false => Vec::new(),
+        let partners = if membership.is_writable(id) {
+            membership.members().filter(|peer| *peer != id).collect()
+        } else {
+            Vec::new()
         };
-        let (limits, rules) = (Limits::STANDARD, &rules::STANDARD);
+        let limits = Limits::STANDARD;
+        let rules = &rules::STANDARD;
         Self { id, membership, partners, batch: 0, pulls: true, relays: false, limits, rules }
     }
 
@@ -123,12 +125,13 @@ impl ReplicaManager {
         let members = usize::from(self.membership.replicas);
         // This is true only for replicas for which records were kept. Another read-only replica can still
         // lack them, and the table can be forwarded to replicas that keep records for it.
-        let known = |peer| match self.keeps_records_for(peer) && self.membership.is_member(peer) {
-            true => {
+        let known = |peer| {
+            if self.keeps_records_for(peer) && self.membership.is_member(peer) {
                 let newcomer = self.membership.is_newcomer(peer);
                 self.rules.knows_at_start(saved.discarded(), saved.replica_ts(), newcomer)
+            } else {
+                self.membership.zero()
             }
-            false => self.membership.zero(),
         };
         ManagerState {
             known_by_peer: self.membership.places().map(known).collect(),

@@ -94,7 +94,8 @@ impl ReplicaManager {
     ///
     /// They begin after the last update that was proposed, so that every client has its turn.
     fn next_requests<S: Service>(&self, state: &ManagerState<S>) -> Vec<Update<S>> {
-        let (replica, requests) = (&state.replica, &state.sequencer.requests);
+        let replica = &state.replica;
+        let requests = &state.sequencer.requests;
         let accepted = replica.votes().accepted.as_ref();
         let last = accepted.and_then(|proposal| Some(proposal.records.last()?.update.id));
         let first = last.map_or(Bound::Unbounded, Bound::Excluded);
@@ -118,7 +119,9 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let (mut records, mut so_far, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut so_far = Vec::new();
+        let mut bytes = 0;
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
             let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
             let decide = || decide_storable(replica.value(), earlier, &update.op);
@@ -149,7 +152,8 @@ impl ReplicaManager {
         }
         let view = replica.votes().view;
         let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return };
-        (*count, *barrier) = (*count + 1, None);
+        *count = *count + 1;
+        *barrier = None;
         let ballot = Ballot { view, count: *count };
         self.propose(state, Arc::new(Proposal { ballot, records }), fx);
     }
@@ -241,7 +245,8 @@ impl ReplicaManager {
             return;
         };
         barrier.tries = barrier.tries.saturating_add(1).min(self.limits.barrier_tries);
-        let (position, raised_by) = (barrier.position, barrier.raised_by.clone());
+        let position = barrier.position;
+        let raised_by = barrier.raised_by.clone();
         self.to_voters(Sequencing::RaiseBarrier { position }, fx);
         for (peer, reported) in raised_by {
             if !state.replica.replica_ts().covers(&reported) {

@@ -20,7 +20,9 @@ impl ReplicaManager {
     }
 
     pub(super) fn to_voters<S: Service>(&self, message: Sequencing<S>, fx: &mut Effects<S>) {
-        self.voters().for_each(|peer| send(peer, message.clone(), fx));
+        for peer in self.voters() {
+            send(peer, message.clone(), fx);
+        }
     }
 
     /// Handles an ordered update: one of a client, or one that another replica has forwarded.
@@ -32,7 +34,8 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
-        let (replica, requests) = (&state.replica, &mut state.sequencer.requests);
+        let replica = &state.replica;
+        let requests = &mut state.sequencer.requests;
         let has_room = self.rules.has_room(requests.len(), self.limits.pending_updates);
         if !has_room && !requests.contains_key(&id) {
             return if replies {
@@ -185,7 +188,8 @@ impl ReplicaManager {
     ) {
         let was_at_work = state.sequencer.phase != Phase::Follower && self.awaits_order(state);
         let Sequencer { phase, offered, requests } = &mut state.sequencer;
-        (*phase, *offered) = (Phase::Follower, None);
+        *phase = Phase::Follower;
+        *offered = None;
         requests.retain(|_, request| request.replies);
         for request in requests.values() {
             send(leader, Sequencing::Forward(request.update.clone()), fx);
@@ -265,7 +269,8 @@ impl ReplicaManager {
         proposal: Arc<Proposal<S>>,
         fx: &mut Effects<S>,
     ) {
-        let (votes, ballot) = (state.replica.votes(), proposal.ballot);
+        let votes = state.replica.votes();
+        let ballot = proposal.ballot;
         let last = votes.accepted.as_ref().map(|accepted| accepted.ballot);
         if !self.rules.may_accept(ballot, votes.view, last) {
             if last == Some(ballot) {
@@ -378,7 +383,8 @@ impl ReplicaManager {
     /// Repeats messages that may be lost, or starts a view because the leader does not answer.
     pub fn on_order_timer<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         self.drop_unusable_answers(state);
-        let (replica, view) = (&state.replica, state.replica.votes().view);
+        let replica = &state.replica;
+        let view = state.replica.votes().view;
         match &state.sequencer.phase {
             Phase::Follower => {
                 // No leader can order an update whose dependencies are missing.
@@ -394,13 +400,17 @@ impl ReplicaManager {
             }
             Phase::Candidate { joined } => {
                 let silent = self.voters().filter(|peer| !joined.contains_key(peer));
-                silent.for_each(|peer| send(peer, Sequencing::NewView { view }, fx));
+                for peer in silent {
+                    send(peer, Sequencing::NewView { view }, fx);
+                }
                 self.lead_if_joined(state, fx);
             }
             Phase::Leader { proposal: Some(proposal), accepted_by, .. } => {
                 let silent = self.voters().filter(|peer| !accepted_by.contains(peer));
                 let again = || Sequencing::Propose(Arc::clone(proposal));
-                silent.for_each(|peer| send(peer, again(), fx));
+                for peer in silent {
+                    send(peer, again(), fx);
+                }
             }
             Phase::Leader { barrier: Some(_), .. } => return self.prepare_again(state, fx),
             Phase::Leader { .. } => return,

@@ -107,12 +107,14 @@ fn steps_between(
     id: RequestId,
 ) -> Vec<Branch> {
     // The last step of a place is never zero, so there is room before each.
-    let (mut steps, mut after) = (Vec::new(), after);
+    let mut steps = Vec::new();
+    let mut after = after;
     let shared = run_depth(before.unwrap_or_default(), id);
     for depth in 0.. {
         let low = before.and_then(|steps| steps.get(depth)).copied();
         let high = after.and_then(|steps| steps.get(depth)).copied();
-        let (first, last) = (low.map_or(0, |low| low.0), high.map_or(u32::MAX, |high| high.0));
+        let first = low.map_or(0, |low| low.0);
+        let last = high.map_or(u32::MAX, |high| high.0);
         if depth >= shared && last.saturating_sub(first) > 1 {
             // Most lists grow at one end, and need room there.
             let room = last - first - 1;
@@ -174,9 +176,10 @@ impl FromStr for Place {
 
 impl Serialize for Place {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match serializer.is_human_readable() {
-            true => serializer.collect_str(self),
-            false => (self.weight, &self.steps).serialize(serializer),
+        if serializer.is_human_readable() {
+            serializer.collect_str(self)
+        } else {
+            (self.weight, &self.steps).serialize(serializer)
         }
     }
 }
@@ -203,7 +206,8 @@ mod tests {
 
     #[test]
     fn there_is_a_place_between_any_two() {
-        let (mut places, mut random) = (Vec::<Place>::new(), 1_u64);
+        let mut places = Vec::<Place>::new();
+        let mut random = 1_u64;
         for number in 0..3_000 {
             random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
             // At the beginning, at the end, at one place again and again, and anywhere.

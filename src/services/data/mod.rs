@@ -129,7 +129,8 @@ impl<T> Default for Changes<T> {
 
 impl<T> Changes<T> {
     fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
-        let (weight, stamps) = (update.prev.weight(), Stamps::of(update.ts));
+        let weight = update.prev.weight();
+        let stamps = Stamps::of(update.ts);
         let change = Change { weight, id: update.id, stamps, value };
         let rank = |change: &Change<T>| (change.weight, change.id);
         let place = self.0.partition_point(|other| rank(other) <= rank(&change));
@@ -149,11 +150,15 @@ impl<T> Changes<T> {
     }
 
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
-        self.0.iter_mut().filter(|change| change.id == id).for_each(|change| change.stamps.add(ts));
+        for change in self.0.iter_mut().filter(|change| change.id == id) {
+            change.stamps.add(ts);
+        }
     }
 
     fn resize_timestamps(&mut self, entries: usize) {
-        self.0.iter_mut().for_each(|change| change.stamps.resize_timestamps(entries));
+        for change in &mut self.0 {
+            change.stamps.resize_timestamps(entries);
+        }
     }
 }
 

@@ -186,7 +186,8 @@ impl Store {
         let entries = self.keys.range::<str, _>((start, Bound::Unbounded));
         let entries = entries.take_while(|(key, _)| key.starts_with(prefix));
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
-        let (mut bytes, mut page) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut page = Vec::new();
         for (key, content) in entries.take(limit) {
             let next = entry(key, content);
             bytes += size(&next);
@@ -209,7 +210,9 @@ impl Content {
             StoreOp::Delete(_) => self.clear(update),
             StoreOp::CompareAndSet { value, .. } => {
                 self.clear(update);
-                value.iter().for_each(|value| self.text.set(update, value.clone()));
+                for value in value.iter() {
+                    self.text.set(update, value.clone());
+                }
             }
             StoreOp::Unexpected(_) => {}
             StoreOp::Add { amount, .. } => {
@@ -219,14 +222,18 @@ impl Content {
                 self.only(update, |other| &mut other.set).entry(update, element.clone());
             }
             StoreOp::Remove { element, .. } => {
-                self.other.iter_mut().for_each(|other| other.set.remove(update, element));
+                if let Some(other) = &mut self.other {
+                    other.set.remove(update, element);
+                }
             }
             StoreOp::SetField { field, value, .. } => {
                 let map = self.only(update, |other| &mut other.map);
                 map.entry(update, field.clone()).set(update, value.clone());
             }
             StoreOp::DeleteField { field, .. } => {
-                self.other.iter_mut().for_each(|other| other.map.remove(update, field));
+                if let Some(other) = &mut self.other {
+                    other.map.remove(update, field);
+                }
             }
             StoreOp::Push { value, .. } => {
                 self.only(update, |other| &mut other.list).push(update, value.clone());
@@ -236,7 +243,9 @@ impl Content {
                 list.insert(update, after.as_deref(), before.as_deref(), value.clone());
             }
             StoreOp::Pull { place, .. } => {
-                self.other.iter_mut().for_each(|other| other.list.remove(update, place));
+                if let Some(other) = &mut self.other {
+                    other.list.remove(update, place);
+                }
             }
         }
         self.other.take_if(|other| other.is_empty());
@@ -244,7 +253,9 @@ impl Content {
 
     fn clear(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         self.text.clear(update);
-        self.other.iter_mut().for_each(|other| other.clear(update));
+        if let Some(other) = &mut self.other {
+            other.clear(update);
+        }
     }
 
     /// Returns the part of one kind for writing. Removes the values of other kinds that the client had seen.
@@ -295,7 +306,8 @@ mod tests {
 
     #[test]
     fn long_list_of_keys_comes_in_pages() {
-        let (mut store, nothing) = (Store::default(), Timestamp::zero(1));
+        let mut store = Store::default();
+        let nothing = Timestamp::zero(1);
         let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
         for number in 0..10_000 {
             let serial = Serial { incarnation: 0, number };

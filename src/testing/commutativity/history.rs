@@ -120,7 +120,8 @@ impl<S: Service> World<S> {
             value: S::default(),
         };
         let session = Session { ts, updates: 0, shown: S::default() };
-        let (managers, sessions) = (vec![manager; managers], vec![session; sessions]);
+        let managers = vec![manager; managers];
+        let sessions = vec![session; sessions];
         Self { operations, records: Vec::new(), managers, sessions }
     }
 
@@ -130,13 +131,15 @@ impl<S: Service> World<S> {
         match *step {
             Move::Update { session, at, also, reads, choice } => {
                 let session = usize::from(session) % self.sessions.len();
-                let (at, also) = (manager(at), also.map(manager).filter(|m| *m != manager(at)));
+                let at = manager(at);
+                let also = also.map(manager).filter(|m| *m != at);
                 let shown = reads.then(|| self.read(session, at)).flatten();
                 self.update(session, at, also, choice);
                 shown
             }
             Move::Gossip { from, to } => {
-                let (from, to) = (manager(from), manager(to));
+                let from = manager(from);
+                let to = manager(to);
                 let received = self.managers[from].received.clone();
                 self.managers[to].received.extend(received);
                 self.managers[to].execute_all(&self.records);
@@ -146,7 +149,8 @@ impl<S: Service> World<S> {
     }
 
     fn read(&mut self, session: usize, at: usize) -> Option<S> {
-        let (asking, manager) = (&mut self.sessions[session], &self.managers[at]);
+        let asking = &mut self.sessions[session];
+        let manager = &self.managers[at];
         if !manager.value_ts.covers(&asking.ts) {
             return None; // The session would wait, and meanwhile read elsewhere.
         }
@@ -222,7 +226,8 @@ impl<S: Service> World<S> {
     pub fn value_with_timestamps_of(&self, entries: usize, order: &[usize]) -> S {
         let widened = order.iter().map(|k| {
             let record = &self.records[*k];
-            let (prev, ts) = (record.prev.widened(entries), record.ts.widened(entries));
+            let prev = record.prev.widened(entries);
+            let ts = record.ts.widened(entries);
             Record { prev, ts, ..record.clone() }
         });
         value_of(&widened.collect::<Vec<_>>())
@@ -233,7 +238,8 @@ fn value_of<'a, S: Service>(records: impl IntoIterator<Item = &'a Record<S::Op>>
 where
     S::Op: 'a,
 {
-    let (mut value, mut executed) = (S::default(), BTreeSet::new());
+    let mut value = S::default();
+    let mut executed = BTreeSet::new();
     for record in records {
         execute(&mut value, &mut executed, record);
     }

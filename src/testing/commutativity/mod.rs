@@ -70,7 +70,9 @@ impl<S: Service> Default for Law<S> {
 impl<S: Service> Law<S> {
     /// A test without operations and queries.
     pub fn new() -> Self {
-        let (queries, shows, updates_before) = (Vec::new(), None, None);
+        let queries = Vec::new();
+        let shows = None;
+        let updates_before = None;
         Self { operations: None, queries, shows, updates_before, histories: None, seed: None }
     }
 
@@ -166,7 +168,9 @@ impl<S: Service> Law<S> {
 
     /// Tries all pairs after all short histories. Returns their number, and the updates before them.
     fn all_pairs(&self, operations: &Operations<S>) -> Result<(usize, usize), Broken> {
-        let (mut pasts, mut pairs, mut length) = (vec![Past::new(Rc::clone(operations))], 0, 0);
+        let mut pasts = vec![Past::new(Rc::clone(operations))];
+        let mut pairs = 0;
+        let mut length = 0;
         loop {
             for past in &pasts {
                 pairs += past.commutes(&self.queries)?;
@@ -206,13 +210,14 @@ impl<S: Service> Law<S> {
         let wide = world.value_with_timestamps_of(REPLICAS + 1, &reference.order);
         let mut resized = reference.value.clone();
         resized.resize_timestamps(REPLICAS + 1);
-        match resized == wide {
-            true => Ok(()),
-            false => Err(Broken(format!(
+        if resized == wide {
+            Ok(())
+        } else {
+            Err(Broken(format!(
                 "it stores timestamps, and `Service::resize_timestamps` leaves some at their old length. \
                  Pass the call on to every `Timestamp`, and to every type of `chinwag::services::data`, in the \
                  value\n  after the call: {resized:?}\n  expected: {wide:?}"
-            ))),
+            )))
         }
     }
 }
@@ -242,12 +247,11 @@ fn compare<S: Service>(
         if answers[0] != answers[1] {
             let records = records();
             let ids: BTreeSet<_> = records[0].iter().map(|record| record.id).collect();
-            let hint = match ids.len() < records[0].len() {
-                true => {
-                    "\nHere, two replicas recorded the same update with different timestamps. A service \
+            let hint = if ids.len() < records[0].len() {
+                "\nHere, two replicas recorded the same update with different timestamps. A service \
                      that stores timestamps, or uses `chinwag::services::data`, needs `Service::merge_duplicate`"
-                }
-                false => "",
+            } else {
+                ""
             };
             let [one, other] = records.map(|records| {
                 let lines: Vec<_> = records.iter().map(|record| format!("{record:?}")).collect();

@@ -70,8 +70,11 @@ impl<S: Service> Past<S> {
 
     /// The value after further records.
     fn after(&self, records: &[&Record<S::Op>]) -> S {
-        let (mut value, mut executed) = (self.value.clone(), BTreeSet::new());
-        records.iter().for_each(|record| execute(&mut value, &mut executed, record));
+        let mut value = self.value.clone();
+        let mut executed = BTreeSet::new();
+        for record in records.iter() {
+            execute(&mut value, &mut executed, record);
+        }
         value
     }
 
@@ -84,7 +87,8 @@ impl<S: Service> Past<S> {
 
     /// Fails if two concurrent updates do not commute. Returns the number of pairs.
     pub fn commutes(&self, queries: &[S::Query]) -> Result<usize, Broken> {
-        let (firsts, seconds) = (self.concurrent(1), self.concurrent(2));
+        let firsts = self.concurrent(1);
+        let seconds = self.concurrent(2);
         let mut pairs = 0;
         for (place, first) in firsts.iter().enumerate() {
             for second in &seconds[place..] {

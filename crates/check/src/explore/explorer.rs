@@ -98,7 +98,8 @@ impl Explorer {
         let words = place.until.as_deref().unwrap_or_default();
         let property = names::property(ground.model.tables().system(), words)?;
         // Use separate tables, because those of a search are large and are not needed afterwards.
-        let (model, mutant) = (names::model(&place.model)?, ground.mutant);
+        let model = names::model(&place.model)?;
+        let mutant = ground.mutant;
         let tables = lab::tables(model, mutant);
         let options = Options {
             threads: self.threads,
@@ -199,7 +200,8 @@ impl Explorer {
 
 /// Replays the steps that lead to a place.
 fn scene(ground: &Ground, place: &Place) -> Result<Scene, Complaint> {
-    let (model, tables) = (&ground.model, ground.model.tables());
+    let model = &ground.model;
+    let tables = ground.model.tables();
     let whole = journey::follow(model, &place.path)?;
     let goal = place.until.as_deref().map(|words| names::property(tables.system(), words));
     let goal = goal.transpose()?;
@@ -215,19 +217,19 @@ fn scene(ground: &Ground, place: &Place) -> Result<Scene, Complaint> {
     let at = place.at.unwrap_or(usize::MAX).min(ends.len());
     let is_whole = at == ends.len();
     let here = journey::follow(model, &place.path[..at.min(place.path.len())])?;
-    let trace = match is_whole {
-        true => trace,
-        false => cut(trace, &ends, at, || engine::replay(tables, &here.actions))?,
+    let trace = if is_whole {
+        trace
+    } else {
+        cut(trace, &ends, at, || engine::replay(tables, &here.actions))?
     };
     let all = names::properties(tables.system());
     let found = |p: &PropertyInfo| p.is_found_by(trace.verdict);
     let is_bad = |p: &PropertyInfo| p.expectation != Expectation::Sometimes && found(p);
     let unmet = goal.filter(|goal| is_whole && !found(goal));
     let property = goal.filter(found).or_else(|| all.into_iter().find(is_bad));
-    let choices = match at <= place.path.len() {
-        true => journey::choices(model, &here.state),
-        false => Vec::new(), // In a fair continuation nothing is chosen.
-    };
+    // In a fair continuation nothing is chosen.
+    let choices =
+        if at <= place.path.len() { journey::choices(model, &here.state) } else { Vec::new() };
     Ok(Scene { texts, at, length: ends.len(), choices, property, unmet, ends, trace })
 }
 
@@ -244,7 +246,8 @@ fn cut(
         None => chosen.steps.len(), // The eager deliveries at the start.
     };
     trace.steps.truncate(steps);
-    (trace.verdict, trace.is_endless) = (chosen.verdict, false);
+    trace.verdict = chosen.verdict;
+    trace.is_endless = false;
     Ok(trace)
 }
 

@@ -51,13 +51,15 @@ struct Opening {
 
 impl Opening {
     fn place(model: &'static Model, mutant: Option<&'static Mutant>, place: &Place) -> Self {
-        let (about, hash) = (story::describe_model(model, mutant), place.hash());
+        let about = story::describe_model(model, mutant);
+        let hash = place.hash();
         Opening { about, hash, model, mutant, opened: None }
     }
 
     /// A run that is no path of a model.
     fn run(about: String, opened: Opened) -> Result<Self, Complaint> {
-        let (model, hash) = (names::model(FIRST_MODEL)?, format!("#run={OPENED}"));
+        let model = names::model(FIRST_MODEL)?;
+        let hash = format!("#run={OPENED}");
         Ok(Opening { about, hash, model, mutant: None, opened: Some(opened) })
     }
 }
@@ -74,7 +76,9 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Ended 
     let beside = port_beside(port)?;
     console.say(&opening.about);
     console.say(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", opening.hash));
-    let (model, mutant, threads) = (opening.model, opening.mutant, common.threads.max(1));
+    let model = opening.model;
+    let mutant = opening.mutant;
+    let threads = common.threads.max(1);
     let name = model.name;
     console.say(&format!(
         "http://127.0.0.1:{beside}/  stateright's own explorer, of the model {name}"

@@ -62,7 +62,8 @@ pub fn violation(model: &Interned<System>, from: &InternedState<System>) -> Near
 
 /// The steps to the last state that was found.
 fn way(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> {
-    let (mut steps, mut at) = (Vec::new(), found.len() - 1);
+    let mut steps = Vec::new();
+    let mut at = found.len() - 1;
     while let (_, before, Some(action)) = &found[at] {
         steps.push(action.clone());
         at = *before;

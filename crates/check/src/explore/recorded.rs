@@ -105,7 +105,8 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     let is_end = at == length;
     let lane = |lane: usize| run.lanes.get(lane).map_or("?", |lane| lane.name.as_str());
     let text = |step: &render::RunStep| format!("{} {}", lane(step.lane), step.action);
-    let (before, after) = (recording.parties(at.saturating_sub(1)), recording.parties(at));
+    let before = recording.parties(at.saturating_sub(1));
+    let after = recording.parties(at);
     let last = at.checked_sub(1).and_then(|last| run.steps.get(last));
     let parties = run.lanes.iter().zip(before.iter().zip(&after)).enumerate();
     let parties = parties.map(|(i, (lane, (before, after)))| {

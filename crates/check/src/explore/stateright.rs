@@ -116,12 +116,13 @@ impl stateright::Model for Chinwag {
         let before = last.state.snapshot();
         let (node, words, _) = story::happening(self.system(), &action.action(), &before);
         let after = self.inner.next_state(&last.state, action)?.snapshot();
-        let (was, is) =
-            (story::describe(&before.locals[node]), story::describe(&after.locals[node]));
+        let was = story::describe(&before.locals[node]);
+        let is = story::describe(&after.locals[node]);
         let mut text = format!("{} {words}\n", self.system().node_name(node));
         for change in render::diff(&was, &is) {
             let side = |value: Option<String>| value.unwrap_or_else(|| "nothing".to_owned());
-            let (before, after) = (side(change.before), side(change.after));
+            let before = side(change.before);
+            let after = side(change.after);
             text += &format!("  {}: {before} -> {after}\n", change.path);
         }
         Some(text)

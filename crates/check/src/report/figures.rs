@@ -26,7 +26,8 @@ pub fn levels(all: &[Verified]) -> String {
             count(report.widest())
         );
         let bars = bars(&format!("{name}: states by depth"), &report.levels);
-        let (name, words) = (escape(name), escape(&words));
+        let name = escape(name);
+        let words = escape(&words);
         Some(format!(
             "<figure><h3>{name}</h3>{bars}<figcaption class=\"legend\">{words}</figcaption></figure>"
         ))
@@ -112,7 +113,8 @@ fn lines(x_name: &str, y_name: &str, series: &[Series]) -> String {
 
 /// Bars from 0, one for each number, without axes.
 fn bars(label: &str, numbers: &[u64]) -> String {
-    let (width, height) = (240.0, 70.0);
+    let width = 240.0;
+    let height = 70.0;
     let most = numbers.iter().copied().max().unwrap_or(1).max(1) as f64;
     let step = width / numbers.len().max(1) as f64;
     let mut svg = format!(
@@ -121,7 +123,9 @@ fn bars(label: &str, numbers: &[u64]) -> String {
     );
     for (depth, number) in numbers.iter().enumerate() {
         let tall = (*number as f64 / most * height).max(0.5);
-        let (x, y, wide) = (depth as f64 * step, height - tall, step * 0.85);
+        let x = depth as f64 * step;
+        let y = height - tall;
+        let wide = step * 0.85;
         svg += &format!(
             "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{wide:.1}\" height=\"{tall:.1}\">\
              <title>depth {depth}: {number}</title></rect>"

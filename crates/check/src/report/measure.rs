@@ -113,7 +113,9 @@ impl Cluster {
 pub fn messages_per_update(replicas: u16, batch: u32) -> f64 {
     let mut cluster = Cluster::new(replicas, replicas, |manager| manager.batch = batch);
     let rounds = 2 * batch as usize;
-    (0..rounds).for_each(|_| cluster.update());
+    for _ in 0..rounds {
+        cluster.update();
+    }
     cluster.messages as f64 / (rounds * usize::from(replicas)) as f64
 }
 
@@ -125,7 +127,8 @@ pub fn messages_by_formula(replicas: u16, batch: u32) -> f64 {
 /// How long updates of one of three replicas take to another, on average, in gossip intervals.
 pub fn latency(batch: u32) -> f64 {
     let mut cluster = Cluster::new(3, 1, |manager| manager.batch = batch);
-    let (mut waited, mut arrived) = (0, 0);
+    let mut waited = 0;
+    let mut arrived = 0;
     let updates = INTERVALS * UPDATES_PER_INTERVAL;
     for sent in 1..=updates {
         cluster.update();
@@ -157,7 +160,8 @@ pub fn staleness(shape: Shape, interval: usize) -> f64 {
             manager.relays = true;
         }
     });
-    let (warm, updates) = (10 * interval, INTERVALS * interval);
+    let warm = 10 * interval;
+    let updates = INTERVALS * interval;
     let mut behind = 0;
     for sent in 1..=updates {
         cluster.update();
@@ -177,8 +181,8 @@ mod tests {
     fn update_cost_matches_the_formula() {
         for replicas in [2, 3, 5, 10] {
             for batch in [1, 4, 10] {
-                let (is, says) =
-                    (messages_per_update(replicas, batch), messages_by_formula(replicas, batch));
+                let is = messages_per_update(replicas, batch);
+                let says = messages_by_formula(replicas, batch);
                 assert!((is - says).abs() < 1e-9, "R={replicas}, G={batch}: {is}, not {says}");
             }
         }

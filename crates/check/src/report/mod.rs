@@ -87,18 +87,19 @@ pub fn verified(
 
 /// Where the page of the seeded bugs is, or how it is made.
 fn bugs(has_page: bool) -> String {
-    match has_page {
-        true => section(
+    if has_page {
+        section(
             "Seeded bugs",
             "Another run tried every seeded bug.",
             &format!("<p>Which property finds it: <a href=\"{MUTANTS}\">{MUTANTS}</a>.</p>"),
-        ),
-        false => section(
+        )
+    } else {
+        section(
             "Seeded bugs",
             "Not part of this run.",
             "<p><code>check mutants --report DIR</code> tries every seeded bug, and writes to \
              <code>DIR/mutants.html</code> which property finds it.</p>",
-        ),
+        )
     }
 }
 
@@ -195,9 +196,12 @@ fn tested_in(all: &[Verified], promise: &str) -> String {
         })
     });
     let tested: Vec<_> = tested
-        .map(|one| match one.is_cut() {
-            true => format!("{} (CUT OFF)", one.model.name),
-            false => one.model.name.to_owned(),
+        .map(|one| {
+            if one.is_cut() {
+                format!("{} (CUT OFF)", one.model.name)
+            } else {
+                one.model.name.to_owned()
+            }
         })
         .collect();
     match tested.len() {

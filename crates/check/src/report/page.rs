@@ -9,9 +9,12 @@ pub fn escape(text: &str) -> String {
 
 /// A whole page: the verdict, and then the rest.
 pub fn page(title: &str, subtitle: &str, verdict: &Conclusion, body: &str) -> String {
-    let (title, subtitle, class) = (escape(title), escape(subtitle), class(verdict.ink));
+    let title = escape(title);
+    let subtitle = escape(subtitle);
+    let class = class(verdict.ink);
     let words = verdict.paragraphs.iter().map(|words| format!("<p>{}</p>", escape(words)));
-    let (head, words) = (escape(verdict.head), words.collect::<String>());
+    let head = escape(verdict.head);
+    let words = words.collect::<String>();
     let style = include_str!("page.css");
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
@@ -39,7 +42,8 @@ pub fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> S
         let cells = cells.map(|(at, cell)| format!("<td{}>{cell}</td>", number(at)));
         format!("<tr>{}</tr>\n", cells.collect::<String>())
     };
-    let (names, rows) = (names.collect::<String>(), rows.into_iter().map(row).collect::<String>());
+    let names = names.collect::<String>();
+    let rows = rows.into_iter().map(row).collect::<String>();
     format!(
         "<div class=\"wide\"><table><thead><tr>{names}</tr></thead>\n<tbody>\n{rows}</tbody></table></div>\n"
     )

@@ -106,10 +106,12 @@ const TEA: &str = "{\"session\":\"ann\",\"op\":\"write\",\"key\":\"KEY\",\"value
 #[test]
 fn control_characters_of_names_are_written_out_everywhere() {
     let dir = directory("history-control");
-    let (file, out) = (dir.join("red.jsonl"), dir.join("out"));
+    let file = dir.join("red.jsonl");
+    let out = dir.join("out");
     fs::write(&file, TEA.replace("KEY", r"tea\u001b[31m\u202e\n")).expect("it can be written");
 
-    let (file, traces) = (file.to_string_lossy(), out.to_string_lossy());
+    let file = file.to_string_lossy();
+    let traces = out.to_string_lossy();
     let output = check(&["history", &file, "--trace-dir", &traces, "--json", "-"]);
 
     assert_exit(&output, 1);
@@ -149,7 +151,8 @@ fn a_history_can_come_from_standard_input() {
 
 #[test]
 fn several_files_are_judged_one_by_one() {
-    let (fine, stale) = (example("fine.jsonl"), example("stale-initial.edn"));
+    let fine = example("fine.jsonl");
+    let stale = example("stale-initial.edn");
 
     let output = check(&["history", &fine, &stale, "--quiet", "--json", "-"]);
 

@@ -100,7 +100,8 @@ impl Cluster {
             durability: Durability::Fsync,
             ack_replicas: 1,
         };
-        let (name, service) = ("bench".into(), "kv".into());
+        let name = "bench".into();
+        let service = "kv".into();
         let identity = Identity {
             cluster: name,
             service,
@@ -113,7 +114,8 @@ impl Cluster {
         let storage = FileStorage::open(&data, &identity, true)?;
         let (tell, told) = channel();
         self.tell.push(tell);
-        let (stop, counts) = (Arc::clone(&self.stop), Arc::clone(&self.counts));
+        let stop = Arc::clone(&self.stop);
+        let counts = Arc::clone(&self.counts);
         let transport = Counted { socket, peers: self.addresses.clone(), counts };
         self.running.push(thread::spawn(move || serve(config, storage, transport, &told, &stop)));
         Ok(())
@@ -147,7 +149,8 @@ impl Cluster {
 
     /// Waits until all replicas have applied the same updates and their logs are empty.
     pub fn settle(&self) -> Result<(), Box<dyn Error>> {
-        let (mut client, clock) = (self.client()?, std::time::Instant::now());
+        let mut client = self.client()?;
+        let clock = std::time::Instant::now();
         loop {
             let ask = |replica| client.status(replica, TIMEOUT);
             let all: Option<Vec<_>> = self.codec.membership.members().map(ask).collect();
@@ -174,7 +177,9 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.running.drain(..).for_each(|running| drop(running.join()));
+        for running in self.running.drain(..) {
+            let _ = running.join();
+        }
     }
 }
 
@@ -185,7 +190,8 @@ fn serve(
     told: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<Counters, String> {
-    let (clock, counters) = (SystemClock::default(), Counters::default());
+    let clock = SystemClock::default();
+    let counters = Counters::default();
     let host = Host::<Store, _, _>::open(config, storage, counters, Duration::ZERO);
     let mut host = host.map_err(|error| error.to_string())?;
     server::serve(&mut host, &mut transport, &clock, told, stop).map_err(|e| e.to_string())?;

@@ -62,8 +62,10 @@ fn zeros(path: &Path) -> io::Result<Scratch> {
 }
 
 fn append_and_echo(socket: &UdpSocket, stop: &AtomicBool, file: &mut File) -> io::Result<()> {
-    let (mut buffer, mut written) = ([0; REQUEST_BYTES], FILE_BYTES);
-    let (mut batch, mut replies) = (Vec::new(), Vec::new());
+    let mut buffer = [0; REQUEST_BYTES];
+    let mut written = FILE_BYTES;
+    let mut batch = Vec::new();
+    let mut replies = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         socket.set_nonblocking(false)?;
         let mut received = next(socket, &mut buffer)?;

@@ -190,7 +190,9 @@ impl Run {
             self.issued += 1;
         }
         self.measured.open = due.len() as u64;
-        due.into_iter().for_each(|due| self.record(due));
+        for due in due {
+            self.record(due);
+        }
         self.measured
     }
 }

@@ -146,7 +146,11 @@ fn gossip(args: &GossipArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::new(1, error))?;
     let value = serde_json::to_value(&spread).expect("numbers can be written");
     match (args.json, value.as_object()) {
-        (false, Some(all)) => all.iter().for_each(|(name, value)| println!("{name:30} {value}")),
+        (false, Some(all)) => {
+            for (name, value) in all.iter() {
+                println!("{name:30} {value}");
+            }
+        }
         _ => println!("{value}"),
     }
     Ok(())
@@ -165,9 +169,10 @@ fn cases(
     }
     for load in loads {
         let row = Row::new(name, load, &measure(load)?);
-        match args.json {
-            true => println!("{}", serde_json::to_string(&row).expect("numbers can be written")),
-            false => println!("{}", report::line(&row)),
+        if args.json {
+            println!("{}", serde_json::to_string(&row).expect("numbers can be written"));
+        } else {
+            println!("{}", report::line(&row));
         }
         rows.push(row);
     }
@@ -178,9 +183,10 @@ fn cases(
     if let Some(path) = &args.svg {
         report::plot(&rows, path).map_err(|why| Failure::operator(format!("--svg: {why}")))?;
     }
-    match rows.iter().all(|row| row.answered > 0) {
-        true => Ok(()),
-        false => Err(Failure::new(1, "no request was answered; see `chinwag status`")),
+    if rows.iter().all(|row| row.answered > 0) {
+        Ok(())
+    } else {
+        Err(Failure::new(1, "no request was answered; see `chinwag status`"))
     }
 }
 
@@ -233,9 +239,10 @@ impl WithService for LoadCluster<'_> {
                 words.iter().map(|word| word.replace(CLIENT, &format!("{client:05}"))).collect();
             let words: Vec<_> =
                 words.iter().map(String::as_str).filter(|w| !w.is_empty()).collect();
-            let work = match updates {
-                true => S::parse_update(&words).map(Request::Update),
-                false => S::parse_query(&words).map(Request::Query),
+            let work = if updates {
+                S::parse_update(&words).map(Request::Update)
+            } else {
+                S::parse_query(&words).map(Request::Query)
             };
             work.map_err(Failure::operator)
         };

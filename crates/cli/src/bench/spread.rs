@@ -162,8 +162,8 @@ fn load(
     fill(&cluster, updates)?;
     cluster.settle()?;
     let counts = &cluster.counts;
-    let (datagrams, bytes) =
-        (counts.datagrams.load(Ordering::Relaxed), counts.bytes.load(Ordering::Relaxed));
+    let datagrams = counts.datagrams.load(Ordering::Relaxed);
+    let bytes = counts.bytes.load(Ordering::Relaxed);
     thread::sleep(gossip.every * IDLE_ROUNDS);
     let idle = counts.datagrams.load(Ordering::Relaxed) - datagrams;
     cluster.stop()?;

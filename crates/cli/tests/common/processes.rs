@@ -96,7 +96,9 @@ impl Cluster {
         let children = (0..count).map(|_| None).collect();
         let mut cluster = Self { directory, config, children };
         cluster.write_configs(durability, gossip_interval_ms);
-        (0..count).for_each(|id| cluster.run(id, true));
+        for id in 0..count {
+            cluster.run(id, true);
+        }
         // After its first start, a replica takes updates only when all peers have answered it.
         let is_ready = |id| cluster.status::<S>(id).is_some_and(|status| !status.recovering);
         wait_until("all replicas are ready", || (0..count).all(is_ready));

@@ -82,7 +82,9 @@ impl<S: Service> Cluster<S> {
             for (a, from) in addresses.iter().enumerate().take(b) {
                 network.link((End::Replica(a as u16), Some(*from)), (end, *at));
             }
-            (0..CLIENTS).for_each(|client| network.link((End::Client(client), None), (end, *at)));
+            for client in 0..CLIENTS {
+                network.link((End::Client(client), None), (end, *at));
+            }
         }
         let children = (0..=GATEWAY).map(|_| None).collect();
         let cluster = Self { directory, direct, network, children, service: PhantomData };
@@ -90,7 +92,9 @@ impl<S: Service> Cluster<S> {
             let made = chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap();
             assert!(made.status.success(), "{made:?}");
         }
-        (0..REPLICAS).for_each(|id| cluster.configure(id, Path::new(&format!("rm{id}"))));
+        for id in 0..REPLICAS {
+            cluster.configure(id, Path::new(&format!("rm{id}")));
+        }
         cluster
     }
 
@@ -149,11 +153,11 @@ impl<S: Service> Cluster<S> {
 
     /// Waits until every replica is ready. They accept updates only after all have been reachable.
     pub fn wait_until_ready(&self) {
-        (0..REPLICAS).for_each(|id| {
+        for id in 0..REPLICAS {
             wait_until("a replica takes updates", || {
                 self.status(id).is_some_and(|status| !status.recovering)
             });
-        });
+        }
     }
 
     /// Returns the real address of a replica, which bypasses the network.
@@ -234,7 +238,9 @@ impl<S: Service> Cluster<S> {
             if all.iter().all(done) {
                 return first.expect("all replicas have answered");
             }
-            all.iter().for_each(|status| last = format!("{last}\n{status:?}"));
+            for status in all.iter() {
+                last = format!("{last}\n{status:?}");
+            }
             assert!(Instant::now() < end, "not quiet within {TIMEOUT:?}:{last}");
             last.clear();
             thread::sleep(Duration::from_millis(20));
@@ -251,7 +257,9 @@ impl Cluster {
     /// Creates a cluster, and starts it. Returns when all replicas are ready.
     pub fn start(seed: u64, sealed: bool) -> Self {
         let mut cluster = Self::new(seed, sealed);
-        (0..REPLICAS).for_each(|id| cluster.run(id, true));
+        for id in 0..REPLICAS {
+            cluster.run(id, true);
+        }
         cluster.wait_until_ready();
         cluster
     }
@@ -265,8 +273,12 @@ impl Cluster {
 
     /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
     pub fn stop_and_check_trace(mut self) -> Summary {
-        (0..REPLICAS).for_each(|id| self.signal(id, ["-TERM", "-INT"][usize::from(id) % 2]));
-        (0..REPLICAS).for_each(|id| assert_eq!(self.wait_for_end(id).code(), Some(0)));
+        for id in 0..REPLICAS {
+            self.signal(id, ["-TERM", "-INT"][usize::from(id) % 2]);
+        }
+        for id in 0..REPLICAS {
+            assert_eq!(self.wait_for_end(id).code(), Some(0));
+        }
         accepted(&self.path("trace"))
     }
 }

@@ -88,7 +88,8 @@ pub fn under_load(
 ) -> Sessions {
     let progress = Arc::<Progress>::default();
     let start = |number| {
-        let (config, progress) = (cluster.as_seen_by(End::Client(number)), Arc::clone(&progress));
+        let config = cluster.as_seen_by(End::Client(number));
+        let progress = Arc::clone(&progress);
         thread::spawn(move || work(seed, &config, number, &progress))
     };
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
@@ -183,9 +184,9 @@ fn judged(sessions: &Sessions) -> Result<(), String> {
                 }
                 Event::Read(seen) => {
                     let transaction = recorder.begin(&name, Outcome::Committed, line);
-                    all.iter().filter(|element| !seen.contains(**element)).for_each(|element| {
+                    for element in all.iter().filter(|element| !seen.contains(**element)) {
                         transaction.read(element, None);
-                    });
+                    }
                     for element in seen.iter().filter(|element| met.insert(*element)) {
                         transaction.read(element, Some("in"));
                     }
@@ -195,8 +196,9 @@ fn judged(sessions: &Sessions) -> Result<(), String> {
     }
     let history = recorder.finish().map_err(|mistake| mistake.to_string())?;
     let judgement = judge(&history, &Question::ALL);
-    match judgement.is_decided() && !judgement.is_violated() {
-        true => Ok(()),
-        false => Err(format!("the history does not hold: {:?}", judgement.answers)),
+    if judgement.is_decided() && !judgement.is_violated() {
+        Ok(())
+    } else {
+        Err(format!("the history does not hold: {:?}", judgement.answers))
     }
 }

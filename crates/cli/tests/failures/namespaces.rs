@@ -17,7 +17,8 @@ fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     let mut command = Command::new(through[0]);
     command.args(&through[1..]).arg("bash").arg(script).arg(env!("CARGO_BIN_EXE_chinwag"));
     let output = command.arg(directory.path()).output().unwrap();
-    let (said, why) = (text(&output.stdout), text(&output.stderr));
+    let said = text(&output.stdout);
+    let why = text(&output.stderr);
     assert!(output.status.success(), "{said}{why}");
 
     let (acknowledged, answer) = said.split_once("all: ").unwrap();

@@ -115,7 +115,8 @@ impl Network {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let threads = vec![thread::spawn(move || fly(&taken_off, &stopped))];
-        let (ways, doors) = (BTreeMap::new(), BTreeMap::new());
+        let ways = BTreeMap::new();
+        let doors = BTreeMap::new();
         Self { seed, ways, doors, flights, stop, threads }
     }
 
@@ -163,7 +164,8 @@ impl Network {
         path: Path,
         back: Arc<Way>,
     ) {
-        let (stop, flights) = (Arc::clone(&self.stop), self.flights.clone());
+        let stop = Arc::clone(&self.stop);
+        let flights = self.flights.clone();
         self.threads.push(thread::spawn(move || {
             let mut mappings = BTreeMap::<SocketAddr, Weak<UdpSocket>>::new();
             let mut buffer = vec![0; BUFFER_BYTES];

@@ -61,7 +61,8 @@ fn replica_out_of_descriptors_exits_without_data_loss() {
 #[test]
 fn unusable_directory_is_reported_at_the_start() {
     let mut cluster = Cluster::new(seed(), false);
-    let (directory, elsewhere) = (cluster.path("rm0"), cluster.path("elsewhere"));
+    let directory = cluster.path("rm0");
+    let elsewhere = cluster.path("elsewhere");
     let mut refused = |through: &[&str], why: &str| {
         let log = cluster.path("rm0.log");
         let _ = fs::remove_file(&log);

@@ -49,8 +49,12 @@ fn said(output: &Output) -> (Option<i32>, String) {
 
 fn lose_everything(cluster: &mut Cluster) {
     let count = cluster.children.len() as u16;
-    (0..count).for_each(|id| cluster.kill(id));
-    (0..count).for_each(|id| fs::remove_dir_all(data_dir(cluster, id)).unwrap());
+    for id in 0..count {
+        cluster.kill(id);
+    }
+    for id in 0..count {
+        fs::remove_dir_all(data_dir(cluster, id)).unwrap();
+    }
 }
 
 fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
@@ -58,7 +62,9 @@ fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
 }
 
 fn start_again(cluster: &mut Cluster) {
-    (0..cluster.children.len() as u16).for_each(|id| cluster.run(id, false));
+    for id in 0..cluster.children.len() as u16 {
+        cluster.run(id, false);
+    }
 }
 
 fn write(client: &mut UdpClient<Store>, key: usize, value: &str) {
@@ -99,13 +105,13 @@ fn work(mut client: UdpClient<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop
 /// ended.
 fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
     let all: Vec<_> = (0..CLIENTS).map(|_| Mutex::new(Vec::new())).collect();
-    let (stop, least) = (AtomicBool::new(false), |count| {
-        all.iter().all(|steps| steps.lock().unwrap().len() >= count)
-    });
+    let stop = AtomicBool::new(false);
+    let least = |count| all.iter().all(|steps| steps.lock().unwrap().len() >= count);
     let mut when = None;
     thread::scope(|scope| {
         for (own, steps) in all.iter().enumerate() {
-            let (client, stop) = (cluster.client(TIMEOUT), &stop);
+            let client = cluster.client(TIMEOUT);
+            let stop = &stop;
             scope.spawn(move || work(client, own, steps, stop));
         }
         wait_until("all clients have done something", || least(OPERATIONS));
@@ -136,7 +142,8 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         let name = format!("session {own}");
         let mut before = None;
         for step in steps {
-            let (key, value) = (format!("k{}", step.key), step.value.as_deref());
+            let key = format!("k{}", step.key);
+            let value = step.value.as_deref();
             match (step.ended <= begun, step.wrote) {
                 (true, true) => {
                     recorder.begin(&name, Outcome::Committed, 0).write(&key, value.unwrap())

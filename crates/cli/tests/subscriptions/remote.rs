@@ -73,10 +73,13 @@ fn killed_replicas_lose_and_repeat_no_event() {
     let seen = subscribers.map(|subscriber| subscriber.join().unwrap());
     let events: usize = seen.iter().map(Vec::len).sum();
     let distinct: usize = seen.iter().map(|seen| BTreeSet::from_iter(seen).len()).sum();
-    let (lost, repeated) = (SUBSCRIBERS * expected.len() - distinct, events - distinct);
+    let lost = SUBSCRIBERS * expected.len() - distinct;
+    let repeated = events - distinct;
     println!("{KILLS} kills, {} updates, {SUBSCRIBERS} subscribers", expected.len());
     println!("{events} events, {lost} lost, {repeated} repeated");
-    seen.iter().for_each(|seen| assert_eq!(*seen, expected));
+    for seen in seen.iter() {
+        assert_eq!(*seen, expected);
+    }
 }
 
 #[test]
@@ -113,7 +116,9 @@ fn long_backlog_becomes_the_current_answer() {
 
     client.update(put("a")).unwrap();
     let long = next(&mut client);
-    ["b", "c", "d", "e"].iter().for_each(|text| drop(client.update(put(text)).unwrap()));
+    for text in ["b", "c", "d", "e"].iter() {
+        client.update(put(text)).unwrap();
+    }
     let too_long = next(&mut client);
 
     assert!(long.updates.iter().map(|update| &*update.op).eq([&put("a")]));
@@ -156,7 +161,8 @@ fn named_key_carries_long_updates_and_notifications() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let news = runtime.block_on(async {
-        let (name, zero) = ((client::random_client_id().unwrap(), 0), config.membership().zero());
+        let name = (client::random_client_id().unwrap(), 0);
+        let zero = config.membership().zero();
         let mut client = AsyncClient::<Store>::connect(&config, name, zero, TIMEOUT).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;

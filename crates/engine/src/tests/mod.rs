@@ -45,7 +45,8 @@ fn systems() -> Vec<(Toy, ModelOptions)> {
 
 /// Returns the counts of the naive search, as far as a report contains them.
 fn counted(report: &Report) -> Counted {
-    let (mut violated, mut seen) = (BTreeMap::new(), BTreeMap::new());
+    let mut violated = BTreeMap::new();
+    let mut seen = BTreeMap::new();
     for finding in report.findings.iter().filter(|finding| finding.checked) {
         let bits = match finding.property.expectation {
             Expectation::Sometimes => &mut seen,
@@ -263,7 +264,8 @@ fn shortest_path_search_reports_reaching_a_limit() {
 
 #[test]
 fn unreached_bound_leaves_a_search_exhaustive() {
-    let (toy, rules) = (Toy::new(2, &[1]), ModelOptions::plain(Network::Once));
+    let toy = Toy::new(2, &[1]);
+    let rules = ModelOptions::plain(Network::Once);
     let free = run(&toy, rules, &options(1));
     let depth_max = Some(free.depth + 1);
     let bound = run(&toy, rules, &Options { depth_max, ..options(1) });

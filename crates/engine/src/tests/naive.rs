@@ -33,7 +33,8 @@ pub fn explore<S: System>(system: &S, rules: ModelOptions) -> Counted {
     }
     let mut counted = Counted { unique: 1, generated: 1, ..Counted::default() };
     let mut visited = HashSet::from([world.clone()]);
-    let (mut level, mut depth) = (vec![world], 0);
+    let mut level = vec![world];
+    let mut depth = 0;
     while !level.is_empty() {
         counted.depth = depth;
         counted.levels.push(level.len() as u64);

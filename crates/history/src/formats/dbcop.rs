@@ -61,10 +61,13 @@ enum Letter {
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
     let text = text.trim_start();
     let first = text.trim_start_matches(|c: char| c.is_whitespace() || c == '[');
-    let sessions = match text.starts_with('[') {
-        _ if !first.starts_with(['{', ']']) => return read_text(text),
-        true => serde_json::from_str(text),
-        false => serde_json::from_str(text).map(|File { data }| data),
+    if !first.starts_with(['{', ']']) {
+        return read_text(text);
+    }
+    let sessions = if text.starts_with('[') {
+        serde_json::from_str(text)
+    } else {
+        serde_json::from_str(text).map(|File { data }| data)
     };
     let sessions: Vec<Vec<Transaction>> =
         sessions.map_err(|error| mistake(json_line(&error), json_reason(&error)))?;

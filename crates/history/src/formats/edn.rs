@@ -42,9 +42,10 @@ impl<'a> Reader<'a> {
     }
 
     fn here(&self) -> String {
-        match self.rest.is_empty() {
-            true => "at the end".to_owned(),
-            false => format!("at `{}`", self.rest.chars().take(20).collect::<String>()),
+        if self.rest.is_empty() {
+            "at the end".to_owned()
+        } else {
+            format!("at `{}`", self.rest.chars().take(20).collect::<String>())
         }
     }
 

@@ -16,9 +16,10 @@ const NO_CLIENT: &str = "events of processes that are not clients, such as the n
 /// Reads a text. The outcome is that of the completion. An invocation without one has an unknown outcome.
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
     let mut events = Events::default();
-    match is_json(text) {
-        true => each(text, &values::json(), |line, Strict(event)| events.take(line, &event))?,
-        false => each(text, &edn::SYNTAX, |line, event| events.take(line, &event))?,
+    if is_json(text) {
+        each(text, &values::json(), |line, Strict(event)| events.take(line, &event))?;
+    } else {
+        each(text, &edn::SYNTAX, |line, event| events.take(line, &event))?;
     }
     for (process, (line, operations)) in std::mem::take(&mut events.open) {
         events.record(line, &process, Outcome::Unknown, &operations);
@@ -55,7 +56,8 @@ impl Events {
             return Err(refuse("an event is a map with :type, :process, :f and :value".to_owned()));
         }
         let field = |name: &str| event.get(name).unwrap_or(&Value::Null);
-        let (f, value) = (word(field("f")), field("value"));
+        let f = word(field("f"));
+        let value = field("value");
         let process =
             name(field("process")).ok_or_else(|| refuse("the event has no `process`".into()))?;
         if process.parse::<i64>().is_err() && !is_of_client(f, value) {

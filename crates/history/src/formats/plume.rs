@@ -12,9 +12,10 @@ struct Access<'a> {
 
 impl Access<'_> {
     fn record(&self, recorder: &mut Recorder) {
-        match self.is_write {
-            true => recorder.write(self.key, self.value),
-            false => recorder.read(self.key, Some(self.value)),
+        if self.is_write {
+            recorder.write(self.key, self.value);
+        } else {
+            recorder.read(self.key, Some(self.value));
         };
     }
 }
@@ -34,7 +35,8 @@ const ABORTED: &str = "-1";
 pub fn read(text: &str) -> Result<Recorder, Mistake> {
     let mut recorder = Recorder::new().initial_is("0");
     let mut open: HashMap<&str, Session<'_>> = HashMap::new();
-    let (mut names, mut ended) = (Vec::new(), HashSet::new());
+    let mut names = Vec::new();
+    let mut ended = HashSet::new();
     for (number, line) in lines_of(text) {
         let (access, name, transaction) = parse(line).ok_or_else(|| {
             mistake(
@@ -60,7 +62,8 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
                 let what = format!("transaction {transaction} of session {name} had ended before");
                 return Err(mistake(number, what));
             }
-            (session.transaction, session.line) = (transaction, number);
+            session.transaction = transaction;
+            session.line = number;
         }
         session.accesses.push(access);
         has_room(&recorder, number)?;
@@ -78,14 +81,18 @@ fn flush(name: &str, session: &mut Session<'_>, recorder: &mut Recorder) {
         return;
     }
     recorder.begin(name, Outcome::Committed, session.line);
-    session.accesses.drain(..).for_each(|access| access.record(recorder));
+    for access in session.accesses.drain(..) {
+        access.record(recorder);
+    }
 }
 
 fn parse(line: &str) -> Option<(Access<'_>, &str, &str)> {
     let (kind, rest) = line.split_once('(')?;
     let mut parts = rest.strip_suffix(')')?.split(',').map(str::trim);
-    let (key, value) = (parts.next()?, parts.next()?);
-    let (session, transaction) = (parts.next()?, parts.next()?);
+    let key = parts.next()?;
+    let value = parts.next()?;
+    let session = parts.next()?;
+    let transaction = parts.next()?;
     let is_write = match kind.trim() {
         "w" => true,
         "r" => false,

@@ -26,7 +26,10 @@ pub fn each<T>(
     syntax: &Syntax<T>,
     mut visit: impl FnMut(usize, T) -> Result<(), Mistake>,
 ) -> Result<(), Mistake> {
-    let (mut at, mut line, mut close, mut is_first) = (0, 1, None, true);
+    let mut at = 0;
+    let mut line = 1;
+    let mut close = None;
+    let mut is_first = true;
     loop {
         let before = at;
         at += (syntax.skip)(&text[at..]).map_err(|what| mistake(line, what))?;
@@ -38,9 +41,10 @@ pub fn each<T>(
             (Some(c), Some(end)) if c == end => {
                 at += 1;
                 at += (syntax.skip)(&text[at..]).map_err(|what| mistake(line, what))?;
-                return match text[at..].is_empty() {
-                    true => Ok(()),
-                    false => Err(mistake(line, "there is more text after the end of the list")),
+                return if text[at..].is_empty() {
+                    Ok(())
+                } else {
+                    Err(mistake(line, "there is more text after the end of the list"))
                 };
             }
             (None, Some(end)) => {
@@ -59,7 +63,8 @@ pub fn each<T>(
                 continue;
             }
         }
-        (at, is_first) = (at + 1, false);
+        at = at + 1;
+        is_first = false;
     }
 }
 

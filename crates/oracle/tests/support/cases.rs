@@ -148,7 +148,8 @@ pub fn all_have_what_waits() -> Case {
 
 /// rm1 has acknowledged all records of rm0, and now rm2 does so too.
 fn both_have_it(mut rm0: Rm) -> Case {
-    let (mut rm1, mut rm2) = (Rm::new(1), Rm::new(2));
+    let mut rm1 = Rm::new(1);
+    let mut rm2 = Rm::new(2);
     rm1.hears(&mut rm0);
     rm2.hears(&mut rm0);
     rm0.hears(&mut rm1);
@@ -293,7 +294,8 @@ pub fn waits_already() -> Case {
 pub fn reader() -> Rm {
     let membership = Membership::of(2).and_read_only(2);
     let mut rm0 = Rm::of(membership, 0).after(update(CLIENT, 1, 0, [0; 2]));
-    let (mut rm1, mut rm2) = (Rm::of(membership, 1), Rm::of(membership, 2));
+    let mut rm1 = Rm::of(membership, 1);
+    let mut rm2 = Rm::of(membership, 2);
     rm1.hears(&mut rm0);
     rm2.hears(&mut rm0);
     rm2.hears(&mut rm1);
@@ -359,7 +361,8 @@ pub fn records_it() -> Rm {
 /// `newcomer_not_asked`: rm1 has acknowledged the update of rm2, and the new replica has not.
 pub fn newcomer_lacks_it() -> Case {
     let [_, rm1, _] = before_it();
-    let (mut rm1, mut rm2) = (rm1.records(), with_more().records());
+    let mut rm1 = rm1.records();
+    let mut rm2 = with_more().records();
     rm1.hears(&mut rm2);
     let gossip = rm1.tells(2);
     (rm2, heard(1, gossip))

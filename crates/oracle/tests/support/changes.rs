@@ -42,9 +42,10 @@ pub fn changed(changes: &[Change]) -> Oracle {
 fn function<'a>(file: &'a mut Value, name: &str) -> &'a mut Value {
     let declarations = file["declarations"].as_array_mut().expect("a list");
     let groups = declarations.iter_mut().flat_map(|declaration| {
-        match declaration["what"] == "decl:fixgroup" {
-            true => declaration["fixlist"].as_array_mut().expect("a list").iter_mut().collect(),
-            false => vec![declaration],
+        if declaration["what"] == "decl:fixgroup" {
+            declaration["fixlist"].as_array_mut().expect("a list").iter_mut().collect()
+        } else {
+            vec![declaration]
         }
     });
     let mut named = groups.filter(|function| function["name"] == name);
@@ -52,9 +53,10 @@ fn function<'a>(file: &'a mut Value, name: &str) -> &'a mut Value {
 }
 
 fn term(word: &str) -> Value {
-    match word.starts_with(char::is_uppercase) {
-        true => json!({"what": "expr:constructor", "name": word, "args": []}),
-        false => json!({"what": "expr:rel", "name": word}),
+    if word.starts_with(char::is_uppercase) {
+        json!({"what": "expr:constructor", "name": word, "args": []})
+    } else {
+        json!({"what": "expr:rel", "name": word})
     }
 }
 

@@ -148,7 +148,8 @@ impl<'a, S: Numbered> World<'a, S> {
 
     /// Performs a step.
     pub fn play(&mut self, step: &Step) -> Result<(), Mismatch> {
-        let (replicas, clients) = (self.membership.replicas, self.clients.len());
+        let replicas = self.membership.replicas;
+        let clients = self.clients.len();
         let manager = |n: u16| ReplicaId(n % replicas);
         match *step {
             Step::Any(choice) => return self.any(choice),
@@ -185,7 +186,9 @@ impl<'a, S: Numbered> World<'a, S> {
             }
             Step::MeetBackwards(a, b) => {
                 self.tick(manager(a), manager(b))?;
-                (0..self.network.len()).rev().for_each(|n| self.cut(n));
+                for n in (0..self.network.len()).rev() {
+                    self.cut(n);
+                }
                 self.network.reverse();
                 return self.arrive(|p| p.is_between(manager(a), manager(b)));
             }
@@ -247,7 +250,8 @@ impl<'a, S: Numbered> World<'a, S> {
         let (node, state) = &mut self.clients[client];
         let mut fx = Effects::default();
         node.handle(state, input, &mut fx);
-        let (id, contact) = (node.id, state.contact);
+        let id = node.id;
+        let contact = state.contact;
         self.send(Sender::FrontEnd(id), contact, fx);
     }
 
@@ -261,7 +265,8 @@ impl<'a, S: Numbered> World<'a, S> {
         let message = match claim >> 36 & 3 {
             0 => Message::Query { id, prev, query: S::query(self.next) },
             _ => {
-                let (acknowledged, op) = (Serial::default(), S::op(self.next));
+                let acknowledged = Serial::default();
+                let op = S::op(self.next);
                 Message::Update(Update { id, acknowledged, prev, op })
             }
         };
@@ -355,7 +360,8 @@ impl<'a, S: Numbered> World<'a, S> {
 
     fn record(&mut self, id: ReplicaId, happened: Happened<S>, fx: &Effects<S>) {
         let Some(tape) = &mut self.tape else { return };
-        let (journal, sends) = (fx.journal.clone(), fx.sends.clone());
+        let journal = fx.journal.clone();
+        let sends = fx.sends.clone();
         let effects = Effects { journal, sends, events: fx.events.clone(), ..Effects::default() };
         let replica = &self.managers[id.index()].state.replica;
         let after = [replica.replica_ts(), replica.value_ts(), replica.discarded()];
@@ -384,7 +390,9 @@ impl<S: chinwag::protocol::Hashable> Packet<S> {
 
 pub fn node(id: ReplicaId, membership: Membership, setting: &Setting) -> ReplicaManager {
     let mut node = ReplicaManager::new(id, membership);
-    (node.batch, node.pulls, node.relays) = (setting.batch, setting.pulls, setting.relays);
+    node.batch = setting.batch;
+    node.pulls = setting.pulls;
+    node.relays = setting.relays;
     if setting.ring && membership.is_writable(id) {
         let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
         let next = ReplicaId((id.0 + 1) % membership.writable);

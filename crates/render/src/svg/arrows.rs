@@ -73,7 +73,8 @@ fn bent(points: &[(f64, f64)]) -> String {
             (None, _) => path = format!("M{x:.1} {y:.1}"),
             (Some(_), None) => path += &format!(" L{x:.1} {y:.1}"),
             (Some(before), Some(after)) => {
-                let (start, end) = (towards(at, before), towards(at, *after));
+                let start = towards(at, before);
+                let end = towards(at, *after);
                 let _ = write!(
                     path,
                     " L{:.1} {:.1} Q{x:.1} {y:.1} {:.1} {:.1}",
@@ -95,22 +96,26 @@ fn along(out: &mut String, arrow: &Arrow) {
     // A line of one part begins below its sender's box, which the label must not touch.
     let columns = (length * if straight { 0.72 } else { 1.0 } - 14.0) / (NOTE_SIZE * 0.58);
     // The band has room for two lines, best of equal length.
-    let (words, columns) = (&arrow.label, columns.max(6.0) as usize);
+    let words = &arrow.label;
+    let columns = columns.max(6.0) as usize;
     let narrow = (width(words) / 2..columns).find(|narrow| wrap(words, *narrow).len() <= 2);
     let columns = if width(words) > columns { narrow.unwrap_or(columns) } else { columns };
     let lines = wrap_at_most(words, columns, 2);
     let half = lines.iter().map(|line| width(line)).max().unwrap_or(0) as f64 * NOTE_SIZE * 0.29;
-    let centre = match straight {
+    let centre = if straight && steep {
         // Near the end of the arrow, the label is alone in its band.
-        true if steep => (1.0 - (half + 24.0) / length).max(0.62),
-        true => 0.62,
-        false => 0.5,
+        (1.0 - (half + 24.0) / length).max(0.62)
+    } else if straight {
+        0.62
+    } else {
+        0.5
     };
     let (_, _, angle) = last_part(arrow);
     // Never upside down.
     let angle = if angle.abs() > 90.0 { angle - 180.0 * angle.signum() } else { angle };
     let between = |from: f64, to: f64| from + (to - from) * centre;
-    let (x, y) = (between(before.0, last.0), between(before.1, last.1));
+    let x = between(before.0, last.0);
+    let y = between(before.1, last.1);
     let colour = colour(arrow.end);
     let _ = write!(out, "<g transform=\"translate({x:.1} {y:.1}) rotate({angle:.1})\">");
     let halo = format!(

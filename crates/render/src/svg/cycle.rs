@@ -138,16 +138,16 @@ fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleA
             (true, false) => 0.2,
             (false, _) => 0.75,
         };
-    let (start_y, end_y) = (from.1 + height, to.1 + height);
-    let rightward = match from.0 == to.0 {
-        true => arrow.is_concluded,
-        false => to.0 > from.0,
-    };
+    let start_y = from.1 + height;
+    let end_y = to.1 + height;
+    let rightward = if from.0 == to.0 { arrow.is_concluded } else { to.0 > from.0 };
     let out_of = |x: f64, right: bool| if right { x + BOX.0 } else { x };
     let sign = |right: bool| if right { 1.0 } else { -1.0 };
     let into_right = if from.0 == to.0 { rightward } else { !rightward };
-    let (start_x, end_x) = (out_of(from.0, rightward), out_of(to.0, into_right));
-    let (bend, end_bend) = (start_x + sign(rightward) * SWING, end_x + sign(into_right) * SWING);
+    let start_x = out_of(from.0, rightward);
+    let end_x = out_of(to.0, into_right);
+    let bend = start_x + sign(rightward) * SWING;
+    let end_bend = end_x + sign(into_right) * SWING;
     let dashes = if arrow.is_concluded { " stroke-dasharray=\"7 4\"" } else { "" };
     let _ = writeln!(
         out,
@@ -156,7 +156,9 @@ fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleA
         if arrow.is_in_cycle { 2.2 } else { 1.4 }
     );
     let back = sign(into_right) * 10.0;
-    let (tip, low, high) = (end_x + back, end_y - 5.0, end_y + 5.0);
+    let tip = end_x + back;
+    let low = end_y - 5.0;
+    let high = end_y + 5.0;
     let _ = writeln!(
         out,
         "<path d=\"M{end_x:.1} {end_y:.1} L{tip:.1} {low:.1} L{tip:.1} {high:.1} z\" \

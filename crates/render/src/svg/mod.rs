@@ -33,11 +33,15 @@ pub fn svg(run: &Run) -> String {
     parts(&mut body, run, &layout);
     lifelines(&mut body, run, &layout);
     // Below the boxes: where an arrow must pass behind one, the box stays readable.
-    layout.arrows.iter().for_each(|arrow| arrows::line(&mut body, arrow));
-    layout.boxes.iter().zip(&run.steps).enumerate().for_each(|(index, (placed, step))| {
+    for arrow in &layout.arrows {
+        arrows::line(&mut body, arrow);
+    }
+    for (index, (placed, step)) in layout.boxes.iter().zip(&run.steps).enumerate() {
         step_box(&mut body, run, &layout, index, placed, step);
-    });
-    layout.arrows.iter().for_each(|arrow| arrows::head_and_label(&mut body, arrow));
+    }
+    for arrow in &layout.arrows {
+        arrows::head_and_label(&mut body, arrow);
+    }
     let height = footer(&mut body, run, &layout);
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" \
@@ -96,7 +100,8 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
 /// Names and lifelines. Replicas have corners, clients are round.
 fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
     for (index, lane) in run.lanes.iter().enumerate() {
-        let (x, y) = (layout.x(index), layout.top);
+        let x = layout.x(index);
+        let y = layout.top;
         let _ = writeln!(
             out,
             "<line x1=\"{x:.1}\" y1=\"{y:.1}\" x2=\"{x:.1}\" y2=\"{:.1}\" stroke=\"{LIFELINE}\" \
@@ -145,7 +150,8 @@ fn step_box(
     step: &RunStep,
 ) {
     let colour = run.lanes.get(step.lane).map_or(OTHER, |lane| lane_look(lane.kind).0);
-    let (left, wide) = (placed.x - layout.box_width / 2.0, layout.box_width);
+    let left = placed.x - layout.box_width / 2.0;
+    let wide = layout.box_width;
     let (badge, paper, border) = match step.kind {
         _ if step.violates.is_some() => (VIOLATION, VIOLATION_PAPER, (VIOLATION, 3.0, "")),
         StepKind::Fault => (INK, FAULT_PAPER, (FAULT, 2.5, "")),
@@ -156,7 +162,8 @@ fn step_box(
     let attributes = format!("stroke=\"{}\" stroke-width=\"{}\"{dashes}", border.0, border.1);
     rect(out, (left, placed.top, wide, placed.height), 6.0, paper, &attributes);
     violation_banner(out, placed, left, wide);
-    let (cx, cy) = (left + PAD + 8.0, placed.top + 20.0);
+    let cx = left + PAD + 8.0;
+    let cy = placed.top + 20.0;
     let _ = writeln!(out, "<circle cx=\"{cx:.1}\" cy=\"{cy:.1}\" r=\"10\" fill=\"{badge}\"/>");
     let number = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
     label(out, (cx, cy + 4.0), 11.0, number, &run.number(index).to_string());

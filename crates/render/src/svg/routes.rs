@@ -58,7 +58,8 @@ impl Layout {
         end: usize,
         all: &[Flight],
     ) -> Vec<(f64, f64)> {
-        let (sender, target) = (&self.boxes[sent_at], &self.boxes[end]);
+        let sender = &self.boxes[sent_at];
+        let target = &self.boxes[end];
         let start = (self.x(from), sender.top + sender.height);
         let goal = (target.x, target.top);
         if self.is_free(sent_at, end, start, goal) {
@@ -86,7 +87,8 @@ impl Layout {
 impl StepBox {
     /// Whether a line passes through the box or close by.
     fn meets(&self, start: (f64, f64), end: (f64, f64), width: f64) -> bool {
-        let (top, bottom) = (self.top - 4.0, self.top + self.height + 4.0);
+        let top = self.top - 4.0;
+        let bottom = self.top + self.height + 4.0;
         if bottom < start.1 || top > end.1 {
             return false;
         }
@@ -94,7 +96,8 @@ impl StepBox {
             let y = y.clamp(start.1, end.1);
             start.0 + (end.0 - start.0) * (y - start.1) / (end.1 - start.1)
         };
-        let (upper, lower) = (at(top), at(bottom));
+        let upper = at(top);
+        let lower = at(bottom);
         let reach = width / 2.0 + 6.0;
         upper.min(lower) < self.x + reach && upper.max(lower) > self.x - reach
     }

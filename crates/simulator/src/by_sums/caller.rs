@@ -138,7 +138,9 @@ impl Caller<Ledger> for BySumsCaller {
                 *happening = Happening::Read(None);
             }
         }
-        under_way.iter().for_each(|tag| self.own.remove(*tag));
+        for tag in under_way.iter() {
+            self.own.remove(*tag);
+        }
         self.abandoned.extend(under_way);
         self.must.clear();
         self.state = self.driver.state().clone();

@@ -89,7 +89,8 @@ impl<J: Judge> Cluster<J> {
 
     pub(super) fn errand(&mut self, number: usize) {
         let errand = self.plan.errands[number];
-        let (client, now) = (usize::from(errand.client), self.time());
+        let client = usize::from(errand.client);
+        let now = self.time();
         if self.vanished[client] {
             return;
         }
@@ -107,7 +108,8 @@ impl<J: Judge> Cluster<J> {
 
     /// Lets the session of a client check its timers.
     pub(super) fn wake(&mut self, client: u16) {
-        let (now, index) = (self.time(), usize::from(client));
+        let now = self.time();
+        let index = usize::from(client);
         if self.clients[index].due != Some(self.now) {
             return;
         }
@@ -137,7 +139,8 @@ impl<J: Judge> Cluster<J> {
 
     /// Opens the session of a client with the incarnation of its present process.
     pub(super) fn open_session(&mut self, client: u16) {
-        let (now, index) = (self.time(), usize::from(client));
+        let now = self.time();
+        let index = usize::from(client);
         let setup = self.clients[index].setup(&self.plan, &self.common);
         self.callers[index].renew(now, setup, &self.common);
         if !self.vanished[index] {
@@ -150,7 +153,8 @@ impl<J: Judge> Cluster<J> {
         let me = Sender::FrontEnd(ClientId(client as u64));
         let Seat { address: from, knows, .. } = self.clients[client];
         let driver = self.callers[client].driver();
-        let (mut datagrams, told) = (driver.take_datagrams(), driver.take_told());
+        let mut datagrams = driver.take_datagrams();
+        let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
             let Ok(encoded) = self.common.codec(knows).datagrams(me, &message) else {
@@ -188,7 +192,8 @@ impl<J: Judge> Cluster<J> {
     }
 
     pub(super) fn arrive_at_client(&mut self, client: u16, bytes: &[u8]) {
-        let (now, index) = (self.time(), usize::from(client));
+        let now = self.time();
+        let index = usize::from(client);
         if self.vanished[index] {
             return;
         }

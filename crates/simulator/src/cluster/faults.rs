@@ -10,7 +10,8 @@ use chinwag::{
 impl<J: Judge> Cluster<J> {
     pub(super) fn fault(&mut self, fault: Fault) {
         let Fault { kind, who, much, for_ms, .. } = fault;
-        let (now, until) = (self.now, self.now + for_ms * 1_000);
+        let now = self.now;
+        let until = self.now + for_ms * 1_000;
         if self.network.calm {
             return;
         }
@@ -132,7 +133,9 @@ impl<J: Judge> Cluster<J> {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
         let mut disk = host.into_storage().file.disk().clone();
-        (disk.disk.space, disk.disk.fails_at, disk.disk.sync_fails) = (None, None, false);
+        disk.disk.space = None;
+        disk.disk.fails_at = None;
+        disk.disk.sync_fails = false;
         node.disk = Some(disk);
         self.at(until, Scheduled::Start(id));
     }
@@ -141,13 +144,15 @@ impl<J: Judge> Cluster<J> {
     /// replica must reject it and not change.
     fn boast(&mut self, id: ReplicaId, more: u64) {
         let knows = self.nodes[id.index()].knows;
-        let (membership, codec) = (self.common.membership(knows), self.common.codec(knows));
+        let membership = self.common.membership(knows);
+        let codec = self.common.codec(knows);
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
         if !membership.is_writable(id) {
             return;
         }
         let front_end = ClientId(u64::MAX - self.counts.events);
-        let (serial, op) = (Serial::default(), self.judge.boast());
+        let serial = Serial::default();
+        let op = self.judge.boast();
         // Otherwise, blocked updates could create that many records first, and the false claim would become
         // true.
         let ahead = INBOX_MAX as u64 + more;
@@ -156,7 +161,8 @@ impl<J: Judge> Cluster<J> {
         let update = Update::<J::Service> { id: request, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));
         let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
-        let (to, from) = (node_address(id), ([10, 2, 0, 1], 6_000).into());
+        let to = node_address(id);
+        let from = ([10, 2, 0, 1], 6_000).into();
         self.at(self.now, Scheduled::Datagram { to, from, bytes });
     }
 
@@ -184,8 +190,8 @@ impl<J: Judge> Cluster<J> {
         if done.is_ok() {
             let disk = host.storage_mut().file.disk();
             let slips = matches!(self.common.slip, Some(Slip::Storage(_)));
-            (disk.dirty, disk.truly_dirty) =
-                (disk.dirty && slips, disk.truly_dirty && (slips || disk.lies));
+            disk.dirty = disk.dirty && slips;
+            disk.truly_dirty = disk.truly_dirty && (slips || disk.lies);
         }
         self.note(id, done.is_err());
         match done {
@@ -249,11 +255,15 @@ impl<J: Judge> Cluster<J> {
         }
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
-            (node.slow, node.idle_until, node.may_stop) = ((0, 0), 0, false);
+            node.slow = (0, 0);
+            node.idle_until = 0;
+            node.may_stop = false;
             node.start_fails = None;
             node.drift(now, 1_000);
             if let Some(disk) = node.disk() {
-                (disk.disk.space, disk.disk.fails_at, disk.disk.sync_fails) = (None, None, false);
+                disk.disk.space = None;
+                disk.disk.fails_at = None;
+                disk.disk.sync_fails = false;
                 disk.lies = false;
             }
             let id = self.nodes[index].id;

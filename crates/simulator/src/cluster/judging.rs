@@ -15,9 +15,12 @@ impl<J: Judge> Cluster<J> {
         let written = node.written.take();
         let Some(host) = node.host.as_mut() else { return unreadable };
         let disk = host.storage_mut().file.disk();
-        let (synced, truly_synced) = (!disk.dirty, !disk.truly_dirty);
-        let (me, state) = (id, host.state());
-        let (notes, written) = (&notes, &written[..]);
+        let synced = !disk.dirty;
+        let truly_synced = !disk.truly_dirty;
+        let me = id;
+        let state = host.state();
+        let notes = &notes;
+        let written = &written[..];
         self.judge.note(HostStep { me, state, notes, written, synced, truly_synced, stopped });
         unreadable
     }

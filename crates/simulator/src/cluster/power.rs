@@ -36,7 +36,9 @@ impl<J: Judge> Cluster<J> {
         node.host = None;
         match (suspect, node.own_disk.take()) {
             (Suspect::Swapped, Some(own)) => {
-                (node.disk, node.suspect, node.down_ms) = (Some(own), None, 100);
+                node.disk = Some(own);
+                node.suspect = None;
+                node.down_ms = 100;
                 self.at(self.now + 100_000, Scheduled::Start(id));
             }
             _ => self.end = Some(End::Refused),
@@ -83,7 +85,9 @@ impl<J: Judge> Cluster<J> {
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
         disk.left = disk.disk.fails_at.is_some().then(|| Rc::clone(&left));
         self.tell(|| format!("rm{} starts", id.0));
-        let (common, has_lied, kept) = (self.common, disk.has_lied, disk.clone());
+        let common = self.common;
+        let has_lied = disk.has_lied;
+        let kept = disk.clone();
         let node = &mut self.nodes[id.index()];
         let waited = node.waits;
         let mut opened = node.open(&common, (disk, first), now, node_address);
@@ -100,25 +104,27 @@ impl<J: Judge> Cluster<J> {
         }
         if let Err(error) = opened {
             self.tell(|| format!("rm{} does not start: {error}", id.0));
-            match has_lied {
-                true => self.end = Some(End::Refused),
-                false => self.fail(format!("written data can be read back: {error}")),
+            if has_lied {
+                self.end = Some(End::Refused);
+            } else {
+                self.fail(format!("written data can be read back: {error}"));
             }
             return;
         }
         node.was_up = true;
-        let (waits, is_sound) = (node.waits, node.suspect.is_none());
+        let waits = node.waits;
+        let is_sound = node.suspect.is_none();
         let is_newcomer = common.membership(true).is_newcomer(id);
-        match first.is_none() && !waited {
-            // With this seeded bug, the new replica does not wait for a copy at its first start.
-            false if is_newcomer && !waits => self.has_copy(id),
-            true if is_sound => {
+        if first.is_none() && !waited {
+            if is_sound {
                 if self.nodes[id.index()].knows && !is_newcomer {
                     self.judge.recorded(id);
                 }
                 self.read_back(id, has_lied);
             }
-            _ => {}
+        } else if is_newcomer && !waits {
+            // With this seeded bug, the new replica does not wait for a copy at its first start.
+            self.has_copy(id);
         }
         self.due(id, now);
     }
@@ -147,9 +153,10 @@ impl<J: Judge> Cluster<J> {
     /// Handles the loss of confirmed data. If a peer holds more of the replica's own records than the replica
     /// itself, the replica must detect the loss. Otherwise nobody can detect it, and no guarantee remains.
     fn lied_to(&mut self, id: ReplicaId) {
-        match self.is_known_to_lack(id) {
-            true => self.suspect(id, Suspect::LiedTo),
-            false => self.end = Some(End::Excused),
+        if self.is_known_to_lack(id) {
+            self.suspect(id, Suspect::LiedTo)
+        } else {
+            self.end = Some(End::Excused);
         }
     }
 

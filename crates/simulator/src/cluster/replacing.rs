@@ -36,7 +36,9 @@ impl<J: Judge> Cluster<J> {
     pub(super) fn leave(&mut self, old: ReplicaId) {
         self.tell(|| format!("rm{} is lost permanently", old.0));
         let node = &mut self.nodes[old.index()];
-        (node.host, node.disk, node.absent) = (None, None, true);
+        node.host = None;
+        node.disk = None;
+        node.absent = true;
         if node.suspect.take().is_some() {
             // The replica is gone, so nobody needs to detect that its disk was replaced.
             node.own_disk = None;

@@ -71,7 +71,9 @@ impl Caller<Application> for ExactCaller {
     fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common) {
         let entries = setup.codec.membership.writable.into();
         let left = self.driver.renew(setup, common);
-        left.iter().rev().for_each(|request| self.abandon(request));
+        for request in left.iter().rev() {
+            self.abandon(request);
+        }
         self.local.state = self.driver.state().clone();
         if let Some(seen) = &mut self.local.last {
             seen.ts = seen.ts.widened(entries);
@@ -110,10 +112,12 @@ impl ExactCaller {
             duties: false,
         };
         let (local, _) = client.start();
-        let (tags, held) = (tags.collect(), VecDeque::new());
+        let tags = tags.collect();
+        let held = VecDeque::new();
         let entries = common.replaced.map(|_| usize::from(common.membership(true).writable));
         let wide = entries.map(|entries| (entries, local.clone()));
-        let (is_new, abandoned) = (Cell::new(true), Tags::default());
+        let is_new = Cell::new(true);
+        let abandoned = Tags::default();
         let mut caller = Self { client, driver, local, tags, is_new, held, abandoned, wide };
         caller.becomes(caller.local.clone());
         caller
@@ -163,7 +167,8 @@ impl ExactCaller {
 
     /// Processes the results of the session, and a message of another client.
     fn takes(&mut self, now: Duration, told: Option<(ClientId, &[u8])>) {
-        let (mut next, driver) = (self.local.clone(), &mut self.driver);
+        let mut next = self.local.clone();
+        let driver = &mut self.driver;
         if let Some((ClientId(from), body)) = told {
             self.client.hear(&mut next, from, body);
         }

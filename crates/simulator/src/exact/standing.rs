@@ -14,9 +14,10 @@ use chinwag_models::{
 
 /// Returns the first stage of a replica. A new replica waits for its copy.
 pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
-    match common.membership.is_member(id) {
-        true => Life::Up,
-        false => Life::Waits { confirmed: 0, asked: false },
+    if common.membership.is_member(id) {
+        Life::Up
+    } else {
+        Life::Waits { confirmed: 0, asked: false }
     }
 }
 
@@ -49,7 +50,8 @@ impl Exact {
             .filter(|id| !state.replica.executed().contains_key(id))
             .filter(|id| !state.replica.known(*id).waiting)
             .collect();
-        (local.life, local.disk) = (Life::Recorded, state.replica.clone());
+        local.life = Life::Recorded;
+        local.disk = state.replica.clone();
         self.told[me.index()] = held.clone();
         local.state = state;
         self.snapshots[me.index()] = vec![Snapshot(local.clone())];

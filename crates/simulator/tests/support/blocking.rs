@@ -64,7 +64,8 @@ impl<S: Service> Shared<S> {
             delay_ms: 1,
             ..Setting::default()
         };
-        let (serves, level) = (Serves::Transcript, DurabilityLevel::Fsync);
+        let serves = Serves::Transcript;
+        let level = DurabilityLevel::Fsync;
         let plan = Plan { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
         let cluster = Cluster::new(&plan, None, false, None);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
@@ -76,7 +77,9 @@ impl<S: Service> Shared<S> {
         let cluster = &mut self.0.borrow_mut().cluster;
         cluster.network.join();
         for peer in 0..cluster.nodes.len() as u16 {
-            replicas.iter().for_each(|replica| cluster.network.sever((*replica, peer)));
+            for replica in replicas.iter() {
+                cluster.network.sever((*replica, peer));
+            }
         }
     }
 
@@ -135,7 +138,9 @@ impl<S: Service> Shared<S> {
     /// From now on, the replica hears neither clients nor peers, and they do not hear it.
     pub fn cut_off(&self, replica: u16) {
         let clients = self.0.borrow().cluster.nodes.len() as u16;
-        (0..=clients).for_each(|other| self.sever(replica, other));
+        for other in 0..=clients {
+            self.sever(replica, other);
+        }
     }
 
     /// A client that tries `first` first, because the first choice follows from the client's number.

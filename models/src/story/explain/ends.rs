@@ -111,8 +111,9 @@ pub fn kept_ids(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn restless(busy: &[String]) -> Vec<String> {
-    match busy.is_empty() {
-        true => vec!["Messages cause new messages without end.".to_owned()],
-        false => vec![format!("{} will never stop sending.", busy.join(", "))],
+    if busy.is_empty() {
+        vec!["Messages cause new messages without end.".to_owned()]
+    } else {
+        vec![format!("{} will never stop sending.", busy.join(", "))]
     }
 }

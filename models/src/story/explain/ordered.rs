@@ -19,7 +19,8 @@ pub fn positions(view: &View<'_>) -> Vec<String> {
 /// Lists the votes for updates with missing dependencies.
 pub fn votes(view: &View<'_>) -> Vec<String> {
     let lines = view.managers.iter().filter_map(|(id, m)| {
-        let (update, held) = (&unfounded_vote(m)?.update, m.state.replica.replica_ts());
+        let update = &unfounded_vote(m)?.update;
+        let held = m.state.replica.replica_ts();
         Some(format!(
             "{id:?} voted for {:?}, which depends on {:?}, but holds only {held:?}.",
             update.op, update.prev

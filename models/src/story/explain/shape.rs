@@ -14,7 +14,8 @@ pub fn bad_shape(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     let entries = usize::from(view.setting.membership.writable);
     for (id, m) in &view.managers {
-        let (replica, value_ts) = (&m.state.replica, m.state.replica.value_ts());
+        let replica = &m.state.replica;
+        let value_ts = m.state.replica.value_ts();
         let beyond = replica.executed().iter().find(|(_, ts)| !value_ts.covers(ts));
         if let Some((request, ts)) = beyond {
             found.push(format!(
@@ -36,7 +37,8 @@ pub fn from_the_future(view: &View<'_>) -> Vec<String> {
         if !view.setting.membership.is_writable(k) {
             return None; // It has no entry.
         }
-        let (says, made) = (ts.get(k), m.state.replica.replica_ts().get(k));
+        let says = ts.get(k);
+        let made = m.state.replica.replica_ts().get(k);
         (says > made).then_some((says, made))
     };
     let told = |who: String, what: &str, k: ReplicaId, (says, made): (u64, u64)| {
@@ -69,7 +71,9 @@ pub fn wrong_stamps(view: &View<'_>) -> Vec<String> {
     for (id, m) in &view.managers {
         for r in m.records() {
             let RecordKey { origin, seq } = r.key();
-            let (update, key, prev) = (name(r.update.op.tag), r.key(), &r.update.prev);
+            let update = name(r.update.op.tag);
+            let key = r.key();
+            let prev = &r.update.prev;
             let right = prev.with(origin, seq);
             if prev.get(origin) >= seq {
                 found.push(format!(
@@ -106,7 +110,8 @@ pub fn ahead_of_the_log(view: &View<'_>) -> Vec<String> {
 pub fn holes(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.managers {
-        let (held, gone) = (m.state.replica.replica_ts(), m.state.replica.discarded());
+        let held = m.state.replica.replica_ts();
+        let gone = m.state.replica.discarded();
         let counted = held
             .entries()
             .flat_map(|(origin, count)| (1..=count).map(move |seq| RecordKey { origin, seq }));
@@ -118,8 +123,8 @@ pub fn holes(view: &View<'_>) -> Vec<String> {
             found.push(format!("{id:?} has {key:?}, but claims to have only {held:?}."));
         }
         for key in m.received.keys().filter(|key| key.seq <= held.get(key.origin)) {
-            let (logged, is_gone) =
-                (m.state.replica.record(*key).is_some(), key.seq <= gone.get(key.origin));
+            let logged = m.state.replica.record(*key).is_some();
+            let is_gone = key.seq <= gone.get(key.origin);
             let is_blocked = m.state.replica.pending().any(|r| r.key() == *key);
             match (logged, is_gone && !is_blocked) {
                 (true, true) => found.push(format!(
@@ -167,9 +172,9 @@ pub fn recorded_again(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.managers {
         let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        m.records()
-            .filter(|r| r.origin == *id)
-            .for_each(|r| own.entry(r.update.id).or_default().push(r));
+        for r in m.records().filter(|r| r.origin == *id) {
+            own.entry(r.update.id).or_default().push(r);
+        }
         for (request, records) in own.iter().filter(|(_, records)| records.len() > 1) {
             let keys: Vec<_> = records.iter().map(|r| format!("{:?}", r.key())).collect();
             let update = name(records[0].update.op.tag);
@@ -190,7 +195,8 @@ pub fn gone_down(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         }
     };
     for (id, a, b) in both(was, view) {
-        let (before, now) = (&a.state.replica, &b.state.replica);
+        let before = &a.state.replica;
+        let now = &b.state.replica;
         let who = || format!("{id:?}");
         compare(who(), "The value timestamp", before.value_ts(), now.value_ts());
         compare(who(), "The replica timestamp", before.replica_ts(), now.replica_ts());

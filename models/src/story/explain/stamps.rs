@@ -16,7 +16,9 @@ pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
         let covered = |r: &&Record| replica.value_ts().covers(&r.ts);
         let unrun = m.records().filter(covered).find(|r| !m.ran().has(r.update.op.tag));
         let mut merged = view.setting.membership.zero();
-        m.records().filter(covered).for_each(|r| merged.merge(&r.ts));
+        for r in m.records().filter(covered) {
+            merged.merge(&r.ts);
+        }
         if let Some(record) = unrun {
             found.push(format!(
                 "{id:?}'s value timestamp {:?} covers {} ({:?} {:?}), but {id:?} has applied only {}.",
@@ -66,7 +68,8 @@ fn shows(m: &ManagerLocal) -> String {
 pub fn overestimates(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for ((i, a), (j, b)) in view.manager_pairs() {
-        let (known, has) = (&a.state.known_by_peer[j.index()], b.state.replica.replica_ts());
+        let known = &a.state.known_by_peer[j.index()];
+        let has = b.state.replica.replica_ts();
         if !has.covers(known) {
             found.push(format!("{i:?} assumes that {j:?} has {known:?}, but {j:?} has {has:?}."));
         } else if !a.state.replica.replica_ts().covers(known) {
@@ -81,7 +84,8 @@ pub fn overestimates(view: &View<'_>) -> Vec<String> {
 pub fn discarded_early(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for ((i, a), (j, b)) in view.manager_pairs() {
-        let (gone, has) = (a.state.replica.discarded(), b.state.replica.replica_ts());
+        let gone = a.state.replica.discarded();
+        let has = b.state.replica.replica_ts();
         if !has.covers(gone) {
             let lacking = a.records().find(|r| {
                 let key = r.key();
@@ -131,12 +135,15 @@ pub fn namesakes(view: &View<'_>) -> Vec<String> {
         for (j, b) in &all[at + 1..] {
             for r in a.records() {
                 for s in b.records() {
-                    let what = match r.key() == s.key() {
-                        true if r != s => format!("{:?}", r.key()),
-                        false if r.ts == s.ts => format!("{:?}", r.ts),
-                        _ => continue,
+                    let what = if r.key() == s.key() && r != s {
+                        format!("{:?}", r.key())
+                    } else if r.key() != s.key() && r.ts == s.ts {
+                        format!("{:?}", r.ts)
+                    } else {
+                        continue;
                     };
-                    let (one, other) = (has_had(*i, r), has_had(*j, s));
+                    let one = has_had(*i, r);
+                    let other = has_had(*j, s);
                     found.push(format!("{what} belongs to two updates: {one}, {other}."));
                 }
             }
@@ -148,7 +155,8 @@ pub fn namesakes(view: &View<'_>) -> Vec<String> {
 pub fn journals(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.managers {
-        let (disk, memory) = (&m.disk, &m.state.replica);
+        let disk = &m.disk;
+        let memory = &m.state.replica;
         if disk != memory {
             found.push(format!(
                 "{id:?} has {:?} in memory, with {} applied. Its disk has {:?}, with {} applied.",
@@ -181,16 +189,17 @@ pub fn taken_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         let is_new = |r: &&Record| !before.received.contains_key(&r.key());
         let again = now.records().filter(is_new).find(|r| before.forgotten.contains(&r.update.id));
         if let Some(record) = again {
-            let (request, update) = (record.update.id, name(record.update.op.tag));
-            let ran = match before.order() == now.order() {
-                true => {
-                    format!("It has not applied {update} again yet: its order is {}.", order(now))
-                }
-                false => format!("Its order is now {}.", order(now)),
+            let request = record.update.id;
+            let update = name(record.update.op.tag);
+            let ran = if before.order() == now.order() {
+                format!("It has not applied {update} again yet: its order is {}.", order(now))
+            } else {
+                format!("Its order is now {}.", order(now))
             };
-            let takes = match record.origin == id {
-                true => "accepts a late copy as a new update".to_owned(),
-                false => format!("accepts a new record of it from {:?}", record.origin),
+            let takes = if record.origin == id {
+                "accepts a late copy as a new update".to_owned()
+            } else {
+                format!("accepts a new record of it from {:?}", record.origin)
             };
             found.push(format!(
                 "{id:?} had removed the identifier {request:?} of update {update}, and {takes}: {:?} \

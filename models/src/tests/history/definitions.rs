@@ -88,7 +88,9 @@ fn is_explained(small: &Small, order: &[usize], past: u32) -> bool {
 /// The reads of a transaction from other transactions, and their writers.
 pub fn external_reads(small: &Small, k: usize) -> Vec<(u8, Option<usize>)> {
     let (accesses, read) = &small[k].1;
-    let (mut external, mut own, mut read) = (Vec::new(), Vec::new(), read.iter());
+    let mut external = Vec::new();
+    let mut own = Vec::new();
+    let mut read = read.iter();
     for access in accesses {
         let key = match access {
             Access::Read(key) => *key,
@@ -126,10 +128,16 @@ pub fn distances(small: &Small, more: impl Fn(usize, usize) -> bool) -> Vec<Vec<
     let n = small.len();
     let mut distances = vec![vec![FAR; n]; n];
     for b in 0..n {
-        (0..b).filter(|a| small[*a].0 == small[b].0).for_each(|a| distances[a][b] = 1);
+        for a in (0..b).filter(|a| small[*a].0 == small[b].0) {
+            distances[a][b] = 1;
+        }
         let sources = external_reads(small, b).into_iter().filter_map(|(_, source)| source);
-        sources.for_each(|a| distances[a][b] = 1);
-        (0..n).filter(|a| more(*a, b)).for_each(|a| distances[a][b] = 1);
+        for a in sources {
+            distances[a][b] = 1;
+        }
+        for a in (0..n).filter(|a| more(*a, b)) {
+            distances[a][b] = 1;
+        }
     }
     for via in 0..n {
         for a in 0..n {
@@ -154,7 +162,9 @@ fn numbered(small: &Small, k: usize) -> u8 {
 /// Reads after a write of the same key in the same transaction: the key, the last write before, the value.
 fn internal_reads(small: &Small, k: usize) -> Vec<(u8, u8, Option<u8>)> {
     let (accesses, read) = &small[k].1;
-    let (mut own, mut read, mut internal) = (BTreeMap::new(), read.iter(), Vec::new());
+    let mut own = BTreeMap::new();
+    let mut read = read.iter();
+    let mut internal = Vec::new();
     for access in accesses {
         match access {
             Access::Write(key, value) => drop(own.insert(*key, *value)),
@@ -176,7 +186,8 @@ pub fn is_broken(small: &Small, question: Question) -> bool {
     let before = |a: usize, b: usize| distances[a][b] < FAR;
     let is_cyclic = (0..n).any(|k| before(k, k));
     let misses_own_write = |k: usize| {
-        let (first, last) = (numbered(small, k), numbered(small, k + 1));
+        let first = numbered(small, k);
+        let last = numbered(small, k + 1);
         internal_reads(small, k).into_iter().any(|(_, written, value)| match value {
             None => true,
             Some(value) if (first..last).contains(&value) => value < written,

@@ -84,8 +84,8 @@ fn reads_that_nothing_explains_are_named() {
     assert_eq!(lines(&format!("{write},\"outcome\":\"failed\"}} | {read}")), "AbortedRead");
     assert_eq!(lines(&format!("{write},\"outcome\":\"unknown\"}} | {read}")), "-");
     let both = |txn: &str| format!(r#"{{"session":"a","txn":[{txn}]}}"#);
-    let (one, two) =
-        (r#"{"op":"write","key":"x","value":1}"#, r#"{"op":"write","key":"x","value":2}"#);
+    let one = r#"{"op":"write","key":"x","value":1}"#;
+    let two = r#"{"op":"write","key":"x","value":2}"#;
     let own = r#"{"op":"read","key":"x","value":1}"#;
     assert_eq!(lines(&both(&format!("{own},{one}"))), "FutureRead");
     assert_eq!(lines(&both(&format!("{one},{own},{two}"))), "-");

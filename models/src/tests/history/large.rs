@@ -35,7 +35,8 @@ fn levels(plan: &Plan) -> [String; 3] {
 fn exact(plan: &Plan, level: Level) -> bool {
     let mut tester = CausalConsistencyTester::at(level, Store::<String, String>::default());
     for transaction in plan.transactions() {
-        let (mut op, mut ret) = (Vec::new(), Vec::new());
+        let mut op = Vec::new();
+        let mut ret = Vec::new();
         for (_, kind, key, value) in &transaction {
             match (kind, value) {
                 ('w', Some(value)) => op.push(Access::Write(key.clone(), value.clone())),
@@ -54,7 +55,8 @@ fn exact(plan: &Plan, level: Level) -> bool {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn fast_and_exact_checkers_agree_on_simple_stores() {
-    let (mut all, mut found) = (0, [0; 3]);
+    let mut all = 0;
+    let mut found = [0; 3];
     for seed in 1..=400 {
         for kind in [Kind::Convergent, Kind::Arrival, Kind::Wavering, Kind::Sloppy] {
             for (operations, grouped, keys) in [(11, 1, 1), (14, 1, 2), (16, 2, 2)] {
@@ -79,8 +81,10 @@ fn fast_and_exact_checkers_agree_on_simple_stores() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn stores_keep_their_guarantees_in_long_histories() {
-    let (stale, initial) = (["WriteCORead"; 3], ["WriteCOInitRead"; 3]);
-    let (fine, diverges) = (["-"; 3], ["-", "-", "CyclicCF"]);
+    let stale = ["WriteCORead"; 3];
+    let initial = ["WriteCOInitRead"; 3];
+    let fine = ["-"; 3];
+    let diverges = ["-", "-", "CyclicCF"];
     for (grouped, convergent, sloppy) in [(1, fine, stale), (5, ["-", "CyclicHB", "-"], initial)] {
         for (kind, expected) in
             [(Kind::Convergent, convergent), (Kind::Arrival, diverges), (Kind::Sloppy, sloppy)]
@@ -162,9 +166,10 @@ fn measured(plan: &Plan) -> [f64; 3] {
     };
     let [causal, convergence, sessions] =
         [&Question::ALL[..1], &Question::ALL[2..3], &Question::ALL[3..]].map(ask);
-    let memory = match history.transactions() <= MEMORY_TRANSACTIONS_MAX {
-        true => format!("{:5.2}", timed(&mut || drop(judge(&history, &[Question::CausalMemory])))),
-        false => "    -".to_owned(),
+    let memory = if history.transactions() <= MEMORY_TRANSACTIONS_MAX {
+        format!("{:5.2}", timed(&mut || drop(judge(&history, &[Question::CausalMemory]))))
+    } else {
+        "    -".to_owned()
     };
     let stale = Plan { bug: STALE, apart: plan.operations / plan.grouped / 10, ..*plan }.history();
     let shown = timed(&mut || assert!(judge(&stale, &[Question::Causal]).is_violated()));

@@ -138,7 +138,8 @@ fn any_small() -> impl Strategy<Value = Small> {
     let access = (any::<bool>(), 0..2_u8, any::<prop::sample::Index>());
     let transaction = (0..3_u8, prop::collection::vec(access, 1..4));
     prop::collection::vec(transaction, 1..6).prop_map(|transactions| {
-        let (mut value, mut small): (u8, Small) = (0, Vec::new());
+        let mut value: u8 = 0;
+        let mut small: Small = Vec::new();
         for (session, accesses) in &transactions {
             let accesses = accesses.iter().map(|(writes, key, _)| {
                 value += 1;

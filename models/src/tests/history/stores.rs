@@ -180,9 +180,10 @@ impl World {
         let name = format!("k{key}");
         if self.below(2) == 0 {
             let is_own = entry.writes.iter().any(|(written, _)| *written == key);
-            let value = match self.plan.kind == Kind::Wavering && !is_own {
-                true => self.any_concurrent(session, key),
-                false => self.values[session][key].map(|(value, _)| value),
+            let value = if self.plan.kind == Kind::Wavering && !is_own {
+                self.any_concurrent(session, key)
+            } else {
+                self.values[session][key].map(|(value, _)| value)
             };
             let value = value.map(|value| value.to_string());
             return (session, 'r', name, value);
@@ -243,7 +244,9 @@ impl World {
             missing.extend(new.map(|place| (self.logs[other][place].stamp, other, place)));
         }
         missing.sort_unstable();
-        missing.into_iter().for_each(|(_, other, place)| self.take(session, other, place));
+        for (_, other, place) in missing {
+            self.take(session, other, place);
+        }
     }
 
     fn take(&mut self, session: usize, other: usize, place: usize) {

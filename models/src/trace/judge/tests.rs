@@ -86,7 +86,8 @@ impl Run {
         let client = self.below(CLIENTS);
         if self.outstanding[client].is_none() && self.asked[client] < self.asks_max {
             self.asked[client] += 1;
-            let (id, prev) = (id(client as u64, self.asked[client]), self.clients[client].clone());
+            let id = id(client as u64, self.asked[client]);
+            let prev = self.clients[client].clone();
             let acknowledged = id.serial;
             self.outstanding[client] = Some(Update { id, acknowledged, prev, op: 1 });
         }
@@ -100,7 +101,8 @@ impl Run {
         match self.below(8) {
             0 => self.ask(),
             1 | 2 => {
-                let (at, to) = (self.below(REPLICAS.into()), self.below(REPLICAS.into()));
+                let at = self.below(REPLICAS.into());
+                let to = self.below(REPLICAS.into());
                 if at != to {
                     let to = ReplicaId(to as u16);
                     return self.handle(at, Input::Timer(Timer::Gossip { to }));
@@ -131,7 +133,8 @@ impl Run {
             Input::Timer(timer) => TraceInput::Timer(*timer),
             Input::Request(_) => unreachable!("clients are not replicas"),
         };
-        let (mut fx, player) = (Effects::default(), &mut self.players[node]);
+        let mut fx = Effects::default();
+        let player = &mut self.players[node];
         let state = player.state.as_mut().expect("all have started");
         player.node.handle(state, input, &mut fx);
         for (to, message) in fx.sends.drain(..) {

@@ -48,7 +48,9 @@ impl Cluster {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> =
             net::free_addresses(replicas).unwrap().iter().map(SocketAddr::to_string).collect();
-        let (mut urls, mut configs, mut stop) = (Vec::new(), Vec::new(), Vec::new());
+        let mut urls = Vec::new();
+        let mut configs = Vec::new();
+        let mut stop = Vec::new();
         for id in 0..replicas {
             let path = directory.path().join(format!("rm{id}.toml"));
             let text = format!(
@@ -93,7 +95,8 @@ impl Cluster {
             let found = response.headers().get_all(name).iter();
             found.map(|value| value.to_str().unwrap().to_string()).collect::<Vec<_>>()
         };
-        let (session, cookies) = (all("Chinwag-Session").concat(), all("Set-Cookie"));
+        let session = all("Chinwag-Session").concat();
+        let cookies = all("Set-Cookie");
         let body = response.body_mut().read_to_string().unwrap();
         let body = serde_json::from_str(&body).unwrap_or_else(|_| panic!("{what}: {body:?}"));
         Reply { status: response.status().as_u16(), session, cookies, body }
@@ -102,7 +105,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.stop.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
+        for stop in &self.stop {
+            stop.store(true, Ordering::Relaxed);
+        }
     }
 }
 

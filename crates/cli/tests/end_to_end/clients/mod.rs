@@ -96,8 +96,16 @@ fn parse_counters(json: &mut Value) {
         json["counter"] = sum.into();
     }
     match json {
-        Value::Array(items) => items.iter_mut().for_each(parse_counters),
-        Value::Object(fields) => fields.values_mut().for_each(parse_counters),
+        Value::Array(items) => {
+            for item in items {
+                parse_counters(item);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                parse_counters(field);
+            }
+        }
         _ => {}
     }
 }
