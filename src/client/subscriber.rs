@@ -85,7 +85,7 @@ impl<S: Service> Session<S> {
             }
         };
         let (ts, answer, proof) = start.map_err(SubscribeError::Token)?;
-        let types = ServiceTypes { version: S::VERSION, fingerprint: self.setup.codec.types };
+        let types = ServiceTypes { version: S::version(), fingerprint: self.setup.codec.types };
         let poll = Poll { id: self.next_poll_id(), types, ts, answer, proof, query };
         let told = poll.ts.weight();
         self.subscriber =

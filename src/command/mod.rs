@@ -1,16 +1,11 @@
 //! Services by name, and their operations as words of a command line.
 
 mod store;
-mod strict_json;
-
-pub use strict_json::check_json_fields;
 
 use crate::{
+    encoding::check_json_fields,
     protocol::{AppliedUpdate, Encoding, Migrations, Model, Order, Service, Timestamp},
-    services::{
-        BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Store, StoreOp,
-        StoreQuery,
-    },
+    services::{BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Store},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{fmt, marker::PhantomData};
@@ -45,41 +40,6 @@ pub trait Syntax: Service {
     /// Returns the query for the rest of an answer that came in pages.
     fn next_page(query: &Self::Query, answer: &Self::Answer) -> Option<Self::Query> {
         let _ = (query, answer);
-        None
-    }
-
-    /// Returns the key that an update changes, or an empty text if it can change anything.
-    ///
-    /// Clients of the HTTP API can have rights for keys with a certain prefix.
-    fn key_of_update(op: &Self::Op) -> &str {
-        let _ = op;
-        ""
-    }
-
-    /// Returns the prefix of all keys on whose values the outcome of an update depends, or `None` for an
-    /// update without a condition. A client of the HTTP API needs the right to read these keys.
-    ///
-    /// By default, every ordered update has a condition on its own key. Implement this method if
-    /// [`Service::decide`] also reads other keys.
-    fn prefix_of_condition(op: &Self::Op) -> Option<&str> {
-        (Self::order(op) != Order::Causal).then(|| Self::key_of_update(op))
-    }
-
-    /// Returns the prefix of all keys whose values can be in the answer.
-    fn prefix_of_query(query: &Self::Query) -> &str {
-        let _ = query;
-        ""
-    }
-
-    /// Returns an update of the store as one of this service, if the service is a store of keys.
-    fn store_update(op: StoreOp) -> Option<Self::Op> {
-        let _ = op;
-        None
-    }
-
-    /// Returns a query of the store as one of this service, if the service is a store of keys.
-    fn store_query(query: StoreQuery) -> Option<Self::Query> {
-        let _ = query;
         None
     }
 
@@ -197,6 +157,18 @@ impl<S: Service> Service for AsJson<S> {
 
     fn concerns(op: &S::Op, query: &S::Query) -> Option<bool> {
         S::concerns(op, query)
+    }
+
+    fn key_of_update(op: &S::Op) -> &str {
+        S::key_of_update(op)
+    }
+
+    fn prefix_of_condition(op: &S::Op) -> Option<&str> {
+        S::prefix_of_condition(op)
+    }
+
+    fn prefix_of_query(query: &S::Query) -> &str {
+        S::prefix_of_query(query)
     }
 
     fn migrations() -> Migrations<Self> {

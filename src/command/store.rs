@@ -63,25 +63,6 @@ update JSON | query JSON";
         }
     }
 
-    fn key_of_update(op: &StoreOp) -> &str {
-        op.key()
-    }
-
-    fn prefix_of_query(query: &StoreQuery) -> &str {
-        match query {
-            StoreQuery::Get(key) => key,
-            StoreQuery::Keys(page) | StoreQuery::Entries(page) => &page.prefix,
-        }
-    }
-
-    fn store_update(op: StoreOp) -> Option<StoreOp> {
-        Some(op)
-    }
-
-    fn store_query(query: StoreQuery) -> Option<StoreQuery> {
-        Some(query)
-    }
-
     fn next_page(query: &StoreQuery, answer: &StoreAnswer) -> Option<StoreQuery> {
         query.next_page(answer)
     }

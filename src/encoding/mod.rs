@@ -16,10 +16,12 @@ mod compact;
 mod difference;
 mod error;
 mod sequence_order;
+mod strict_json;
 mod value_digest;
 
 pub(crate) use compact::Append;
 pub use error::DataError;
+pub use strict_json::check_json_fields;
 pub use value_digest::{Likeness, ValueDigest};
 
 use crate::protocol::{Datum, Encoding, Service};

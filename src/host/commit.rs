@@ -339,7 +339,7 @@ pub(super) fn replay<S: Service>(
             subscribers::add(&mut feed, rules, &processed);
         };
         for batch in batches {
-            commit(&read_batch(node.membership, S::VERSION, batch.as_ref())?);
+            commit(&read_batch(node.membership, S::version(), batch.as_ref())?);
         }
         commit(further);
         Ok((replica, feed))

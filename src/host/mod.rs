@@ -347,7 +347,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             },
             Packet::OtherVersion { id, types: client } => {
                 let replica = ServiceTypes::of::<S>();
-                self.front_ends.heard(id.front_end, (from, S::VERSION));
+                self.front_ends.heard(id.front_end, (from, S::version()));
                 let refused =
                     Message::Refused { id, reason: Refusal::OtherVersion { client, replica } };
                 self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
@@ -391,7 +391,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     fn note_client(&mut self, sender: Sender, from: SocketAddr, bytes: &[u8]) {
         if let Sender::FrontEnd(front_end) = sender {
-            let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::VERSION);
+            let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::version());
             self.front_ends.heard(front_end, (from, version));
         }
     }

@@ -143,7 +143,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return self.drop(DropReason::MissingDependency);
         }
         // A service migrates answers to an earlier version, but not the operations in a notification.
-        let replica = ServiceTypes { version: S::VERSION, fingerprint: self.config.codec.types };
+        let replica = ServiceTypes { version: S::version(), fingerprint: self.config.codec.types };
         if poll.types.version != replica.version || !poll.types.fits(replica) {
             refuse(Refusal::OtherVersion { client: poll.types, replica });
             return self.drop(DropReason::Undecodable(DecodeError::ServiceVersion));
@@ -186,7 +186,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 datagrams.push((to, bytes));
                 continue;
             }
-            self.front_ends.heard(id.front_end, (to, S::VERSION));
+            self.front_ends.heard(id.front_end, (to, S::version()));
             let client = Sender::FrontEnd(id.front_end);
             let topic = Topic::Poll(id.serial.number);
             if !self.client_transfers.send(now, (client, to), topic, bytes) {

@@ -79,7 +79,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 .collect(),
             data_problem: self.data_problems.text(),
             panic: self.panic_report().map(Box::new),
-            service_version: S::VERSION,
+            service_version: S::version(),
             lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
             conflicts: self.identities.conflicts().into_iter().take(LAGS_MAX.into()).collect(),
         }

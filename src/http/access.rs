@@ -1,9 +1,9 @@
 //! Access to the API: by a token, or from programs on this machine.
 
 use crate::{
-    command::Syntax,
     encoding::{from_secret_toml, secret_file_name},
     http::{budget::Client, problem::Problem},
+    protocol::Service,
 };
 use axum::{
     extract::FromRequestParts,
@@ -160,7 +160,7 @@ impl Rights {
 
     /// Checks that the client may send this update. A condition needs the right to read, because the outcome
     /// reveals whether it holds.
-    pub fn check_update<S: Syntax>(&self, op: &S::Op) -> Result<(), Problem> {
+    pub fn check_update<S: Service>(&self, op: &S::Op) -> Result<(), Problem> {
         self.check_write(S::key_of_update(op))?;
         S::prefix_of_condition(op).map_or(Ok(()), |prefix| self.check_read(prefix))
     }

@@ -5,7 +5,7 @@
 //! In a request, every integer can be text or a number.
 
 use crate::{
-    command::check_json_fields,
+    encoding::check_json_fields,
     encoding::typed_integers,
     protocol::{Datum, Encoding, Service},
 };

@@ -1,6 +1,6 @@
 //! Errors as clients of the API get them.
 
-use crate::{command::Syntax, protocol::Refusal, session::ClientError, wire::SessionError};
+use crate::{protocol::Refusal, protocol::Service, session::ClientError, wire::SessionError};
 use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
@@ -128,7 +128,7 @@ impl IntoResponse for Problem {
     }
 }
 
-pub fn no_store<S: Syntax>() -> Problem {
+pub fn no_store<S: Service>() -> Problem {
     let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
     Problem::new(StatusCode::NOT_FOUND, "no_store", why)
 }

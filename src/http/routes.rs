@@ -1,7 +1,7 @@
 //! The requests of the API. `openapi.json` describes them.
 
 use crate::{
-    command::Syntax,
+    encoding,
     host::Subscriptions,
     http::{
         access::Rights,
@@ -12,8 +12,9 @@ use crate::{
         strict,
         watch::{Local, watch},
     },
-    protocol::{Order, RequestId},
-    services::{Page, StoreOp, StoreQuery},
+    protocol::Service,
+    protocol::{Datum, Order, RequestId},
+    services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
     session::ClientError,
     wire::Status,
 };
@@ -44,7 +45,10 @@ const FRESH: &str = "Chinwag-Fresh";
 type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// Returns the router with all paths of the API.
-pub fn routes<S: Syntax>(sessions: Sessions<S>, subscriptions: Option<Subscriptions<S>>) -> Router {
+pub fn routes<S: Service>(
+    sessions: Sessions<S>,
+    subscriptions: Option<Subscriptions<S>>,
+) -> Router {
     let unknown = |_: Rights| async {
         Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
     };
@@ -76,14 +80,14 @@ fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
 }
 
-async fn update<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+async fn update<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
     let text = content(body, api.body_bytes_max()).await?;
     let op = json::parse(&text).map_err(Problem::invalid)?;
     change(&api, &rights, &head.headers, op, Some(&text)).await
 }
 
-async fn query<S: Syntax>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+async fn query<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
     let query =
         json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
@@ -101,7 +105,7 @@ struct Recorded {
 }
 
 /// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
-async fn change<S: Syntax>(
+async fn change<S: Service>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
     headers: &HeaderMap,
@@ -135,7 +139,7 @@ async fn change<S: Syntax>(
 }
 
 /// Sends a query to the cluster.
-async fn ask<S: Syntax>(
+async fn ask<S: Service>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
     headers: &HeaderMap,
@@ -157,7 +161,7 @@ async fn ask<S: Syntax>(
 }
 
 /// Borrows a session that has seen the same updates as the client.
-async fn begin<S: Syntax>(
+async fn begin<S: Service>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
     headers: &HeaderMap,
@@ -175,6 +179,12 @@ async fn begin<S: Syntax>(
     Ok((session, seen))
 }
 
+/// Converts data of the store to the types of the service, if the service is the store.
+pub fn of_store<S: Service, T: Datum>(data: &impl Datum) -> Result<T> {
+    let convert = || encoding::decode::<S, T>(&encoding::encode::<Store, _>(data).ok()?).ok();
+    S::is_store().then(convert).flatten().ok_or_else(no_store::<S>)
+}
+
 /// The key in a path. Unlike [`Path`], it reports errors as JSON.
 struct Key(String);
 
@@ -187,7 +197,7 @@ impl<T: Send + Sync> FromRequestParts<T> for Key {
     }
 }
 
-async fn write<S: Syntax>(
+async fn write<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     Key(key): Key,
@@ -196,30 +206,30 @@ async fn write<S: Syntax>(
     let (head, body) = request.into_parts();
     let value = String::from_utf8(content(body, api.body_bytes_max()).await?)
         .map_err(|_| Problem::invalid("the body is the value, as text in UTF-8"))?;
-    let op = S::store_update(StoreOp::Put { key, value }).ok_or_else(no_store::<S>)?;
+    let op = of_store::<S, _>(&StoreOp::Put { key, value })?;
     change(&api, &rights, &head.headers, op, None).await
 }
 
-async fn delete<S: Syntax>(
+async fn delete<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     Key(key): Key,
     headers: HeaderMap,
 ) -> Result {
-    let op = S::store_update(StoreOp::Delete(key)).ok_or_else(no_store::<S>)?;
+    let op = of_store::<S, _>(&StoreOp::Delete(key))?;
     change(&api, &rights, &headers, op, None).await
 }
 
-async fn read<S: Syntax>(
+async fn read<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     Key(key): Key,
     headers: HeaderMap,
 ) -> Result {
     let why = format!("key {key:?} has no value");
-    let query = S::store_query(StoreQuery::Get(key)).ok_or_else(no_store::<S>)?;
+    let query = of_store::<S, _>(&StoreQuery::Get(key))?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    if S::is_nothing(&answer) {
+    if answer == of_store::<S, S::Answer>(&StoreAnswer::Values(Vec::new()))? {
         Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response()))
     } else {
         Ok(seen.respond(written(json::write_data::<S>(&answer))?))
@@ -236,7 +246,7 @@ struct Selection {
     limit: Option<u32>,
 }
 
-async fn entries<S: Syntax>(
+async fn entries<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     selection: std::result::Result<Query<Selection>, axum::extract::rejection::QueryRejection>,
@@ -245,13 +255,13 @@ async fn entries<S: Syntax>(
     let selection = selection.map_err(|error| Problem::invalid(error.body_text()))?;
     let Query(Selection { prefix, after, limit }) = selection;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
-    let query = S::store_query(query).ok_or_else(no_store::<S>)?;
+    let query = of_store::<S, _>(&query)?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
     Ok(seen.respond(written(json::write_data::<S>(&answer))?))
 }
 
 /// Tells which replicas have applied everything that the session has seen.
-async fn replicas<S: Syntax>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &mut session, api.cluster())?;
     let statuses = session.statuses(STATUS_TIMEOUT).await;

@@ -1,7 +1,6 @@
 //! Accepts connections, with limits.
 
 use crate::{
-    command::Syntax,
     config::{self, Config},
     host::Subscriptions,
     http::{
@@ -14,6 +13,7 @@ use crate::{
         socket::Socket,
     },
     net::Role,
+    protocol::Service,
     server,
 };
 use futures_util::future::select;
@@ -60,7 +60,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 ///
 /// Errors name the setting. Those of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the
 /// operator must correct the configuration.
-pub fn serve<S: Syntax>(
+pub fn serve<S: Service>(
     config: Config,
     settings: &Settings,
     subscriptions: Option<Subscriptions<S>>,

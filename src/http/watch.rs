@@ -2,18 +2,18 @@
 
 use crate::{
     client::{self, AsyncClient},
-    command::Syntax,
     host::{SubscribeError, Subscription, Subscriptions},
     http::{
         access::Rights,
         admission::BODY_BYTES_FREE,
         budget::Lease,
         json,
-        problem::{Problem, no_store},
+        problem::Problem,
         seen::Seen,
         sessions::{Api, Sessions},
     },
     protocol::Refusal,
+    protocol::Service,
     services::{Page, StoreQuery},
     session::ClientError,
     wire::{Notification, SeenUpdate, Since},
@@ -62,8 +62,8 @@ pub struct Watched {
 }
 
 impl Watched {
-    fn query<S: Syntax>(self) -> Result<S::Query, Problem> {
-        let of_store = |query| S::store_query(query).ok_or_else(no_store::<S>);
+    fn query<S: Service>(self) -> Result<S::Query, Problem> {
+        let of_store = |query| super::routes::of_store::<S, _>(&query);
         match (self.query, self.key, self.prefix) {
             (Some(query), None, None) => json::parse(query.as_bytes()).map_err(Problem::invalid),
             (None, Some(key), None) => of_store(StoreQuery::Get(key)),
@@ -76,7 +76,7 @@ impl Watched {
 }
 
 /// Sends an event for the current answer, and then for every later change.
-pub async fn watch<S: Syntax>(
+pub async fn watch<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     Extension(local): Extension<Option<Arc<Local<S>>>>,
@@ -132,13 +132,13 @@ pub async fn watch<S: Syntax>(
 }
 
 /// The subscriptions of the replica in this process.
-pub struct Local<S: Syntax> {
+pub struct Local<S: Service> {
     subscriptions: Subscriptions<S>,
     /// The last notification with its event. Subscribers of the same query get it one after the other.
     last: Mutex<Option<(Arc<Notification<S>>, Bytes)>>,
 }
 
-impl<S: Syntax> Local<S> {
+impl<S: Service> Local<S> {
     pub fn new(subscriptions: Subscriptions<S>) -> Arc<Self> {
         Arc::new(Self { subscriptions, last: Mutex::default() })
     }
@@ -156,20 +156,20 @@ impl<S: Syntax> Local<S> {
     }
 }
 
-fn event<S: Syntax>(notification: &Notification<S>) -> Option<Bytes> {
+fn event<S: Service>(notification: &Notification<S>) -> Option<Bytes> {
     let head = format!("id: {}\ndata: ", notification.position);
     Some([head.as_bytes(), &json::write_data::<S>(notification).ok()?, b"\n\n"].concat().into())
 }
 
 /// The origin of the notifications for one connection.
-enum Source<S: Syntax> {
+enum Source<S: Service> {
     /// The replica in this process.
     Replica(Subscription<S>, Arc<Local<S>>),
     /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
     Cluster(Box<AsyncClient<S>>),
 }
 
-async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
+async fn connect<S: Service>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
     let config = api.config();
     let keys = api.credentials().keys();
     let name = (client::random_client_id()?, 0);
@@ -184,7 +184,7 @@ async fn connect<S: Syntax>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
 }
 
 /// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
-async fn check_start<S: Syntax>(
+async fn check_start<S: Service>(
     client: &mut AsyncClient<S>,
     query: &S::Query,
     since: &Since,
@@ -240,7 +240,7 @@ impl From<String> for End {
 }
 
 /// The subscription of one connection.
-struct Watcher<S: Syntax> {
+struct Watcher<S: Service> {
     source: Source<S>,
     query: S::Query,
     /// The position of the last event that was sent.
@@ -249,7 +249,7 @@ struct Watcher<S: Syntax> {
     api: Arc<Sessions<S>>,
 }
 
-impl<S: Syntax> Watcher<S> {
+impl<S: Service> Watcher<S> {
     /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
     async fn next(&mut self) -> Result<Bytes, End> {
         let mut reserved: Option<Lease> = None;

@@ -287,6 +287,29 @@ pub trait Service: Datum + Default {
         None
     }
 
+    /// Returns the key that an update changes, or an empty text if it can change anything.
+    ///
+    /// Clients of the HTTP API can have rights for keys with a certain prefix.
+    fn key_of_update(op: &Self::Op) -> &str {
+        let _ = op;
+        ""
+    }
+
+    /// Returns the prefix of all keys on whose values the outcome of an update depends, or `None` for an
+    /// update without a condition. A client of the HTTP API needs the right to read these keys.
+    ///
+    /// By default, every ordered update has a condition on its own key. Implement this method if
+    /// [`Service::decide`] also reads other keys.
+    fn prefix_of_condition(op: &Self::Op) -> Option<&str> {
+        (Self::order(op) != Order::Causal).then(|| Self::key_of_update(op))
+    }
+
+    /// Returns the prefix of all keys whose values can be in the answer.
+    fn prefix_of_query(query: &Self::Query) -> &str {
+        let _ = query;
+        ""
+    }
+
     /// Returns how data of earlier versions are read. Without it, a replica refuses them.
     fn migrations() -> Migrations<Self> {
         Migrations::none()
@@ -296,6 +319,25 @@ pub trait Service: Datum + Default {
     /// runs.
     fn models() -> Vec<Model<Self>> {
         Vec::new()
+    }
+
+    /// Returns [`Service::VERSION`]. The runtime calls this function, because an erased service has no
+    /// constants.
+    #[doc(hidden)]
+    fn version() -> u32 {
+        Self::VERSION
+    }
+
+    /// Returns [`Service::ENCODING`], for the same reason as [`Service::version`].
+    #[doc(hidden)]
+    fn encoding() -> Encoding {
+        Self::ENCODING
+    }
+
+    /// Returns whether this is the ready-made store, for which the HTTP API has further paths.
+    #[doc(hidden)]
+    fn is_store() -> bool {
+        false
     }
 }
 

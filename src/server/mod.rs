@@ -115,7 +115,7 @@ impl<S: Service> Server<S> {
             info!("{id:?}: recorded the replacement permanently");
         }
         if let Some(version) = recorded.version {
-            info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::VERSION);
+            info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::version());
         }
         let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
@@ -166,7 +166,7 @@ impl<S: Service> Server<S> {
         let at = transport.inner().local_addr()?;
         let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));
         let held = host.state().replica.replica_ts();
-        info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::VERSION);
+        info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         // This also stops the name lookups.
         stop.store(true, Ordering::Relaxed);
@@ -201,7 +201,7 @@ fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<
         return Err(problem(io::ErrorKind::InvalidInput, why));
     }
     let node = manager(config, replica);
-    let header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::VERSION));
+    let header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::version()));
     let recorder = Recorder::create(directory, &header);
     recorder.map(Some).map_err(|error| problem(error.kind(), &error.to_string()))
 }

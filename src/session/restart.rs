@@ -28,7 +28,7 @@ impl IdempotencyKey {
         let name = Sha256::digest(&self.name);
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
-        digest.update(S::VERSION.to_be_bytes());
+        digest.update(S::version().to_be_bytes());
         // The replacement of a replica adds a zero, which must not change the identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());

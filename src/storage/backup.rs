@@ -135,7 +135,7 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let types = image::pop_types(&mut image)?;
         let replica = recover_image::<S>(&types.into(), &image, config.membership().writable)?;
-        if types.version != S::VERSION {
+        if types.version != S::version() {
             image = image::encode(&replica)?;
         }
         Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
@@ -151,7 +151,7 @@ impl Backup {
             format: BACKUP_VERSION,
             made: http_date(made),
             service: identity.service.clone(),
-            service_version: S::VERSION,
+            service_version: S::version(),
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
             writable: identity.membership.writable,

@@ -125,9 +125,9 @@ pub(crate) fn recover_image<S: Service>(
 pub(crate) fn conversion<S: Service>(stored: &Schema) -> Result<Option<Earlier<S>>, HostError> {
     let service = S::name();
     let found = stored.types().version;
-    let unknown = HostError::OtherVersion { service, found, expected: S::VERSION };
+    let unknown = HostError::OtherVersion { service, found, expected: S::version() };
     let earlier =
-        if found == S::VERSION { None } else { Some(earlier::<S>(found).ok_or(unknown)?) };
+        if found == S::version() { None } else { Some(earlier::<S>(found).ok_or(unknown)?) };
     let own = earlier.as_ref().map_or_else(Schema::of::<S>, |earlier| earlier.schema.clone());
     if !stored.types().fits(own.types()) {
         return Err(HostError::ChangedTypes {

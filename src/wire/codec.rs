@@ -231,14 +231,14 @@ impl<'a> Reader<'a> {
 
     /// The types of the sender.
     pub fn types<S: Service>(&self) -> ServiceTypes {
-        self.types.unwrap_or(ServiceTypes { version: S::VERSION, fingerprint: 0 })
+        self.types.unwrap_or(ServiceTypes { version: S::version(), fingerprint: 0 })
     }
 
     /// The version of the service that wrote the bytes, if it is another one.
     fn earlier<S: Service>(&self) -> Result<Option<Earlier<S>>, DecodeError> {
         match self.types::<S>().version {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
-            version if version == S::VERSION => Ok(None),
+            version if version == S::version() => Ok(None),
             version => earlier(version)
                 .filter(|earlier| earlier.schema.types().fits(self.types::<S>()))
                 .map(Some)
@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
 
     /// Reads an answer, which must be of this version.
     pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
-        if self.types::<S>().version != S::VERSION {
+        if self.types::<S>().version != S::version() {
             return Err(DecodeError::ServiceVersion);
         }
         self.data(encoding::take::<S, _>)

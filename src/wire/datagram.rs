@@ -63,7 +63,7 @@ impl Codec {
                 self.datagrams(sender, &Message::<S>::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
-                if self.written::<S>() != S::VERSION =>
+                if self.written::<S>() != S::version() =>
             {
                 let id = *id;
                 let ts = ts.clone();
@@ -108,7 +108,7 @@ impl Codec {
     ) -> Result<Vec<u8>, EncodeError> {
         let mut out = Writer::default();
         out.with_order(|out, ordered| {
-            self.header(out, sender, (payload::kind(packet), ordered), S::VERSION, evidence);
+            self.header(out, sender, (payload::kind(packet), ordered), S::version(), evidence);
             payload::write(out, packet);
         });
         let direction = direction(payload::kind(packet));
@@ -174,7 +174,7 @@ impl Codec {
             self.header(out, sender, (kind, ordered), version, &self.evidence(kind));
             out.request_id(id).timestamp(ts);
         });
-        if version == S::VERSION {
+        if version == S::version() {
             out.data::<S>(answer);
         } else {
             let written = earlier::<S>(version).and_then(|earlier| (earlier.answer)(answer));
@@ -299,8 +299,8 @@ impl Codec {
             Some(Direction::ToClient) | None => 0,
         };
         let theirs = ServiceTypes { version, fingerprint };
-        let ours = ServiceTypes { version: S::VERSION, fingerprint: self.types };
-        let is_changed = version == S::VERSION && !theirs.fits(ours);
+        let ours = ServiceTypes { version: S::version(), fingerprint: self.types };
+        let is_changed = version == S::version() && !theirs.fits(ours);
         if is_changed && matches!(sender, Sender::Replica(_)) {
             return Err(DecodeError::Types { theirs, ours });
         }

@@ -30,13 +30,13 @@ impl Schema {
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
         let trace = || {
             let parts = [
-                format!("encoding: {:?}\n", S::ENCODING),
-                describe::<S>("value", S::ENCODING),
-                describe::<S::Op>("operation", S::ENCODING),
-                describe::<S::Query>("query", S::ENCODING),
-                describe::<S::Answer>("answer", S::ENCODING),
+                format!("encoding: {:?}\n", S::encoding()),
+                describe::<S>("value", S::encoding()),
+                describe::<S::Op>("operation", S::encoding()),
+                describe::<S::Query>("query", S::encoding()),
+                describe::<S::Answer>("answer", S::encoding()),
             ];
-            Self::new(S::VERSION, &parts.concat())
+            Self::new(S::version(), &parts.concat())
         };
         known.entry(TypeId::of::<S>()).or_insert_with(trace).clone()
     }
@@ -61,7 +61,7 @@ impl Schema {
 
     /// Returns a place in which neither the schema nor the encoding of a service would reveal a change.
     pub(crate) fn unprotected<S: Service>() -> Option<String> {
-        let schema = (S::ENCODING == Encoding::Compact).then(Self::of::<S>)?;
+        let schema = (S::encoding() == Encoding::Compact).then(Self::of::<S>)?;
         schema.places().find(|(_, kind)| *kind == OPAQUE).map(|(place, _)| place.into())
     }
 

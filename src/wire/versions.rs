@@ -54,7 +54,7 @@ impl Codec {
 
     /// The version of the service in answers that are written.
     pub(crate) fn written<S: Service>(&self) -> u32 {
-        self.service_version.unwrap_or(S::VERSION)
+        self.service_version.unwrap_or(S::version())
     }
 }
 
@@ -67,11 +67,11 @@ pub(crate) fn version_byte(service_version: u32) -> u8 {
 /// another one.
 pub(crate) fn service_version<S: Service>(byte: u8) -> Option<u32> {
     let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
-    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::VERSION.to_le_bytes()[0]) & 0xf);
+    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::version().to_le_bytes()[0]) & 0xf);
     let version = if ahead <= SERVICE_VERSIONS_APART_MAX {
-        S::VERSION.saturating_add(ahead)
+        S::version().saturating_add(ahead)
     } else {
-        S::VERSION.saturating_sub(16 - ahead)
+        S::version().saturating_sub(16 - ahead)
     };
     is_wire.then_some(version)
 }

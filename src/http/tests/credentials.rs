@@ -2,7 +2,6 @@
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::{
-    command::Syntax,
     config::Config,
     http::{Settings, credentials::Credentials},
     net::KeyRing,
@@ -157,9 +156,7 @@ impl Service for Names {
     fn order(name: &String) -> Order {
         if name.ends_with('!') { Order::Forced } else { Order::Causal }
     }
-}
 
-impl Syntax for Names {
     fn key_of_update(name: &String) -> &str {
         name
     }

@@ -1,10 +1,7 @@
 //! A service that panics or refuses an operation, over HTTP.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use crate::{
-    command::AsJson,
-    protocol::{AppliedUpdate, Order, Service},
-};
+use crate::protocol::{AppliedUpdate, Order, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{thread, time::Duration};
@@ -45,7 +42,7 @@ impl Service for Stock {
 
 #[test]
 fn failing_requests_get_definite_errors() {
-    let cluster = Cluster::start::<AsJson<Stock>>(1, &open_to_all());
+    let cluster = Cluster::start::<Stock>(1, &open_to_all());
     assert_eq!(cluster.ask(0, "POST update", &[], "200").status, 200);
 
     for (what, body, status, code) in [
@@ -64,7 +61,7 @@ fn failing_requests_get_definite_errors() {
 
 #[test]
 fn watch_ends_with_an_error_after_a_panic() {
-    let cluster = Cluster::start::<AsJson<Stock>>(1, &open_to_all());
+    let cluster = Cluster::start::<Stock>(1, &open_to_all());
     let watch = |query| begin(&cluster.urls[0], &format!("GET watch?query={query}"), "", "");
     let [mut at_once, mut later, mut other] = [0, 1, 2].map(watch);
     assert!(read_until(&mut later, "data:").contains("started"));
@@ -86,7 +83,7 @@ fn slow_panic_delays_only_its_own_client() {
         |name| format!("[[tokens]]\nname = '{name}'\ntoken = '{name:x<16}'\nwrite = ['']\n");
     std::fs::write(&tokens, entry("ann") + &entry("bob")).unwrap();
     let settings = crate::http::Settings { tokens: Some(tokens), ..open_to_all() };
-    let cluster = Cluster::start::<AsJson<Stock>>(1, &settings);
+    let cluster = Cluster::start::<Stock>(1, &settings);
     let add = |name: &str, amount: u8| {
         let token = format!("Bearer {name:x<16}");
         cluster.ask(0, "POST update", &[("Authorization", &token)], &amount.to_string())

@@ -1,10 +1,7 @@
 //! Updates and queries of a user-defined service.
 
 use super::common::{Cluster, open_to_all};
-use crate::{
-    command::AsJson,
-    protocol::{AppliedUpdate, RequestId, Service},
-};
+use crate::protocol::{AppliedUpdate, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -35,7 +32,7 @@ impl Service for Ledger {
 }
 
 fn cluster(replicas: u16) -> Cluster {
-    Cluster::start::<AsJson<Ledger>>(replicas, &open_to_all())
+    Cluster::start::<Ledger>(replicas, &open_to_all())
 }
 
 fn enter(amount: i64) -> String {

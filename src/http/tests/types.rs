@@ -1,10 +1,7 @@
 //! Ordinary serde types in the updates, queries and answers of a user-defined service.
 
 use super::common::{Cluster, open_to_all};
-use crate::{
-    command::AsJson,
-    protocol::{AppliedUpdate, Service},
-};
+use crate::protocol::{AppliedUpdate, Service};
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -63,7 +60,7 @@ impl Service for Events {
 
 #[test]
 fn ordinary_types_come_back_unchanged() {
-    let cluster = Cluster::start::<AsJson<Events>>(2, &open_to_all());
+    let cluster = Cluster::start::<Events>(2, &open_to_all());
     let paid = json!({
         "kind": "Paid",
         "id": Uuid::max(),

@@ -114,6 +114,21 @@ impl Service for Store {
         }
     }
 
+    fn key_of_update(op: &StoreOp) -> &str {
+        op.key()
+    }
+
+    fn prefix_of_query(query: &StoreQuery) -> &str {
+        match query {
+            StoreQuery::Get(key) => key,
+            StoreQuery::Keys(page) | StoreQuery::Entries(page) => &page.prefix,
+        }
+    }
+
+    fn is_store() -> bool {
+        true
+    }
+
     fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
         let StoreAnswer::Entries(entries) = answer else { return None };
         // A large entry always ends its page.

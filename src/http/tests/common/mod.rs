@@ -2,9 +2,9 @@
 
 use crate::http::Settings;
 use crate::{
-    command::Syntax,
     config::Config,
     net,
+    protocol::Service,
     server::{Server, ServerOptions},
 };
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub struct Reply {
 }
 
 impl Cluster {
-    pub fn start<S: Syntax>(replicas: u16, settings: &Settings) -> Self {
+    pub fn start<S: Service>(replicas: u16, settings: &Settings) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> =
             net::free_addresses(replicas).unwrap().iter().map(SocketAddr::to_string).collect();
