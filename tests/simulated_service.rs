@@ -7,7 +7,7 @@ use chinwag::{
     model,
     protocol::Request,
 };
-use chinwag_simulator::{Plan, users};
+use chinwag_simulator::{Plan, user_services};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl Service for Largest {
 /// The reduced plan of a failure can have a different seed than the original run.
 #[test]
 fn plan_keeps_its_model_when_its_seed_changes() {
-    users::install::<Only<AsJson<Largest>>>().unwrap();
+    user_services::install::<Only<AsJson<Largest>>>().unwrap();
     for seed in 0..6 {
         let plan = Plan { seed: seed + 1, ..Plan::of_seed(seed, false) };
         let again = Plan::parse(&plan.to_string()).unwrap();

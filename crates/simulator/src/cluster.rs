@@ -2,16 +2,16 @@
 //! clients, and faults.
 
 use crate::{
+    checker::{Checker, HostStep, Phase, Recovery, Workload},
     disk::SimDisk,
     driver::Driver,
     fault::{Fault, Kind},
-    judge::{Caller, HostStep, Judge, Moment, ReadBack},
-    network::{Network, Place},
-    node::{Common, INBOX_MAX, Node, Suspect},
+    mutations::{self, DiskSlip, HostSlip, Slip},
+    network::{Endpoint, Network},
+    node::{ClusterConfig, INBOX_MAX, Node, Suspect},
     outcome::{Counts, End},
-    plan::{Plan, Setting},
+    plan::{Plan, Settings},
     random::Random,
-    slips::{self, DiskSlip, HostSlip, Slip},
 };
 use chinwag::{
     ReplicaId,
@@ -27,11 +27,11 @@ use std::{
     time::Duration,
 };
 
+pub mod checks;
 pub mod clients;
 pub mod faults;
-pub mod judging;
-pub mod power;
-pub mod replacing;
+pub mod replacement;
+pub mod restarts;
 
 /// A future event.
 enum Scheduled {
@@ -44,54 +44,55 @@ enum Scheduled {
     /// The fault with this index in the plan begins.
     Fault(usize),
     /// A fault ends.
-    Over(ReplicaId, Kind),
-    /// A client performs the errand with this index in the plan.
-    Errand(usize),
+    FaultEnds(ReplicaId, Kind),
+    /// A client performs the operation with this index in the plan.
+    Operation(usize),
     /// A process restarts with the configuration that contains the replacement.
-    Changed(replacing::Starts),
+    Reconfigure(replacement::Process),
     /// The session of a client checks its timers.
     Wake(u16),
 }
 
 /// The state of a run.
-pub struct Cluster<J: Judge> {
+pub struct Cluster<C: Checker> {
     /// The description of the run.
     pub plan: Plan,
     /// The settings of all hosts.
-    pub common: Common,
+    pub config: ClusterConfig,
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Scheduled>,
     next: u64,
     /// The replicas, by number.
-    pub nodes: Vec<Node<J::Service>>,
+    pub nodes: Vec<Node<C::Service>>,
     /// The links between replicas and clients.
     pub network: Network,
-    callers: Vec<J::Caller>,
-    clients: Vec<clients::Seat>,
+    workloads: Vec<C::Workload>,
+    clients: Vec<clients::ClientProcess>,
     vanished: Vec<bool>,
     /// Clients outside of the plan, by address, and the datagrams that they have not taken yet.
-    pub guests: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
-    /// Whether a test has exchanged a disk itself. It then also judges which replicas stop.
+    pub external_clients: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
+    /// Whether a test has exchanged a disk itself. It then also checks which replicas stop.
     has_foreign_disk: bool,
-    judge: J,
-    dice: Random,
+    checker: C,
+    random: Random,
     /// A hash of all events.
     pub digest: u64,
     /// The numbers of events, by kind.
     pub counts: Counts,
     /// The number of datagrams in flight.
-    pub under_way: u64,
+    pub in_transit: u64,
     /// The end of the run, if it has been reached.
     pub end: Option<End>,
     /// The events as text, if the caller wants them.
     pub story: Option<Vec<String>>,
 }
 
-impl<J: Judge> Cluster<J> {
+impl<C: Checker> Cluster<C> {
     /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
-    pub fn new(plan: &Plan, slip: Option<Slip>, tells: bool, record: Option<&Path>) -> Self {
-        let Setting { replicas, writable, ack_replicas, batch, clients, fragment, .. } = plan.set;
+    pub fn new(plan: &Plan, slip: Option<Slip>, logs_events: bool, record: Option<&Path>) -> Self {
+        let Settings { replicas, writable, ack_replicas, batch, clients, fragment, .. } =
+            plan.settings;
         let membership =
             Membership::of(writable as u16).and_read_only((replicas - writable) as u16);
         let durability = match plan.level {
@@ -103,34 +104,34 @@ impl<J: Judge> Cluster<J> {
         let batch = batch as u32;
         let fragment = fragment as usize;
         let replaced = plan.replaced();
-        let common =
-            Common { membership, replaced, durability, ack_replicas, batch, fragment, slip };
-        let judge = J::new(plan, &common);
-        let clients: Vec<_> = (0..clients as u16).map(clients::Seat::new).collect();
-        let caller = |(number, seat): (u16, &clients::Seat)| {
-            judge.caller(number, Driver::new(seat.setup(plan, &common), &common))
+        let config =
+            ClusterConfig { membership, replaced, durability, ack_replicas, batch, fragment, slip };
+        let checker = C::new(plan, &config);
+        let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
+        let workload = |(number, process): (u16, &clients::ClientProcess)| {
+            checker.workload(number, Driver::new(process.setup(plan, &config), &config))
         };
-        let places = common.membership(true).places();
+        let places = config.membership(true).places();
         let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
         let mut cluster = Self {
-            common,
+            config,
             now: 0,
             queue: BTreeMap::new(),
             next: 0,
             nodes: nodes.collect(),
-            network: Network::new(plan.seed, plan.set),
-            callers: (0..).zip(&clients).map(caller).collect(),
+            network: Network::new(plan.seed, plan.settings),
+            workloads: (0..).zip(&clients).map(workload).collect(),
             vanished: vec![false; clients.len()],
             clients,
-            guests: BTreeMap::new(),
+            external_clients: BTreeMap::new(),
             has_foreign_disk: false,
-            judge,
-            dice: Random::of(&[plan.seed, 0xd15c]),
+            checker,
+            random: Random::of(&[plan.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,
             counts: Counts::default(),
-            under_way: 0,
+            in_transit: 0,
             end: None,
-            story: tells.then(Vec::new),
+            story: logs_events.then(Vec::new),
             plan: plan.clone(),
         };
         cluster.begin();
@@ -142,16 +143,17 @@ impl<J: Judge> Cluster<J> {
         for node in &mut self.nodes {
             node.finish();
         }
-        let in_vain = |c: &&J::Caller| !c.is_through() && self.judge.waits_in_vain(c);
-        self.counts.in_vain = self.callers.iter().filter(in_vain).count() as u64;
+        let blocked_clients =
+            |c: &&C::Workload| !c.is_idle() && self.checker.waits_for_lost_update(c);
+        self.counts.blocked_clients = self.workloads.iter().filter(blocked_clients).count() as u64;
     }
 
     fn begin(&mut self) {
-        let slip = if let Some(Slip::Disk(slip)) = self.common.slip { Some(slip) } else { None };
-        if let Some(newcomer) = self.nodes.get_mut(usize::from(self.common.membership.replicas)) {
+        let slip = if let Some(Slip::Disk(slip)) = self.config.slip { Some(slip) } else { None };
+        if let Some(newcomer) = self.nodes.get_mut(usize::from(self.config.membership.replicas)) {
             newcomer.absent = true;
         }
-        for id in self.common.membership.members() {
+        for id in self.config.membership.members() {
             let disk = SimDisk { slip, ..SimDisk::default() };
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }
@@ -159,15 +161,16 @@ impl<J: Judge> Cluster<J> {
         for (i, ms) in times.iter().enumerate() {
             self.at(ms * 1_000, Scheduled::Fault(i));
         }
-        let times = self.plan.errands.iter().map(|errand| errand.at_ms).collect::<Vec<_>>();
+        let times =
+            self.plan.operations.iter().map(|operation| operation.at_ms).collect::<Vec<_>>();
         for (i, ms) in times.iter().enumerate() {
-            self.at(ms * 1_000, Scheduled::Errand(i));
+            self.at(ms * 1_000, Scheduled::Operation(i));
         }
     }
 
     fn at(&mut self, moment: u64, event: Scheduled) {
         self.next += 1;
-        self.under_way += u64::from(matches!(event, Scheduled::Datagram { .. }));
+        self.in_transit += u64::from(matches!(event, Scheduled::Datagram { .. }));
         self.queue.insert((moment.max(self.now), self.next), event);
     }
 
@@ -191,9 +194,9 @@ impl<J: Judge> Cluster<J> {
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
             Scheduled::Fault(number) => self.fault(self.plan.faults[number]),
-            Scheduled::Over(id, kind) => self.over(id, kind),
-            Scheduled::Errand(number) => self.errand(number),
-            Scheduled::Changed(who) => self.changed(who),
+            Scheduled::FaultEnds(id, kind) => self.over(id, kind),
+            Scheduled::Operation(number) => self.operation(number),
+            Scheduled::Reconfigure(target) => self.changed(target),
             Scheduled::Wake(client) => self.wake(client),
         }
         true
@@ -205,7 +208,7 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    fn tell(&mut self, what: impl FnOnce() -> String) {
+    fn log(&mut self, what: impl FnOnce() -> String) {
         if let Some(story) = &mut self.story {
             story.push(format!("{:>9.3} ms  {}", self.now as f64 / 1_000.0, what()));
         }
@@ -214,53 +217,56 @@ impl<J: Judge> Cluster<J> {
     /// Ends the run with a violated property.
     pub fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
-        self.tell(|| format!("BROKEN: {what}"));
-        self.end.get_or_insert(End::Broken(what));
+        self.log(|| format!("VIOLATED: {what}"));
+        self.end.get_or_insert(End::Violated(what));
     }
 
     /// Replicas come first, then the clients of the plan, then one place for all guests.
-    fn place(&self, address: SocketAddr) -> Option<Place> {
+    fn place(&self, address: SocketAddr) -> Option<Endpoint> {
         let nodes = self.nodes.iter().map(|node| node_address(node.id));
-        let mut all = nodes.chain(self.clients.iter().map(|seat| seat.address));
-        let guests = || self.guests.contains_key(&address).then_some(self.everyone());
-        all.position(|one| one == address).map(|place| place as Place).or_else(guests)
+        let mut all = nodes.chain(self.clients.iter().map(|process| process.address));
+        let external_clients =
+            || self.external_clients.contains_key(&address).then_some(self.everyone());
+        all.position(|one| one == address).map(|place| place as Endpoint).or_else(external_clients)
     }
 
     /// The number of replicas and of clients of the plan.
-    fn everyone(&self) -> Place {
-        (self.nodes.len() + self.clients.len()) as Place
+    fn everyone(&self) -> Endpoint {
+        (self.nodes.len() + self.clients.len()) as Endpoint
     }
 
     /// Returns the codec that can read this datagram: with a replacement, there is one from before it and one
     /// from after it.
     fn codec_of(&self, bytes: &[u8]) -> Codec {
-        let after = self.common.codec(true);
-        let is_after = self.common.replaced.is_none() || after.decode::<J::Service>(bytes).is_ok();
-        if is_after { after } else { self.common.codec(false) }
+        let after = self.config.codec(true);
+        let is_after = self.config.replaced.is_none() || after.decode::<C::Service>(bytes).is_ok();
+        if is_after { after } else { self.config.codec(false) }
     }
 
     /// Hands a datagram to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
-        if let Some(Slip::Wire(slip)) = self.common.slip {
-            let Some(changed) = slips::change::<J::Service>(slip, &codec, bytes) else { return };
+        if let Some(Slip::Wire(slip)) = self.config.slip {
+            let Some(changed) = mutations::change::<C::Service>(slip, &codec, bytes) else {
+                return;
+            };
             bytes = changed;
         }
         self.mix(&bytes);
         let (Some(source), Some(target)) = (self.place(from), self.place(to)) else { return };
         let link = (source, target);
-        for (at, bytes) in self.network.send::<J::Service>(self.now, link, &codec, bytes) {
+        for (at, bytes) in self.network.send::<C::Service>(self.now, link, &codec, bytes) {
             self.at(at, Scheduled::Datagram { to, from, bytes });
         }
     }
 
     fn arrive(&mut self, to: SocketAddr, from: SocketAddr, bytes: Vec<u8>) {
-        self.under_way -= 1;
-        if let Some(inbox) = self.guests.get_mut(&to) {
+        self.in_transit -= 1;
+        if let Some(inbox) = self.external_clients.get_mut(&to) {
             return inbox.push_back((from, bytes));
         }
         let Some(place) = self.place(to) else { return };
-        if let Some(client) = place.checked_sub(self.nodes.len() as Place) {
+        if let Some(client) = place.checked_sub(self.nodes.len() as Endpoint) {
             return self.arrive_at_client(client, &bytes);
         }
         let node = &mut self.nodes[usize::from(place)];
@@ -268,7 +274,7 @@ impl<J: Judge> Cluster<J> {
             return;
         }
         if node.inbox.len() >= INBOX_MAX {
-            self.counts.overflown += 1;
+            self.counts.overflowed += 1;
             return;
         }
         node.inbox.push_back((from, bytes));
@@ -304,20 +310,20 @@ impl<J: Judge> Cluster<J> {
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
         let mut inputs = Vec::new();
-        // The datagram that completes a copy gets a step of its own, because the judge must see the copied
+        // The datagram that completes a copy gets a step of its own, because the checker must see the copied
         // state.
-        let most = if node.waits { 1 } else { BATCH_INPUTS_MAX };
+        let most = if node.awaits_copy { 1 } else { BATCH_INPUTS_MAX };
         while inputs.len() < most
             && let Some(input) = node.inbox.pop_front()
         {
             inputs.push(input);
         }
         let more = !node.inbox.is_empty();
-        let slip = self.common.slip;
-        let codec = self.common.codec(node.knows);
+        let slip = self.config.slip;
+        let codec = self.config.codec(node.is_reconfigured);
         let mut handle = || {
             for (from, bytes) in &inputs {
-                if !is_ignored::<J::Service>(slip, &codec, bytes)? {
+                if !is_ignored::<C::Service>(slip, &codec, bytes)? {
                     host.take(time, Input::Datagram { from: *from, bytes })?;
                 }
             }
@@ -332,7 +338,7 @@ impl<J: Judge> Cluster<J> {
         if self.nodes[id.index()].got_copy() {
             self.has_copy(id);
         }
-        let unreadable = self.note(id, done.is_err());
+        let unreadable = self.on_step(id, done.is_err());
         self.counts.unreadable += unreadable;
         match done {
             Ok(mut output) => {
@@ -351,7 +357,7 @@ impl<J: Judge> Cluster<J> {
                 if suspect {
                     self.must_not_record(id);
                 } else {
-                    self.look(Moment::Any);
+                    self.check(Phase::Any);
                 }
             }
             Err(error) => self.stopped(id, &error),
@@ -361,7 +367,8 @@ impl<J: Judge> Cluster<J> {
     /// Returns whether a replica that has lost state may send this datagram. Its peers must not receive the
     /// updates that it accepts before it detects the loss, because its right disk will not contain them.
     fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
-        let read = self.common.codec(self.nodes[id.index()].knows).decode::<J::Service>(bytes);
+        let read =
+            self.config.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
         let says = |packet: &_| matches!(packet, Packet::Joining { .. } | Packet::Known { .. });
         read.is_ok_and(|(_, packet)| says(&packet))
     }

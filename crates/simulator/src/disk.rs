@@ -1,6 +1,6 @@
 //! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
-use crate::slips::{DiskSlip, StorageSlip};
+use crate::mutations::{DiskSlip, StorageSlip};
 use chinwag::{
     ReplicaId, Service,
     protocol::{Change, Membership},
@@ -19,7 +19,7 @@ pub struct SimDisk {
     /// Whether syncs report success without any effect.
     pub lies: bool,
     /// Whether a false sync was reported, so that confirmed data may be lost.
-    pub has_lied: bool,
+    pub has_faked_sync: bool,
     /// The seeded bug, if any.
     pub slip: Option<DiskSlip>,
     /// Whether there is written data for which no sync was reported.
@@ -55,7 +55,7 @@ impl SimDisk {
     /// Returns the disk after power loss.
     pub fn lose_power(&self, piece: usize, survives: impl FnMut() -> bool) -> Self {
         let disk = self.disk.lose_power(piece, survives);
-        Self { disk, has_lied: self.has_lied, slip: self.slip, ..Self::default() }
+        Self { disk, has_faked_sync: self.has_faked_sync, slip: self.slip, ..Self::default() }
     }
 }
 
@@ -83,12 +83,12 @@ impl Disk for SimDisk {
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.syncs += 1;
-        let slips = match self.slip {
+        let mutations = match self.slip {
             Some(DiskSlip::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
             Some(DiskSlip::NamesAreNotSynced) | None => false,
         };
-        self.has_lied |= self.lies;
-        if self.lies || slips {
+        self.has_faked_sync |= self.lies;
+        if self.lies || mutations {
             self.dirty = false;
             return Ok(());
         }
@@ -111,7 +111,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
-        self.has_lied |= self.lies;
+        self.has_faked_sync |= self.lies;
         if self.lies || self.slip == Some(DiskSlip::NamesAreNotSynced) {
             Ok(())
         } else {

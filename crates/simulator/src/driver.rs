@@ -1,6 +1,6 @@
 //! The deployed session of a simulated client, and the messages of this client to other clients.
 
-use crate::{node::Common, slips::Slip};
+use crate::{mutations::Slip, node::ClusterConfig};
 use chinwag::{
     Route, Service, Timestamp,
     protocol::{ClientId, Event, FrontEndState, Message, Request},
@@ -23,24 +23,24 @@ pub struct Driver<S: Service> {
 
 impl<S: Service> Driver<S> {
     /// Creates a session that has seen nothing.
-    pub fn new(setup: ClientSetup, common: &Common) -> Self {
+    pub fn new(setup: ClientSetup, config: &ClusterConfig) -> Self {
         let zero = setup.codec.membership.zero();
         let waiting = VecDeque::new();
         let told = Vec::new();
-        Self { session: open(setup, zero, common), waiting, told, was_told: false }
+        Self { session: open(setup, zero, config), waiting, told, was_told: false }
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
-    pub fn renew(&mut self, setup: ClientSetup, common: &Common) -> Vec<Request<S>> {
+    pub fn renew(&mut self, setup: ClientSetup, config: &ClusterConfig) -> Vec<Request<S>> {
         let FrontEndState { in_flight, outbox, .. } = self.session.state();
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
         let token = self.session.token();
         let seen = self.session.state().ts.widened(setup.codec.membership.writable.into());
         if self.was_told {
-            self.session = open(setup, seen, common);
+            self.session = open(setup, seen, config);
         } else {
-            self.session = open(setup, Timestamp::zero(seen.len()), common);
+            self.session = open(setup, Timestamp::zero(seen.len()), config);
             self.session.merge_token(&token).expect("the token is of this cluster");
         }
         left
@@ -49,10 +49,10 @@ impl<S: Service> Driver<S> {
     /// Starts a request.
     pub fn request(&mut self, now: Duration, request: Request<S>) {
         self.waiting.push_back(request);
-        self.go_on(now);
+        self.send_waiting(now);
     }
 
-    fn go_on(&mut self, now: Duration) {
+    fn send_waiting(&mut self, now: Duration) {
         while let Some(request) = self.waiting.pop_front() {
             let is_idle = self.session.state().in_flight.is_empty();
             let begun = match request {
@@ -73,7 +73,7 @@ impl<S: Service> Driver<S> {
     /// Handles an arriving datagram.
     pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
         self.session.handle_datagram(now, bytes);
-        self.go_on(now);
+        self.send_waiting(now);
     }
 
     /// Checks the timers.
@@ -120,9 +120,9 @@ impl<S: Service> Driver<S> {
     }
 }
 
-fn open<S: Service>(setup: ClientSetup, seen: Timestamp, common: &Common) -> Session<S> {
+fn open<S: Service>(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session<S> {
     let session = Session::new(setup, seen);
-    match common.slip {
+    match config.slip {
         Some(Slip::Rules(mutant)) => session.with_rules(mutant.rules),
         _ => session,
     }

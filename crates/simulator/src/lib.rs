@@ -1,20 +1,18 @@
 //! Deterministic simulation: runs the deployed hosts, journal, storage and wire format in virtual time, with
-//! a network and disks that fail. This crate makes no decision of the protocol, and judges by the properties
+//! a network and disks that fail. This crate makes no decision of the protocol, and checks by the properties
 //! of the models.
 //!
 //! A run depends on its [`Plan`] and on nothing else.
 
-pub mod by_sums;
+pub mod campaign;
+pub mod checker;
 pub mod cluster;
 pub mod disk;
-pub mod draw;
 pub mod driver;
-pub mod exact;
 pub mod fault;
-pub mod follow;
-pub mod hunt;
-pub mod judge;
+pub mod generate;
 pub mod ledger;
+pub mod mutations;
 pub mod network;
 pub mod node;
 mod outcome;
@@ -22,11 +20,9 @@ pub mod plan;
 pub mod program;
 pub mod random;
 pub mod run;
+pub mod scenario;
 pub mod shrink;
-pub mod slips;
-mod text;
-pub mod users;
-pub mod widen;
+pub mod user_services;
 
 pub use outcome::{End, RunResult};
 pub use plan::{PLAN_BEGINS, Plan};

@@ -1,7 +1,7 @@
 //! The fate of a datagram in flight. Each link has its own random numbers, which depend on the number of its
 //! datagrams.
 
-use crate::{plan::Setting, random::Random};
+use crate::{plan::Settings, random::Random};
 use chinwag::{
     Service,
     wire::{Codec, DATAGRAM_BYTES_MAX},
@@ -9,17 +9,17 @@ use chinwag::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A sender or receiver: replicas first, then clients.
-pub type Place = u16;
+pub type Endpoint = u16;
 
 /// The longest transit of a datagram after the end of all faults, in milliseconds.
-const CALM_MS: u64 = 10;
+const HEALED_DELAY_MS: u64 = 10;
 
 /// The delay of a late copy, in milliseconds: the shortest and the longest.
 const LATE_MS: (u64, u64) = (60_000, 240_000);
 
 /// The number of datagrams, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkStats {
     /// Sent datagrams.
     pub sent: u64,
     /// Lost by chance.
@@ -29,7 +29,7 @@ pub struct Weather {
     /// Delayed by a clogged link.
     pub clogged: u64,
     /// Arrived twice within a short time.
-    pub twice: u64,
+    pub duplicate: u64,
     /// Arrived again minutes later.
     pub late: u64,
     /// Changed in transit.
@@ -37,7 +37,7 @@ pub struct Weather {
     /// Changed datagrams that could still be decoded. They were dropped, as the checksum of UDP would do.
     pub checksum: u64,
     /// Took up to a hundred times as long as others.
-    pub stray: u64,
+    pub outlier: u64,
 }
 
 /// The links between all replicas and clients.
@@ -45,58 +45,58 @@ pub struct Weather {
 pub struct Network {
     seed: u64,
     /// The delays and the probabilities of faults.
-    pub set: Setting,
-    counts: BTreeMap<(Place, Place), u64>,
-    cut: BTreeMap<(Place, Place), u64>,
-    clogged: BTreeMap<(Place, Place), u64>,
-    severed: BTreeSet<(Place, Place)>,
+    pub settings: Settings,
+    counts: BTreeMap<(Endpoint, Endpoint), u64>,
+    cut: BTreeMap<(Endpoint, Endpoint), u64>,
+    clogged: BTreeMap<(Endpoint, Endpoint), u64>,
+    severed: BTreeSet<(Endpoint, Endpoint)>,
     /// The exact delay of some links, in microseconds. Other links have random delays.
-    pub fixed: BTreeMap<(Place, Place), u64>,
+    pub fixed: BTreeMap<(Endpoint, Endpoint), u64>,
     /// Replicas and clients whose datagrams are not subject to faults.
-    pub favoured: Vec<Place>,
+    pub fault_free: Vec<Endpoint>,
     /// Whether the faults have ended.
-    pub calm: bool,
+    pub is_healed: bool,
     /// Numbers of events.
-    pub weather: Weather,
+    pub stats: NetworkStats,
 }
 
 impl Network {
     /// Creates a network without datagrams.
-    pub fn new(seed: u64, set: Setting) -> Self {
+    pub fn new(seed: u64, settings: Settings) -> Self {
         Self {
             seed,
-            set,
+            settings,
             counts: BTreeMap::new(),
             cut: BTreeMap::new(),
             clogged: BTreeMap::new(),
             severed: BTreeSet::new(),
             fixed: BTreeMap::new(),
-            favoured: Vec::new(),
-            calm: false,
-            weather: Weather::default(),
+            fault_free: Vec::new(),
+            is_healed: false,
+            stats: NetworkStats::default(),
         }
     }
 
     /// Drops all datagrams on this link until the given time.
-    pub fn cut(&mut self, link: (Place, Place), until: u64) {
+    pub fn cut(&mut self, link: (Endpoint, Endpoint), until: u64) {
         let known = self.cut.entry(link).or_default();
         *known = until.max(*known);
     }
 
     /// Delays all datagrams on this link until the given time.
-    pub fn clog(&mut self, link: (Place, Place), until: u64) {
+    pub fn clog(&mut self, link: (Endpoint, Endpoint), until: u64) {
         let known = self.clogged.entry(link).or_default();
         *known = until.max(*known);
     }
 
     /// Drops all datagrams in both directions until [`Network::join`].
-    pub fn sever(&mut self, (a, b): (Place, Place)) {
+    pub fn sever(&mut self, (a, b): (Endpoint, Endpoint)) {
         self.severed.extend([(a, b), (b, a)]);
     }
 
     /// Repairs all links except severed ones.
-    pub fn mend(&mut self) {
-        self.calm = true;
+    pub fn heal(&mut self) {
+        self.is_healed = true;
         self.cut.clear();
         self.clogged.clear();
     }
@@ -115,50 +115,50 @@ impl Network {
     pub fn send<S: Service>(
         &mut self,
         now: u64,
-        link: (Place, Place),
+        link: (Endpoint, Endpoint),
         codec: &Codec,
         bytes: Vec<u8>,
     ) -> Vec<(u64, Vec<u8>)> {
         let count = self.counts.entry(link).or_default();
         *count += 1;
-        let mut dice = Random::of(&[self.seed, link.0.into(), link.1.into(), *count]);
-        self.weather.sent += 1;
-        let favoured = [link.0, link.1].iter().any(|place| self.favoured.contains(place));
-        if self.severed.contains(&link) && !favoured {
-            self.weather.cut += 1;
+        let mut random = Random::of(&[self.seed, link.0.into(), link.1.into(), *count]);
+        self.stats.sent += 1;
+        let fault_free = [link.0, link.1].iter().any(|place| self.fault_free.contains(place));
+        if self.severed.contains(&link) && !fault_free {
+            self.stats.cut += 1;
             return Vec::new();
         }
-        if self.calm || favoured {
-            return vec![(now + dice.between(100, CALM_MS * 1_000), bytes)];
+        if self.is_healed || fault_free {
+            return vec![(now + random.between(100, HEALED_DELAY_MS * 1_000), bytes)];
         }
         if self.cut.get(&link).is_some_and(|until| now < *until) {
-            self.weather.cut += 1;
+            self.stats.cut += 1;
             return Vec::new();
         }
-        if dice.chance(self.set.loss) {
-            self.weather.lost += 1;
+        if random.chance(self.settings.loss) {
+            self.stats.lost += 1;
             return Vec::new();
         }
         let free = self.clogged.get(&link).copied().unwrap_or_default().max(now);
-        self.weather.clogged += u64::from(free > now);
+        self.stats.clogged += u64::from(free > now);
         let mut arrivals = Vec::new();
-        if dice.chance(self.set.twice) {
-            self.weather.twice += 1;
-            arrivals.push((free + self.delay(link, &mut dice), bytes.clone()));
+        if random.chance(self.settings.duplicate) {
+            self.stats.duplicate += 1;
+            arrivals.push((free + self.delay(link, &mut random), bytes.clone()));
         }
-        if dice.chance(self.set.late) {
-            self.weather.late += 1;
-            let after = dice.between(LATE_MS.0, LATE_MS.1) * 1_000;
+        if random.chance(self.settings.late) {
+            self.stats.late += 1;
+            let after = random.between(LATE_MS.0, LATE_MS.1) * 1_000;
             arrivals.push((free + after, bytes.clone()));
         }
-        let at = free + self.delay(link, &mut dice);
-        if dice.chance(self.set.corrupt) {
-            self.weather.corrupt += 1;
-            let changed = corrupt(&mut dice, bytes);
+        let at = free + self.delay(link, &mut random);
+        if random.chance(self.settings.corrupt) {
+            self.stats.corrupt += 1;
+            let changed = corrupt(&mut random, bytes);
             // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
             // are dropped here.
             match codec.decode::<S>(&changed) {
-                Ok(_) => self.weather.checksum += 1,
+                Ok(_) => self.stats.checksum += 1,
                 Err(_) => arrivals.push((at, changed)),
             }
         } else {
@@ -167,31 +167,31 @@ impl Network {
         arrivals
     }
 
-    fn delay(&mut self, link: (Place, Place), dice: &mut Random) -> u64 {
+    fn delay(&mut self, link: (Endpoint, Endpoint), random: &mut Random) -> u64 {
         if let Some(delay) = self.fixed.get(&link) {
             return *delay;
         }
-        let usual = dice.between(100, self.set.delay_ms * 1_000);
-        if !dice.chance(self.set.stray) {
+        let usual = random.between(100, self.settings.delay_ms * 1_000);
+        if !random.chance(self.settings.outlier) {
             return usual;
         }
-        self.weather.stray += 1;
-        usual * dice.between(2, 100)
+        self.stats.outlier += 1;
+        usual * random.between(2, 100)
     }
 }
 
-fn corrupt(dice: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
-    match dice.below(4) {
-        0 => bytes.truncate(dice.below(bytes.len() as u64) as usize),
-        1 => bytes.extend((0..dice.between(1, 2 * DATAGRAM_BYTES_MAX as u64)).map(|i| i as u8)),
+fn corrupt(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
+    match random.below(4) {
+        0 => bytes.truncate(random.below(bytes.len() as u64) as usize),
+        1 => bytes.extend((0..random.between(1, 2 * DATAGRAM_BYTES_MAX as u64)).map(|i| i as u8)),
         2 => {
-            let from = dice.below(bytes.len() as u64) as usize;
+            let from = random.below(bytes.len() as u64) as usize;
             bytes[from..].fill(0xff);
         }
         _ => {
-            for _ in 0..dice.between(1, 4) {
-                let at = dice.below(bytes.len() as u64) as usize;
-                bytes[at] ^= 1 << dice.below(8);
+            for _ in 0..random.between(1, 4) {
+                let at = random.below(bytes.len() as u64) as usize;
+                bytes[at] ^= 1 << random.below(8);
             }
         }
     }

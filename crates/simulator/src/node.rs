@@ -2,7 +2,7 @@
 
 use crate::{
     disk::{SimDisk, SimStorage, Written},
-    slips::{ClientSlip, HostSlip, Slip},
+    mutations::{ClientSlip, HostSlip, Slip},
 };
 use chinwag::{
     ReplicaId, Service,
@@ -28,7 +28,7 @@ pub const INBOX_MAX: usize = 256;
 
 /// The messages of a host since the last check.
 #[derive(Debug)]
-pub struct Notes<S: Service> {
+pub struct Messages<S: Service> {
     /// Messages that its handlers received.
     pub received: Vec<(Sender, Message<S>)>,
     /// Messages that the replica sent.
@@ -37,7 +37,7 @@ pub struct Notes<S: Service> {
     pub unreadable: u64,
 }
 
-impl<S: Service> Default for Notes<S> {
+impl<S: Service> Default for Messages<S> {
     fn default() -> Self {
         Self { received: Vec::new(), sent: Vec::new(), unreadable: 0 }
     }
@@ -45,9 +45,9 @@ impl<S: Service> Default for Notes<S> {
 
 /// An observer that notes the messages of a host.
 #[derive(Clone, Debug)]
-pub struct Watch<S: Service>(pub Rc<RefCell<Notes<S>>>);
+pub struct MessageObserver<S: Service>(pub Rc<RefCell<Messages<S>>>);
 
-impl<S: Service> Observer<S> for Watch<S> {
+impl<S: Service> Observer<S> for MessageObserver<S> {
     fn received(&mut self, from: Sender, message: &Message<S>) {
         self.0.borrow_mut().received.push((from, message.clone()));
     }
@@ -71,11 +71,11 @@ impl<S: Service> Observer<S> for Watch<S> {
 }
 
 /// A host of a run.
-pub type SimHost<S> = Host<S, SimStorage<S>, (Watch<S>, Option<Recorder>)>;
+pub type SimHost<S> = Host<S, SimStorage<S>, (MessageObserver<S>, Option<Recorder>)>;
 
 /// The settings that all hosts of a run share.
 #[derive(Clone, Copy, Debug)]
-pub struct Common {
+pub struct ClusterConfig {
     /// The members of the cluster at the beginning.
     pub membership: Membership,
     /// The replica that is replaced, if any.
@@ -92,7 +92,7 @@ pub struct Common {
     pub slip: Option<Slip>,
 }
 
-impl Common {
+impl ClusterConfig {
     /// Returns the members of the cluster before or after the replacement. The group after it has a place for
     /// every replica that ever takes part.
     pub fn membership(&self, after: bool) -> Membership {
@@ -145,13 +145,13 @@ impl Common {
     }
 }
 
-/// The reason why a running replica is not judged.
+/// The reason why a running replica is not checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspect {
     /// The disk was replaced by another one.
     Swapped,
     /// The disk lost data that was reported as synced, and a peer knows of this data.
-    LiedTo,
+    FalseSync,
 }
 
 /// A replica of a run.
@@ -167,7 +167,7 @@ pub struct Node<S: Service> {
     /// A saved copy of the disk.
     pub backup: Option<SimDisk>,
     /// The messages of the host.
-    pub notes: Rc<RefCell<Notes<S>>>,
+    pub messages: Rc<RefCell<Messages<S>>>,
     /// The directory to which each start records its steps, if any.
     pub record: Option<PathBuf>,
     /// The changes that the host has written.
@@ -193,9 +193,9 @@ pub struct Node<S: Service> {
     /// Whether it is not a member of the cluster: not yet, or not any more.
     pub absent: bool,
     /// Whether its configuration contains the replacement.
-    pub knows: bool,
+    pub is_reconfigured: bool,
     /// Whether this is a replacement replica that waits for its copy.
-    pub waits: bool,
+    pub awaits_copy: bool,
     clock: Clock,
 }
 
@@ -217,7 +217,7 @@ impl<S: Service> Node<S> {
             disk: None,
             own_disk: None,
             backup: None,
-            notes: Rc::default(),
+            messages: Rc::default(),
             record,
             written: Rc::default(),
             inbox: VecDeque::new(),
@@ -230,8 +230,8 @@ impl<S: Service> Node<S> {
             start_fails: None,
             was_up: false,
             absent: false,
-            knows: false,
-            waits: false,
+            is_reconfigured: false,
+            awaits_copy: false,
             clock: Clock { at: 0, shows: 0, permille: 1_000 },
         }
     }
@@ -239,12 +239,12 @@ impl<S: Service> Node<S> {
     /// Opens the host on this disk, as the program does. `first` is given only for the first start.
     pub fn open(
         &mut self,
-        common: &Common,
+        cluster: &ClusterConfig,
         (disk, first): (SimDisk, Option<u64>),
         now: u64,
         address: impl Fn(ReplicaId) -> SocketAddr,
     ) -> Result<(), HostError> {
-        self.notes = Rc::default();
+        self.messages = Rc::default();
         self.written = Rc::default();
         self.inbox.clear();
         self.due = None;
@@ -252,20 +252,20 @@ impl<S: Service> Node<S> {
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
-        let disk = if first.is_none() { self.record_replacement(common, disk)? } else { disk };
-        let identity = common.identity(self.id, self.knows);
+        let disk = if first.is_none() { self.record_replacement(cluster, disk)? } else { disk };
+        let identity = cluster.identity(self.id, self.is_reconfigured);
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
-        let slip = if let Some(Slip::Storage(slip)) = common.slip { Some(slip) } else { None };
+        let slip = if let Some(Slip::Storage(slip)) = cluster.slip { Some(slip) } else { None };
         let storage = SimStorage {
             file,
             slip,
-            me: (self.id, common.membership(self.knows)),
+            me: (self.id, cluster.membership(self.is_reconfigured)),
             written: Rc::clone(&self.written),
             late: None,
             service: PhantomData,
         };
-        let watch = Watch(Rc::clone(&self.notes));
-        let config = common.config(self.id, self.knows);
+        let watch = MessageObserver(Rc::clone(&self.messages));
+        let config = cluster.config(self.id, self.is_reconfigured);
         let membership = config.node.membership;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
@@ -277,32 +277,36 @@ impl<S: Service> Node<S> {
         let mut random = [1; 24];
         random[..8].copy_from_slice(&(!now).to_le_bytes());
         host.propose_secret(chinwag::protocol::ClusterSecret::new(random));
-        if self.knows {
-            host.set_earlier(vec![common.codec(false)]);
+        if self.is_reconfigured {
+            host.set_earlier(vec![cluster.codec(false)]);
         }
-        self.waits = host.has_no_copy();
+        self.awaits_copy = host.has_no_copy();
         self.host = Some(host);
         Ok(())
     }
 
     /// Records the replacement in the data directory if its identity is the earlier one, as the program does
     /// at each start.
-    fn record_replacement(&self, common: &Common, disk: SimDisk) -> Result<SimDisk, HostError> {
-        let earlier = common.identity(self.id, false);
+    fn record_replacement(
+        &self,
+        cluster: &ClusterConfig,
+        disk: SimDisk,
+    ) -> Result<SimDisk, HostError> {
+        let earlier = cluster.identity(self.id, false);
         let look = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
-        let is_earlier = self.knows && look().is_ok();
+        let is_earlier = self.is_reconfigured && look().is_ok();
         if !is_earlier {
             return Ok(disk);
         }
-        let node = common.manager(self.id, false);
-        let next = common.identity(self.id, true);
+        let node = cluster.manager(self.id, false);
+        let next = cluster.identity(self.id, true);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         replacement::record_in::<S, _>(storage, &node, &next)
     }
 
     /// Returns whether the new replica has received the copy for which it waited.
     pub fn got_copy(&self) -> bool {
-        self.waits && self.host.as_ref().is_some_and(|host| !host.has_no_copy())
+        self.awaits_copy && self.host.as_ref().is_some_and(|host| !host.has_no_copy())
     }
 
     fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {

@@ -1,19 +1,19 @@
 //! The result of a run. `run.rs` computes it.
 
-use crate::{fault::Kind, network::Weather};
+use crate::{fault::Kind, network::NetworkStats};
 use std::collections::BTreeMap;
 
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// No property was violated, and the replicas converged.
-    Sound,
+    Passed,
     /// This property was violated.
-    Broken(String),
+    Violated(String),
     /// A disk lost confirmed data, and a replica detected this. The run ends there.
-    Refused,
+    DetectedLoss,
     /// A disk lost data that was confirmed only to clients, which no replica can detect. The run ends there.
-    Excused,
+    UndetectableLoss,
 }
 
 /// Numbers of events, by kind.
@@ -26,13 +26,13 @@ pub struct Counts {
     /// Rounds with more than one datagram.
     pub batched: u64,
     /// Operations of clients.
-    pub errands: u64,
+    pub operations: u64,
     /// Checks of the timers of clients.
     pub wakes: u64,
     /// Datagrams that could not be decoded.
     pub unreadable: u64,
     /// Datagrams that were lost because a buffer was full.
-    pub overflown: u64,
+    pub overflowed: u64,
     /// Faults, by kind.
     pub faults: BTreeMap<Kind, u64>,
     /// Faults that were skipped, because their replica was down or had just been restored.
@@ -44,7 +44,7 @@ pub struct Counts {
     /// Copies that new replicas received.
     pub copies: u64,
     /// Clients that waited at the end for updates which were lost with a replica.
-    pub in_vain: u64,
+    pub blocked_clients: u64,
     /// Recoveries that were interrupted by a power loss.
     pub recoveries_cut: u64,
 }
@@ -63,9 +63,9 @@ pub struct RunResult {
     /// Numbers of events.
     pub counts: Counts,
     /// Numbers of datagrams, by their fate.
-    pub weather: Weather,
+    pub stats: NetworkStats,
     /// The number of checks of all properties.
-    pub looks: u64,
+    pub checks: u64,
     /// The events in words, if they were requested.
     pub story: Vec<String>,
 }

@@ -1,5 +1,7 @@
-//! The complete description of a run. It is drawn from a seed, and has a text form that can be read again. A
+//! The complete description of a run. It is generated from a seed, and has a text form that can be read again. A
 //! reduced failing run is also a plan.
+
+mod text;
 
 use crate::fault::{Fault, Kind};
 use chinwag::{ReplicaId, storage::DurabilityLevel};
@@ -32,14 +34,14 @@ pub const MILLISECONDS_MAX: u64 = 86_400_000;
 pub struct Plan {
     /// The seed of the network and of power losses.
     pub seed: u64,
-    /// The numeric settings: see [`Setting::NAMES`].
-    pub set: Setting,
+    /// The numeric settings: see [`Settings::NAMES`].
+    pub settings: Settings,
     /// The service that is replicated.
     pub serves: Serves,
     /// The durability of acknowledged updates.
     pub level: DurabilityLevel,
     /// The operations of clients, by time.
-    pub errands: Vec<Errand>,
+    pub operations: Vec<Operation>,
     /// The faults, by time.
     pub faults: Vec<Fault>,
 }
@@ -48,9 +50,9 @@ macro_rules! settings {
     ($($(#[$doc:meta])* $name:ident: $least:literal..=$most:literal;)*) => {
         /// The numbers of a plan.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct Setting { $($(#[$doc])* pub $name: u64,)* }
+        pub struct Settings { $($(#[$doc])* pub $name: u64,)* }
 
-        impl Setting {
+        impl Settings {
             /// The names of the settings, each with its smallest and largest value.
             pub const NAMES: &[(&str, u64, u64)] = &[$((stringify!($name), $least, $most),)*];
 
@@ -74,39 +76,39 @@ settings! {
     /// The number of replicas that must hold an update before its client gets the reply.
     ack_replicas: 1..=9;
     /// The end of all faults, in milliseconds.
-    calm_ms: 0..=86_400_000;
+    faults_end_ms: 0..=86_400_000;
     /// Lost datagrams in a thousand.
     loss: 0..=1000;
     /// Datagrams in a thousand that arrive twice.
-    twice: 0..=1000;
+    duplicate: 0..=1000;
     /// Datagrams in a thousand that arrive again minutes later.
     late: 0..=1000;
     /// Datagrams in a thousand that are changed or cut.
     corrupt: 0..=1000;
     /// Datagrams in a thousand that take up to a hundred times as long as others.
-    stray: 0..=1000;
+    outlier: 0..=1000;
     /// The longest transit of other datagrams, in milliseconds.
     delay_ms: 1..=10_000;
     /// The largest number of records in a datagram of gossip. If zero, as many as fit.
     fragment: 0..=64;
-    /// 1: thousands of updates, judged by sums; 0: a few, judged by every property.
+    /// 1: thousands of updates, checked incrementally; 0: a few, checked by every property.
     large: 0..=1;
 }
 
 /// An operation of a client at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Errand {
+pub struct Operation {
     /// When, in milliseconds.
     pub at_ms: u64,
     /// The number of the client.
     pub client: u16,
     /// The operation.
-    pub what: Task,
+    pub action: Action,
 }
 
 /// An operation of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Task {
+pub enum Action {
     /// The client sends an update.
     Update,
     /// The client sends an update that does not depend on its own outstanding updates.
@@ -120,37 +122,37 @@ pub enum Task {
 impl Plan {
     /// Returns the number of updates that the clients send.
     pub fn updates(&self) -> usize {
-        let is_update = |e: &&Errand| matches!(e.what, Task::Update | Task::Independent);
-        self.errands.iter().filter(is_update).count()
+        let is_update = |e: &&Operation| matches!(e.action, Action::Update | Action::Independent);
+        self.operations.iter().filter(is_update).count()
     }
 
     /// Returns the replaced replica, if any.
     pub fn replaced(&self) -> Option<ReplicaId> {
         let fault = self.faults.iter().find(|fault| fault.kind == Kind::Replace);
-        fault.map(|fault| ReplicaId(fault.who))
+        fault.map(|fault| ReplicaId(fault.target))
     }
 
     /// Checks the constraints between several lines.
-    pub(crate) fn sound(&self) -> Result<(), String> {
-        let Setting { replicas, writable, clients, ack_replicas, large, .. } = self.set;
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        let Settings { replicas, writable, clients, ack_replicas, large, .. } = self.settings;
         if writable > replicas || ack_replicas > writable {
             return Err("writable must not exceed replicas, and ack_replicas must not exceed \
                  writable"
                 .into());
         }
-        let stranger = |e: &Errand| {
-            let told = if let Task::Tell(to) = e.what { to } else { 0 };
+        let stranger = |e: &Operation| {
+            let told = if let Action::Tell(to) = e.action { to } else { 0 };
             u64::from(e.client.max(told)) >= clients
         };
-        if self.errands.iter().any(stranger) {
+        if self.operations.iter().any(stranger) {
             return Err(format!("there are {clients} clients, from 0"));
         }
         let away = |f: &Fault| {
             let newcomers = u64::from(self.replaced().is_some() && f.kind != Kind::Replace);
-            let bound = if f.kind.is_clients() { clients } else { replicas + newcomers };
+            let bound = if f.kind.targets_client() { clients } else { replicas + newcomers };
             let other =
-                matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.much >= replicas;
-            u64::from(f.who) >= bound || other || f.kind == Kind::Drift && f.much == 0
+                matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.amount >= replicas;
+            u64::from(f.target) >= bound || other || f.kind == Kind::Drift && f.amount == 0
         };
         if let Some(fault) = self.faults.iter().find(|f| away(f)) {
             return Err(format!(
@@ -170,10 +172,10 @@ impl Plan {
     }
 
     /// Checks the conditions of a replacement: there is at most one, and all other replicas can be reached
-    /// and judged.
+    /// and checked.
     fn can_be_replaced(&self) -> Result<(), String> {
         let count = |kind| self.faults.iter().filter(|fault| fault.kind == kind).count();
-        let Setting { replicas, writable, large, .. } = self.set;
+        let Settings { replicas, writable, large, .. } = self.settings;
         let wrong = match count(Kind::Replace) {
             0 => return Ok(()),
             2.. => "only one replica is replaced in a run: leave out a `fault .. replace`",
@@ -198,23 +200,23 @@ impl Plan {
         if severed.is_empty() {
             return Ok(());
         }
-        if self.set.ack_replicas > 1 {
+        if self.settings.ack_replicas > 1 {
             return Err(
                 "severed links can block acknowledgements: leave out `fault .. sever`, or set \
                  ack_replicas to 1"
                     .into(),
             );
         }
-        let replicas = self.set.replicas as u16;
+        let replicas = self.settings.replicas as u16;
         let hear = |a: u16, b: u16| {
-            let ends = |f: &&Fault| [(a, b), (b, a)].contains(&(f.who, f.much as u16));
+            let ends = |f: &&Fault| [(a, b), (b, a)].contains(&(f.target, f.amount as u16));
             !severed.iter().any(ends)
         };
         let mut reached = vec![0];
         let mut next = 0;
         while let Some(&from) = reached.get(next) {
             next += 1;
-            if u64::from(from) < self.set.writable {
+            if u64::from(from) < self.settings.writable {
                 let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
                 let new: Vec<_> = new.collect();
                 reached.extend(new);

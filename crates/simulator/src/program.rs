@@ -1,13 +1,13 @@
-//! `simulate`: runs clusters of the deployed hosts under virtual time, and judges them.
+//! `simulate`: runs clusters of the deployed hosts under virtual time, and checks them.
 //!
 //! The program only passes its options on. `simulate --help` lists the exit codes.
 
 use crate::{
-    End, PLAN_BEGINS, Plan, RunResult, draw,
-    hunt::{self, Hunted, Sum},
-    recorded, run, shrink,
-    slips::{self, Slip},
-    users,
+    End, PLAN_BEGINS, Plan, RunResult,
+    campaign::{self, Search, Summary},
+    generate,
+    mutations::{self, Slip},
+    recorded, run, shrink, user_services,
 };
 use chinwag::command::Services;
 use chinwag_models::shard::Shard;
@@ -58,7 +58,7 @@ struct Cli {
     /// Write a report of many seeds as JSON.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "mutants"])]
     json: Option<PathBuf>,
-    /// Run thousands of updates, judged by sums. Otherwise up to 32, judged by every property.
+    /// Run thousands of updates, checked incrementally. Otherwise up to 32, checked by every property.
     #[arg(long)]
     large: bool,
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
@@ -91,9 +91,10 @@ struct Cli {
 }
 
 impl Cli {
-    fn draw(&self, seed: u64) -> Plan {
-        let draw = if self.kill_leaders { draw::with_crashing_leaders } else { draw::plan };
-        draw(seed, self.large)
+    fn generate(&self, seed: u64) -> Plan {
+        let generate =
+            if self.kill_leaders { generate::with_crashing_leaders } else { generate::plan };
+        generate(seed, self.large)
     }
 }
 
@@ -107,7 +108,7 @@ pub fn main() -> ExitCode {
 pub fn simulate<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = format!("{program} simulate");
     let cli = Cli::parse_from([OsString::from(name)].into_iter().chain(words));
-    if let Err(why) = users::install::<P>() {
+    if let Err(why) = user_services::install::<P>() {
         eprintln!("error: {why}");
         return ExitCode::from(2);
     }
@@ -115,7 +116,7 @@ pub fn simulate<P: Services>(program: &str, words: impl IntoIterator<Item = OsSt
 }
 
 fn execute(cli: &Cli) -> ExitCode {
-    hunt::quiet_panics();
+    campaign::quiet_panics();
     let ended = std::panic::catch_unwind(|| perform(cli));
     let ended = ended.unwrap_or_else(|cause| match unwritten(&*cause) {
         Some(why) => Err((4, why)),
@@ -140,7 +141,7 @@ type Failure = (u8, String);
 
 fn perform(cli: &Cli) -> Result<u8, Failure> {
     let slip = cli.mutant.as_deref().map(named).transpose()?;
-    let first = cli.seed.unwrap_or_else(of_the_clock);
+    let first = cli.seed.unwrap_or_else(seed_from_clock);
     let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
     let last = last.ok_or_else(|| {
         (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
@@ -163,32 +164,32 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     }
     println!("seed {first}, {} in all", cli.seeds);
     if cli.seeds == 1 && cli.json.is_none() {
-        return one(&cli.draw(first), slip, cli);
+        return one(&cli.generate(first), slip, cli);
     }
     let shard = cli.shard.unwrap_or(Shard::WHOLE);
     let begun = Instant::now();
     let limit = cli.timeout.map(Duration::from_secs);
-    let sum = hunt::seeds(
+    let summary = campaign::run_seeds(
         (seeds, shard),
-        |seed| cli.draw(seed),
+        |seed| cli.generate(seed),
         (slip, cli.threads),
         limit,
         slip.is_some(),
     );
-    report(&sum, begun.elapsed());
+    report(&summary, begun.elapsed());
     if let Some(path) = &cli.json {
-        write_json(path, &sum, first, cli)?;
+        write_json(path, &summary, first, cli)?;
     }
-    if let Some((seed, _)) = sum.broken.first() {
+    if let Some((seed, _)) = summary.failures.first() {
         println!("\nthe first failing seed, {seed}:");
-        one(&cli.draw(*seed), slip, cli)?;
+        one(&cli.generate(*seed), slip, cli)?;
         return Ok(1);
     }
-    Ok(if sum.not_run > 0 { 3 } else { 0 })
+    Ok(if summary.not_run > 0 { 3 } else { 0 })
 }
 
 fn named(part: &str) -> Result<Slip, Failure> {
-    let all = slips::all();
+    let all = mutations::all();
     let exact = all.iter().find(|(name, ..)| *name == part);
     let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
     match (exact, found.as_slice()) {
@@ -201,7 +202,7 @@ fn named(part: &str) -> Result<Slip, Failure> {
     }
 }
 
-fn of_the_clock() -> u64 {
+fn seed_from_clock() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| u64::from(since.subsec_nanos()) << 20)
 }
@@ -222,7 +223,7 @@ fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
         }
     }
     show(&outcome);
-    if !matches!(outcome.end, End::Broken(_)) {
+    if !matches!(outcome.end, End::Violated(_)) {
         return Ok(0);
     }
     if !cli.no_shrink {
@@ -245,7 +246,7 @@ fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
 /// Creates the directory of a recording. It must be empty, because its files could belong to another run.
 fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
     let wrong = |why: String| (2, format!("--record {}: {why}", directory.display()));
-    if plan.set.large == 1 {
+    if plan.settings.large == 1 {
         return Err(wrong("a run of thousands of updates is not recorded".into()));
     }
     if plan.replaced().is_some() {
@@ -264,12 +265,12 @@ fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
 fn show(outcome: &RunResult) {
     let RunResult { end, digest, virtual_ms, healed_ms, counts, .. } = outcome;
     let end = match end {
-        End::Sound => "sound".to_owned(),
-        End::Broken(what) => format!("BROKEN: {what}"),
-        End::Refused => {
+        End::Passed => "passed".to_owned(),
+        End::Violated(what) => format!("VIOLATED: {what}"),
+        End::DetectedLoss => {
             "a disk lost synced data, and its replica was refused: ended there".to_owned()
         }
-        End::Excused => {
+        End::UndetectableLoss => {
             "a disk lost synced data, which no peer could detect: ended there".to_owned()
         }
     };
@@ -283,8 +284,8 @@ fn show(outcome: &RunResult) {
 }
 
 /// Writes the report for `check merge`.
-fn write_json(path: &Path, sum: &Sum, first: u64, cli: &Cli) -> Result<(), Failure> {
-    let exit = match (sum.broken.is_empty(), sum.not_run) {
+fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(), Failure> {
+    let exit = match (summary.failures.is_empty(), summary.not_run) {
         (false, _) => 1,
         (true, 0) => 0,
         _ => 3,
@@ -293,61 +294,65 @@ fn write_json(path: &Path, sum: &Sum, first: u64, cli: &Cli) -> Result<(), Failu
     let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
     let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
     let broken =
-        sum.broken.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
+        summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
     let version = env!("CARGO_PKG_VERSION");
     let told = json!({
         "format": "chinwag-simulate/1",
         "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
         "shard": cli.shard.unwrap_or(Shard::WHOLE).to_string(),
         "exit": exit,
-        "runs": sum.runs,
-        "not_run": sum.not_run,
+        "runs": summary.runs,
+        "not_run": summary.not_run,
         "broken": broken.collect::<Vec<_>>(),
     });
     let failed = |error| (4, format!("--json {}: {error}", path.display()));
     std::fs::write(path, format!("{told:#}\n")).map_err(failed)
 }
 
-fn report(sum: &Sum, took: Duration) {
-    let hours = sum.virtual_ms as f64 / 3_600_000.0;
+fn report(summary: &Summary, took: Duration) {
+    let hours = summary.virtual_ms as f64 / 3_600_000.0;
     let minutes = took.as_secs_f64() / 60.0;
     println!(
         "{} runs, {} updates, {hours:.1} virtual hours in {:.0} s: {:.1} hours a minute",
-        sum.runs,
-        sum.updates,
+        summary.runs,
+        summary.updates,
         took.as_secs_f64(),
         hours / minutes
     );
-    println!("properties checked {} times; longest healing {} ms", sum.looks, sum.healed_ms_max);
-    let [refused, excused] = sum.ended_early;
+    println!(
+        "properties checked {} times; longest healing {} ms",
+        summary.checks, summary.healed_ms_max
+    );
+    let [refused, excused] = summary.ended_early;
     println!(
         "ended early because a disk lost synced data: {refused} refused, {excused} undetectable"
     );
-    for (name, count) in &sum.counts {
+    for (name, count) in &summary.counts {
         println!("  {count:>12}  {name}");
     }
-    if sum.not_run > 0 {
-        println!("CUT OFF: {} seeds were not run", sum.not_run);
+    if summary.not_run > 0 {
+        println!("CUT OFF: {} seeds were not run", summary.not_run);
     }
-    for (seed, what) in sum.broken.iter().take(20) {
-        println!("BROKEN, seed {seed}: {what}");
+    for (seed, what) in summary.failures.iter().take(20) {
+        println!("VIOLATED, seed {seed}: {what}");
     }
-    println!("{} of {} runs broken", sum.broken.len(), sum.runs);
+    println!("{} of {} runs failed", summary.failures.len(), summary.runs);
 }
 
 fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
-    let all = slips::all();
+    let all = mutations::all();
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..cli.threads.max(1) {
             scope.spawn(|| {
                 while let Some(mutant) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let hunted = hunt::hunt(*mutant, seeds.clone(), |seed| cli.draw(seed));
+                    let search =
+                        campaign::search(*mutant, seeds.clone(), |seed| cli.generate(seed));
                     if let Ok(mut found) = found.lock() {
-                        line(&hunted);
-                        found.push(hunted);
+                        line(&search);
+                        found.push(search);
                     }
                 }
             });
@@ -365,8 +370,8 @@ fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     u8::from(wrong > 0)
 }
 
-fn line(hunted: &Hunted) {
-    let Hunted { name, equivalent, found, runs, virtual_ms } = hunted;
+fn line(search: &Search) {
+    let Search { name, equivalent, found, runs, virtual_ms } = search;
     let by = match (found, equivalent) {
         (Some((_, what)), None) => what.chars().take(90).collect(),
         (Some((_, what)), Some(_)) => format!("FOUND, although it should be harmless: {what}"),

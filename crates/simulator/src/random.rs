@@ -1,38 +1,30 @@
-//! Random numbers that depend only on the seed, and so are the same on every machine and in every version.
+//! Random numbers that depend only on the seed, and so are the same on every machine.
 
-/// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
+use rand::{Rng, RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
+
+/// A seeded generator, with the distributions that plans and links use.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct Random(Xoshiro256PlusPlus);
 
 impl Random {
     /// Returns a generator that depends only on these numbers. Each part of a run has its own generator, so
     /// removing one part does not change the others.
     pub fn of(numbers: &[u64]) -> Self {
-        let mut random = Self(0);
+        let mut generator = Xoshiro256PlusPlus::seed_from_u64(0);
         for number in numbers {
-            random.0 ^= *number;
-            random.0 = random.next();
+            generator = Xoshiro256PlusPlus::seed_from_u64(generator.next_u64() ^ number);
         }
-        random
+        Self(generator)
     }
 
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Returns a number below `bound`, which must not be zero. The distribution is slightly uneven, which
-    /// does not matter here.
+    /// Returns a number below `bound`, which must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+        self.0.random_range(0..bound)
     }
 
     /// Returns a number from `least` to `most`.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.below(most - least + 1)
+        self.0.random_range(least..=most)
     }
 
     /// Returns true with this probability, in thousandths.
@@ -41,7 +33,7 @@ impl Random {
     }
 
     /// Returns one of these elements. There must be at least one.
-    pub fn one<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len() as u64) as usize]
+    pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        *all.choose(&mut self.0).expect("the caller gives at least one element")
     }
 }

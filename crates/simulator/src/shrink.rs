@@ -2,22 +2,22 @@
 //! network, as long as the same property is violated (delta debugging, Zeller and Hildebrandt, TSE 2002).
 
 use crate::{
+    mutations::Slip,
     outcome::End,
-    plan::{Plan, Task},
+    plan::{Action, Plan},
     run::run,
-    slips::Slip,
 };
 
 /// Seeds to try for a smaller cluster: the run's own, and others.
-const DICE: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(4)];
+const SEEDS: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(4)];
 
 /// The largest number of runs to reduce one failure.
 pub const RUNS_MAX: u64 = 600;
 
 /// Returns the smallest plan that violates the same property, and the number of runs.
 pub fn shrink(plan: &Plan, slip: Option<Slip>) -> (Plan, u64) {
-    let End::Broken(what) = run(plan, slip, false).end else { return (plan.clone(), 1) };
-    let mut shrinker = Shrinker { best: plan.clone(), slip, what: gist(&what), runs: 1 };
+    let End::Violated(what) = run(plan, slip, false).end else { return (plan.clone(), 1) };
+    let mut shrinker = Shrinker { best: plan.clone(), slip, what: property_name(&what), runs: 1 };
     loop {
         let before = shrinker.best.clone();
         shrinker.round();
@@ -28,7 +28,7 @@ pub fn shrink(plan: &Plan, slip: Option<Slip>) -> (Plan, u64) {
 }
 
 /// Returns the violated property, without the details of this run.
-fn gist(what: &str) -> String {
+fn property_name(what: &str) -> String {
     what.split([':', '(']).next().unwrap_or_default().trim().to_owned()
 }
 
@@ -42,11 +42,11 @@ struct Shrinker {
 impl Shrinker {
     fn round(&mut self) {
         self.lists(|plan| &mut plan.faults);
-        self.lists(|plan| &mut plan.errands);
+        self.lists(|plan| &mut plan.operations);
         self.settings();
         // Random events differ in a smaller cluster, so several seeds are tried.
-        for count in 1..self.best.set.replicas {
-            if DICE.iter().any(|seed| self.with_replicas(count, *seed)) {
+        for count in 1..self.best.settings.replicas {
+            if SEEDS.iter().any(|seed| self.with_replicas(count, *seed)) {
                 break;
             }
         }
@@ -60,7 +60,7 @@ impl Shrinker {
         }
         self.runs += 1;
         let end = run(&plan, self.slip, false).end;
-        let same = matches!(end, End::Broken(what) if gist(&what) == self.what);
+        let same = matches!(end, End::Violated(what) if property_name(&what) == self.what);
         if same {
             self.best = plan;
         }
@@ -85,12 +85,12 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const CALMER: [(&str, u64); 11] = [
+        const SIMPLER: [(&str, u64); 11] = [
             ("loss", 0),
-            ("twice", 0),
+            ("duplicate", 0),
             ("late", 0),
             ("corrupt", 0),
-            ("stray", 0),
+            ("outlier", 0),
             ("delay_ms", 1),
             ("copies", 1),
             ("batch", 0),
@@ -98,21 +98,21 @@ impl Shrinker {
             ("ack_replicas", 1),
             ("large", 0),
         ];
-        for (name, value) in CALMER {
-            let mut calmer = self.best.clone();
-            let place = crate::plan::Setting::NAMES.iter().position(|(known, ..)| *known == name);
-            let number = &mut calmer.set.all();
+        for (name, value) in SIMPLER {
+            let mut simpler = self.best.clone();
+            let place = crate::plan::Settings::NAMES.iter().position(|(known, ..)| *known == name);
+            let number = &mut simpler.settings.all();
             let number = place.and_then(|place| number.get_mut(place));
             let changed = number.is_some_and(|number| std::mem::replace(*number, value) != value);
             if changed {
-                self.tries(calmer);
+                self.tries(simpler);
             }
         }
         let mut sooner = self.best.clone();
-        let errands = sooner.errands.iter().map(|errand| errand.at_ms);
-        let last = errands.chain(sooner.faults.iter().map(|fault| fault.at_ms)).max();
-        sooner.set.calm_ms = last.unwrap_or_default() + 1_000;
-        if sooner.set.calm_ms < self.best.set.calm_ms {
+        let operations = sooner.operations.iter().map(|operation| operation.at_ms);
+        let last = operations.chain(sooner.faults.iter().map(|fault| fault.at_ms)).max();
+        sooner.settings.faults_end_ms = last.unwrap_or_default() + 1_000;
+        if sooner.settings.faults_end_ms < self.best.settings.faults_end_ms {
             self.tries(sooner);
         }
     }
@@ -120,27 +120,27 @@ impl Shrinker {
     fn with_replicas(&mut self, last: u64, seed: Option<u64>) -> bool {
         let mut fewer = self.best.clone();
         fewer.seed = seed.unwrap_or(fewer.seed);
-        fewer.set.replicas = last;
-        fewer.set.writable = fewer.set.writable.min(last);
-        fewer.set.ack_replicas = fewer.set.ack_replicas.min(fewer.set.writable);
+        fewer.settings.replicas = last;
+        fewer.settings.writable = fewer.settings.writable.min(last);
+        fewer.settings.ack_replicas = fewer.settings.ack_replicas.min(fewer.settings.writable);
         // The new replica has the highest number, so its number changes with the size of the cluster.
-        for fault in fewer.faults.iter_mut().filter(|fault| !fault.kind.is_clients()) {
-            let is_newcomer = u64::from(fault.who) == self.best.set.replicas;
-            fault.who = if is_newcomer { last as u16 } else { fault.who };
+        for fault in fewer.faults.iter_mut().filter(|fault| !fault.kind.targets_client()) {
+            let is_newcomer = u64::from(fault.target) == self.best.settings.replicas;
+            fault.target = if is_newcomer { last as u16 } else { fault.target };
         }
         let most = if fewer.replaced().is_some() { last } else { last - 1 };
-        fewer.faults.retain(|fault| fault.kind.is_clients() || u64::from(fault.who) <= most);
+        fewer.faults.retain(|fault| fault.kind.targets_client() || u64::from(fault.target) <= most);
         self.tries(fewer)
     }
 
     /// Removes one client without requests, and renumbers the later ones. Returns whether there was one.
     fn without_a_client(&mut self) -> bool {
         let busy = |plan: &Plan, client: u16| {
-            plan.errands
-                .iter()
-                .any(|errand| errand.client == client || errand.what == Task::Tell(client))
+            plan.operations.iter().any(|operation| {
+                operation.client == client || operation.action == Action::Tell(client)
+            })
         };
-        let clients = self.best.set.clients as u16;
+        let clients = self.best.settings.clients as u16;
         let Some(idle) = (0..clients).find(|client| !busy(&self.best, *client)) else {
             return false;
         };
@@ -148,19 +148,19 @@ impl Shrinker {
             return false;
         }
         let moved = |client: u16| client - u16::from(client > idle);
-        DICE.iter().any(|seed| {
+        SEEDS.iter().any(|seed| {
             let mut fewer = self.best.clone();
             fewer.seed = seed.unwrap_or(fewer.seed);
-            fewer.set.clients -= 1;
-            fewer.faults.retain(|fault| !fault.kind.is_clients() || fault.who != idle);
-            for errand in &mut fewer.errands {
-                errand.client = moved(errand.client);
-                if let Task::Tell(to) = &mut errand.what {
+            fewer.settings.clients -= 1;
+            fewer.faults.retain(|fault| !fault.kind.targets_client() || fault.target != idle);
+            for operation in &mut fewer.operations {
+                operation.client = moved(operation.client);
+                if let Action::Tell(to) = &mut operation.action {
                     *to = moved(*to);
                 }
             }
-            for fault in fewer.faults.iter_mut().filter(|fault| fault.kind.is_clients()) {
-                fault.who = moved(fault.who);
+            for fault in fewer.faults.iter_mut().filter(|fault| fault.kind.targets_client()) {
+                fault.target = moved(fault.target);
             }
             self.tries(fewer)
         })

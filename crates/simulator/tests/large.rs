@@ -63,9 +63,9 @@ fn long_messages_survive_loss_and_repetition() {
     let cluster = Shared::new(3);
     cluster.set_network(|set| {
         set.loss = 150;
-        set.twice = 50;
+        set.duplicate = 50;
         set.late = 20;
-        set.stray = 50;
+        set.outlier = 50;
     });
     let mut client = client(&cluster, 0);
     let sizes =

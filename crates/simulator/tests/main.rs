@@ -9,7 +9,7 @@ mod majority;
 mod ordered;
 mod program;
 mod recovery;
-mod replacing;
+mod replacement;
 mod scenarios;
 mod simulation;
 mod tokens;

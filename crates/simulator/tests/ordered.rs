@@ -2,13 +2,13 @@
 
 use crate::support::OnlyModels;
 use chinwag_models::trace;
-use chinwag_simulator::{End, Plan, draw, fault::Kind, recorded, run};
+use chinwag_simulator::{End, Plan, fault::Kind, generate, recorded, run};
 use std::path::Path;
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(
         "seed 7\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\nbatch 0\n\
-         ack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
+         ack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
          delay_ms 1\nlarge 0\n{rest}\n"
     );
     Plan::parse(&text).unwrap()
@@ -21,7 +21,7 @@ fn voter_with_a_full_disk_keeps_running() {
          fault 747 partition 6 114 4627\nfault 2258 full 4 0 4389",
     );
 
-    assert_eq!(run(&plan, None, false).end, End::Sound);
+    assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
 /// The fourth update pays interest. It is declined if a replica is down.
@@ -35,7 +35,7 @@ fn recording_of_immediate_updates_is_accepted() {
 
         let outcome = recorded(&plan, None, true, &directory);
 
-        assert_eq!(outcome.end, End::Sound);
+        assert_eq!(outcome.end, End::Passed);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
         assert_eq!(outcome.story.iter().any(pays), is_paid, "{:#?}", outcome.story);
         let verdict = trace::check_directory::<OnlyModels>(&directory).unwrap();
@@ -46,11 +46,11 @@ fn recording_of_immediate_updates_is_accepted() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn crashes_of_leaders_reveal_a_bug_of_the_vote() {
-    let plans = || (0..100).map(|seed| draw::with_crashing_leaders(seed, false));
+    let plans = || (0..100).map(|seed| generate::with_crashing_leaders(seed, false));
     let crashes = |plan| run(&plan, None, false).counts.faults.remove(&Kind::CrashLeader);
 
     assert!(plans().take(10).filter_map(crashes).sum::<u64>() > 10);
     assert!(
-        plans().any(|one| crate::support::broken(&one, "ignores accepted proposals").is_some())
+        plans().any(|one| crate::support::violation(&one, "ignores accepted proposals").is_some())
     );
 }

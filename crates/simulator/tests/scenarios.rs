@@ -1,7 +1,7 @@
 //! The scenarios of `models/scenarios` on simulated hosts, beside the model.
 
 use chinwag_models::scenario::{PROTOCOL, Script, Stop};
-use chinwag_simulator::{follow::Followers, slips::StorageSlip};
+use chinwag_simulator::{mutations::StorageSlip, scenario::Followers};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// The number of scenarios.

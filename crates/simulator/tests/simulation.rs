@@ -5,7 +5,7 @@ use chinwag_models::{recording::Judged, trace};
 use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
 use std::path::Path;
 
-use support::{broken, slip};
+use support::{slip, violation};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
@@ -28,7 +28,7 @@ fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
     for seed in 0..32 {
         let outcome = run(&Plan::of_seed(seed, false), None, false);
-        assert!(!matches!(outcome.end, End::Broken(_)), "seed {seed}: {:?}", outcome.end);
+        assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
         kinds.extend(outcome.counts.faults.into_keys());
     }
     assert!(kinds.len() >= 20, "only {kinds:?} befell anyone");
@@ -39,7 +39,7 @@ fn a_corpus_of_seeds_is_sound() {
 fn a_run_of_thousands_of_updates_is_sound() {
     let plan = Plan::of_seed(2, true);
     assert!(plan.updates() > 1_200, "{}", plan.updates());
-    assert_eq!(run(&plan, None, false).end, End::Sound);
+    assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
 /// Finds each bug with one seed. `simulate --mutants` searches for all of them.
@@ -48,7 +48,7 @@ fn a_run_of_thousands_of_updates_is_sound() {
 fn seeded_bugs_of_every_layer_are_found() {
     let found: [(&str, u64, &str); FOUND] = FINDS;
     for (name, seed, by) in found {
-        let what = broken(&Plan::of_seed(seed, false), name);
+        let what = violation(&Plan::of_seed(seed, false), name);
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
     }
 }
@@ -85,10 +85,10 @@ const FINDS: [(&str, u64, &str); FOUND] = [
 
 /// The purpose of the later kinds of faults: the kind, the bug, a seed that finds it, and the violated
 /// property.
-const LATER: [(Kind, &str, u64, &str); 5] = [
+const SPECIAL: [(Kind, &str, u64, &str); 5] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: comes back under old numbers", 11, "every request"),
-    (Kind::Boast, "accepts any dependencies", 0, "the log has no gaps"),
+    (Kind::FalseDependencies, "accepts any dependencies", 0, "the log has no gaps"),
     (
         Kind::Renew,
         "client: keeps its incarnation",
@@ -106,17 +106,17 @@ const LATER: [(Kind, &str, u64, &str); 5] = [
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_later_fault_finds_a_bug_of_its_own() {
-    for (kind, name, seed, by) in LATER {
-        let what = broken(&Plan::of_seed(seed, false), name);
+    for (kind, name, seed, by) in SPECIAL {
+        let what = violation(&Plan::of_seed(seed, false), name);
         assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
         for seed in (0..12).chain([seed]) {
             let mut without = Plan::of_seed(seed, false);
             // A replacement also restarts the client processes.
             let ends = |other| kind == Kind::Renew && other == Kind::Replace;
             without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
-            let there = |who: u16| u64::from(who) < without.set.replicas;
-            without.faults.retain(|fault| fault.kind.is_clients() || there(fault.who));
-            assert_eq!(broken(&without, name), None, "{name}, seed {seed} without {kind:?}");
+            let there = |target: u16| u64::from(target) < without.settings.replicas;
+            without.faults.retain(|fault| fault.kind.targets_client() || there(fault.target));
+            assert_eq!(violation(&without, name), None, "{name}, seed {seed} without {kind:?}");
         }
     }
 }
@@ -126,11 +126,11 @@ fn each_later_fault_finds_a_bug_of_its_own() {
 fn a_failing_run_is_made_small() {
     let plan = Plan::of_seed(1, false);
     let (small, _) = shrink(&plan, Some(slip("makes a single pass")));
-    let what = broken(&small, "makes a single pass");
+    let what = violation(&small, "makes a single pass");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
-    assert!(small.errands.len() <= 6 && small.faults.len() <= 1, "{small}");
-    assert!(small.errands.len() < plan.errands.len(), "{small}");
-    assert_eq!(run(&small, None, false).end, End::Sound);
+    assert!(small.operations.len() <= 6 && small.faults.len() <= 1, "{small}");
+    assert!(small.operations.len() < plan.operations.len(), "{small}");
+    assert_eq!(run(&small, None, false).end, End::Passed);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
 fn failure_report_can_be_read_as_a_plan() {
     let plan = Plan::of_seed(7, false);
     let printed = format!(
-        "seed 7, 1 in all\nBROKEN: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
+        "seed 7, 1 in all\nVIOLATED: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
     );
     assert_eq!(Plan::parse(&printed), Ok(plan));
 }
@@ -176,7 +176,7 @@ fn failure_report_can_be_read_as_a_plan() {
 fn counter_of_three(rest: &str) -> Plan {
     let text = format!(
         "seed 7\nservice counter\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\n\
-         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\nstray 0\n\
+         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
          delay_ms 5\nlarge 0\n{rest}\n"
     );
     Plan::parse(&text).expect("it makes sense")
@@ -190,14 +190,20 @@ fn updates_find_their_way_around_a_severed_link() {
     let plan = counter_of_three(&format!("clients 3\nfault 1000 sever 0 2 0\n{asked}"));
     let outcome = run(&plan, None, true);
 
-    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
-    assert!(outcome.weather.cut > 0, "nothing was lost there");
+    assert!(outcome.stats.cut > 0, "nothing was lost there");
     assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
-    let stuck = broken(&plan, "sends only its own records");
-    assert_eq!(stuck.as_deref(), Some("idle replicas are equal (within 60000 ms of calm)"));
-    let logs = broken(&plan, "never discards");
-    assert_eq!(logs.as_deref(), Some("logs are eventually empty (within 60000 ms of calm)"));
+    let stuck = violation(&plan, "sends only its own records");
+    assert_eq!(
+        stuck.as_deref(),
+        Some("idle replicas are equal (within 60000 ms after the faults)")
+    );
+    let logs = violation(&plan, "never discards");
+    assert_eq!(
+        logs.as_deref(),
+        Some("logs are eventually empty (within 60000 ms after the faults)")
+    );
 }
 
 /// A regression test of the simulator, which stopped the host before it looked for the copy.
@@ -205,7 +211,7 @@ fn updates_find_their_way_around_a_severed_link() {
 fn restore_without_a_backup_changes_nothing() {
     let outcome = run(&counter_of_three("fault 5000 restore 2 0 100"), None, false);
 
-    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.swapped, 0);
 }
 
@@ -219,12 +225,12 @@ fn replica_with_lost_state_refuses_to_serve() {
              do 5000 0 update\nfault 1500 {swap}"
         ));
         let outcome = run(&plan, None, false);
-        assert_eq!(outcome.end, End::Sound);
+        assert_eq!(outcome.end, End::Passed);
         assert_eq!((outcome.counts.swapped, outcome.counts.refused), (1, 1));
         assert!(
             outcome.counts.faults.len() > 1 && !outcome.counts.faults.contains_key(&Kind::Crash)
         );
-        assert!(broken(&plan, "host: ignores its peers' reports").is_some());
+        assert!(violation(&plan, "host: ignores its peers' reports").is_some());
     }
 }
 
@@ -329,7 +335,7 @@ fn power_loss_during_recovery_loses_nothing() {
              do 3500 0 update\ndo 4000 0 query"
         ));
         let outcome = run(&plan, None, false);
-        assert_eq!(outcome.end, End::Sound);
+        assert_eq!(outcome.end, End::Passed);
         assert_eq!(outcome.counts.recoveries_cut, 1, "step {step}");
     }
 }
@@ -339,9 +345,9 @@ fn power_loss_during_recovery_loses_nothing() {
 fn false_dependencies_of_clients_are_rejected() {
     let plan = counter_of_three(
         "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
-         fault 4500 boast 0 10 0\nfault 4600 boast 1 10 0\ndo 5000 0 query",
+         fault 4500 false-dependencies 0 10 0\nfault 4600 false-dependencies 1 10 0\ndo 5000 0 query",
     );
     let outcome = run(&plan, None, false);
-    assert_eq!((outcome.end, outcome.counts.faults[&Kind::Boast]), (End::Sound, 2));
-    assert!(broken(&plan, "accepts any dependencies").is_some());
+    assert_eq!((outcome.end, outcome.counts.faults[&Kind::FalseDependencies]), (End::Passed, 2));
+    assert!(violation(&plan, "accepts any dependencies").is_some());
 }

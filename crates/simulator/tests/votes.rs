@@ -43,13 +43,13 @@ impl Service for Cinema {
 
     fn apply(&mut self, update: AppliedUpdate<'_, Ticket>) {
         match *update.op {
-            Ticket::Add(seat) => {
-                self.seats.insert(seat);
+            Ticket::Add(process) => {
+                self.seats.insert(process);
                 return;
             }
-            Ticket::Buy(seat) => {
-                let is_sold = self.sales.iter().any(|(_, sold)| *sold == Ticket::Buy(seat));
-                self.is_wrong |= is_sold || !self.seats.contains(&seat);
+            Ticket::Buy(process) => {
+                let is_sold = self.sales.iter().any(|(_, sold)| *sold == Ticket::Buy(process));
+                self.is_wrong |= is_sold || !self.seats.contains(&process);
             }
             Ticket::SoldOut(_) => {}
             Ticket::Count => {
@@ -77,9 +77,13 @@ impl Service for Cinema {
     }
 
     fn decide(&self, so_far: &[Ticket], op: &Ticket) -> Ticket {
-        let Ticket::Buy(seat) = *op else { return op.clone() };
+        let Ticket::Buy(process) = *op else { return op.clone() };
         let is_sold = so_far.contains(op) || self.sales.iter().any(|(_, sold)| sold == op);
-        if is_sold || !self.seats.contains(&seat) { Ticket::SoldOut(seat) } else { op.clone() }
+        if is_sold || !self.seats.contains(&process) {
+            Ticket::SoldOut(process)
+        } else {
+            op.clone()
+        }
     }
 }
 
@@ -102,7 +106,7 @@ impl Choices {
 /// Whether a replica is replaced during a run, and whose promises the new one takes over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replaces {
-    Nobody,
+    NoWorkload,
     WithVotesOfAll,
     WithVotesOfOne,
 }
@@ -219,11 +223,11 @@ impl Cluster {
         let client = choices.below(self.clients.len());
         match choices.below(100) {
             0..6 if faults => {
-                let seat = choices.below(4) as u8;
+                let process = choices.below(4) as u8;
                 let op = match choices.below(8) {
-                    0..3 => Ticket::Add(seat),
+                    0..3 => Ticket::Add(process),
                     3 => Ticket::Count,
-                    _ => Ticket::Buy(seat),
+                    _ => Ticket::Buy(process),
                 };
                 self.client(client, Input::Request(Request::Update(op)));
             }
@@ -271,7 +275,7 @@ impl Cluster {
         }
     }
 
-    fn broken(&self) -> Option<&'static str> {
+    fn violation(&self) -> Option<&'static str> {
         let sales = || self.disks.iter().map(|disk| &disk.value().sales);
         let counts = || self.disks.iter().map(|disk| &disk.value().counts);
         let same = |a: &Vec<_>, b: &Vec<_>| a.iter().zip(b).all(|(a, b)| a == b);
@@ -285,7 +289,7 @@ impl Cluster {
             () if !counts().all(|a| counts().all(|b| same(a, b))) => Some("one place"),
             () if self.is_early => Some("everywhere before the reply"),
             () if !sales().flatten().all(told) => Some("one outcome"),
-            () if !self.disks.iter().all(|disk| disk.is_sound(self.nodes.len())) => Some("sound"),
+            () if !self.disks.iter().all(|disk| disk.is_sound(self.nodes.len())) => Some("passed"),
             () => None,
         }
     }
@@ -302,7 +306,7 @@ impl Cluster {
 /// Runs one schedule with faults, and then without faults until all updates are complete. Returns the
 /// violated property, if any.
 fn run(seed: u64, replicas: u16, rules: &'static Rules) -> Result<usize, &'static str> {
-    run_replacing(seed, replicas, rules, Replaces::Nobody)
+    run_replacing(seed, replicas, rules, Replaces::NoWorkload)
 }
 
 fn run_replacing(
@@ -314,15 +318,15 @@ fn run_replacing(
     let mut choices = Choices(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let mut cluster = Cluster::new(replicas, 3, rules);
     for step in 0..500 {
-        if step == 250 && replaces != Replaces::Nobody {
+        if step == 250 && replaces != Replaces::NoWorkload {
             let old = choices.below(replicas.into());
             let next = choices.below(usize::from(replicas) - 1);
             cluster.replace(old, (old + 1 + next) % usize::from(replicas), replaces);
         }
         cluster.step(&mut choices, true);
-        cluster.broken().map_or(Ok(()), Err)?;
+        cluster.violation().map_or(Ok(()), Err)?;
     }
-    if replaces != Replaces::Nobody {
+    if replaces != Replaces::NoWorkload {
         // Updates that depend on lost ones of the old replica wait forever, so the cluster never becomes
         // idle.
         return Ok(cluster.outcomes.len());
@@ -330,7 +334,7 @@ fn run_replacing(
     for _ in 0..50_000 {
         cluster.step(&mut choices, false);
         if cluster.is_idle() {
-            return cluster.broken().map_or(Ok(cluster.outcomes.len()), Err);
+            return cluster.violation().map_or(Ok(cluster.outcomes.len()), Err);
         }
     }
     Err("every request gets its reply, and the replicas become idle")

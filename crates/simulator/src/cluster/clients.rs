@@ -1,7 +1,7 @@
 //! The clients of a run. Each has a deployed session, an address, and a clock.
 
 use super::*;
-use crate::slips::ClientSlip;
+use crate::mutations::ClientSlip;
 use chinwag::{
     Route,
     session::{ClientSetup, Hedge, RequestPolicy},
@@ -12,7 +12,7 @@ pub const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The address and the configuration of a client.
 #[derive(Debug)]
-pub struct Seat {
+pub struct ClientProcess {
     /// The current address.
     pub address: SocketAddr,
     client: u16,
@@ -20,13 +20,13 @@ pub struct Seat {
     /// The incarnation of the session, one for each process.
     incarnation: u32,
     /// Whether its configuration contains the replacement.
-    knows: bool,
+    is_reconfigured: bool,
     /// The time at which the session next checks its timers.
     due: Option<u64>,
-    dice: Random,
+    random: Random,
 }
 
-impl Seat {
+impl ClientProcess {
     /// Creates a client without requests.
     pub fn new(client: u16) -> Self {
         Self {
@@ -34,9 +34,9 @@ impl Seat {
             client,
             moves: 0,
             incarnation: 0,
-            knows: false,
+            is_reconfigured: false,
             due: None,
-            dice: Random::of(&[client.into(), 0xc11e]),
+            random: Random::of(&[client.into(), 0xc11e]),
         }
     }
 
@@ -47,20 +47,20 @@ impl Seat {
     }
 
     /// Returns the settings of its session.
-    pub fn setup(&self, plan: &Plan, common: &Common) -> ClientSetup {
-        let membership = common.membership(self.knows);
+    pub fn setup(&self, plan: &Plan, config: &ClusterConfig) -> ClientSetup {
+        let membership = config.membership(self.is_reconfigured);
         let address = |id| membership.is_member(id).then(|| node_address(id));
         let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
         ClientSetup {
             front_end: ClientId(self.client.into()),
             incarnation: self.incarnation,
-            codec: common.codec(self.knows),
-            earlier: self.knows.then(|| common.codec(false)).into_iter().collect(),
+            codec: config.codec(self.is_reconfigured),
+            earlier: self.is_reconfigured.then(|| config.codec(false)).into_iter().collect(),
             replicas: membership.places().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: RETRY_AFTER * 50,
             sending: RequestPolicy {
-                update_copies: plan.set.copies as u16,
+                update_copies: plan.settings.copies as u16,
                 hedge,
                 ..RequestPolicy::default()
             },
@@ -69,11 +69,11 @@ impl Seat {
 
     /// Chooses mostly the fastest replica, and sometimes any other, so that sessions move between replicas.
     fn route(&mut self, membership: Membership) -> Route {
-        if self.dice.chance(700) {
+        if self.random.chance(700) {
             return Route::Fastest;
         }
         let all: Vec<_> = membership.members().collect();
-        Route::Only(self.dice.one(&all))
+        Route::Only(self.random.pick(&all))
     }
 }
 
@@ -81,28 +81,28 @@ fn client_address(client: u16, moves: u16) -> SocketAddr {
     ([10, 1, (moves >> 8) as u8, moves as u8], 5_000 + client).into()
 }
 
-impl<J: Judge> Cluster<J> {
+impl<C: Checker> Cluster<C> {
     /// Returns the time on the clocks of clients.
     fn time(&self) -> Duration {
         Duration::from_micros(self.now)
     }
 
-    pub(super) fn errand(&mut self, number: usize) {
-        let errand = self.plan.errands[number];
-        let client = usize::from(errand.client);
+    pub(super) fn operation(&mut self, number: usize) {
+        let operation = self.plan.operations[number];
+        let client = usize::from(operation.client);
         let now = self.time();
         if self.vanished[client] {
             return;
         }
-        let seat = &mut self.clients[client];
-        let route = seat.route(self.common.membership(seat.knows));
-        self.callers[client].driver().set_route(route);
-        let sent = self.callers[client].driver().state().next;
-        self.callers[client].ask(now, errand.what);
-        if self.callers[client].driver().state().next == sent {
-            self.tell(|| format!("client {client} delays its next request: {:?}", errand.what));
+        let process = &mut self.clients[client];
+        let route = process.route(self.config.membership(process.is_reconfigured));
+        self.workloads[client].driver().set_route(route);
+        let sent = self.workloads[client].driver().state().next;
+        self.workloads[client].ask(now, operation.action);
+        if self.workloads[client].driver().state().next == sent {
+            self.log(|| format!("client {client} delays its next request: {:?}", operation.action));
         }
-        self.counts.errands += 1;
+        self.counts.operations += 1;
         self.send_from_client(client);
     }
 
@@ -117,23 +117,23 @@ impl<J: Judge> Cluster<J> {
         if self.vanished[index] {
             return;
         }
-        let driver = self.callers[index].driver();
+        let driver = self.workloads[index].driver();
         // The request may go to another replica, because the chosen one may not answer.
         driver.set_route(Route::Fastest);
         driver.handle_time(now);
-        self.callers[index].look(now);
+        self.workloads[index].poll(now);
         self.counts.wakes += 1;
         self.send_from_client(index);
     }
 
     /// Ends the process of a client. Another process continues the session from another port.
-    pub(super) fn renew(&mut self, client: u16, knows: bool) {
-        let seat = &mut self.clients[usize::from(client)];
-        seat.roam();
-        seat.knows |= knows;
-        let keeps = self.common.client_slip() == Some(ClientSlip::KeepsItsIncarnation);
-        seat.incarnation += u32::from(!keeps);
-        self.tell(|| format!("client {client} continues in another process"));
+    pub(super) fn renew(&mut self, client: u16, is_reconfigured: bool) {
+        let process = &mut self.clients[usize::from(client)];
+        process.roam();
+        process.is_reconfigured |= is_reconfigured;
+        let keeps = self.config.client_slip() == Some(ClientSlip::KeepsItsIncarnation);
+        process.incarnation += u32::from(!keeps);
+        self.log(|| format!("client {client} continues in another process"));
         self.open_session(client);
     }
 
@@ -141,8 +141,8 @@ impl<J: Judge> Cluster<J> {
     pub(super) fn open_session(&mut self, client: u16) {
         let now = self.time();
         let index = usize::from(client);
-        let setup = self.clients[index].setup(&self.plan, &self.common);
-        self.callers[index].renew(now, setup, &self.common);
+        let setup = self.clients[index].setup(&self.plan, &self.config);
+        self.workloads[index].renew(now, setup, &self.config);
         if !self.vanished[index] {
             self.send_from_client(index);
         }
@@ -151,20 +151,20 @@ impl<J: Judge> Cluster<J> {
     /// Sends the datagrams of a client's session, and schedules its next check of the timers.
     pub(super) fn send_from_client(&mut self, client: usize) {
         let me = Sender::FrontEnd(ClientId(client as u64));
-        let Seat { address: from, knows, .. } = self.clients[client];
-        let driver = self.callers[client].driver();
+        let ClientProcess { address: from, is_reconfigured, .. } = self.clients[client];
+        let driver = self.workloads[client].driver();
         let mut datagrams = driver.take_datagrams();
         let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
-            let Ok(encoded) = self.common.codec(knows).datagrams(me, &message) else {
+            let Ok(encoded) = self.config.codec(is_reconfigured).datagrams(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
             datagrams.extend(encoded.into_iter().map(|bytes| (to, bytes)));
         }
         for (to, bytes) in datagrams {
-            self.tell_message(client, "sends", &bytes);
+            self.log_message(client, "sends", &bytes);
             self.send(from, to, bytes);
         }
         if let Some(at) = wake_at {
@@ -172,13 +172,13 @@ impl<J: Judge> Cluster<J> {
         }
     }
 
-    fn tell_message(&mut self, client: usize, does: &str, bytes: &[u8]) {
+    fn log_message(&mut self, client: usize, does: &str, bytes: &[u8]) {
         if self.story.is_none() {
             return;
         }
-        let codec = self.common.codec(self.clients[client].knows);
-        if let Ok((_, Packet::Message(message))) = codec.decode::<J::Service>(bytes) {
-            self.tell(|| format!("client {client} {does} {message:?}"));
+        let codec = self.config.codec(self.clients[client].is_reconfigured);
+        if let Ok((_, Packet::Message(message))) = codec.decode::<C::Service>(bytes) {
+            self.log(|| format!("client {client} {does} {message:?}"));
         }
     }
 
@@ -197,19 +197,19 @@ impl<J: Judge> Cluster<J> {
         if self.vanished[index] {
             return;
         }
-        self.tell_message(index, "receives", bytes);
-        let codec = self.common.codec(self.clients[index].knows);
-        match codec.decode::<J::Service>(bytes) {
+        self.log_message(index, "receives", bytes);
+        let codec = self.config.codec(self.clients[index].is_reconfigured);
+        match codec.decode::<C::Service>(bytes) {
             Err(_) => self.counts.unreadable += 1,
             Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {
-                self.callers[index].hear(now, from, &body, bytes);
+                self.workloads[index].hear(now, from, &body, bytes);
             }
             Ok(_) => {
-                self.callers[index].driver().handle_datagram(now, bytes);
-                self.callers[index].look(now);
+                self.workloads[index].driver().handle_datagram(now, bytes);
+                self.workloads[index].poll(now);
             }
         }
         self.send_from_client(index);
-        self.look(Moment::Any);
+        self.check(Phase::Any);
     }
 }

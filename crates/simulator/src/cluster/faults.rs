@@ -1,39 +1,40 @@
 //! Begins and ends the faults of a run.
 
 use super::*;
-use crate::slips::ClientSlip;
+use crate::mutations::ClientSlip;
 use chinwag::{
     RequestId,
-    protocol::{Phase, Serial, Update},
+    protocol::{Serial, Update},
 };
 
-impl<J: Judge> Cluster<J> {
+impl<C: Checker> Cluster<C> {
     pub(super) fn fault(&mut self, fault: Fault) {
-        let Fault { kind, who, much, for_ms, .. } = fault;
+        let Fault { kind, target, amount, duration_ms, .. } = fault;
         let now = self.now;
-        let until = self.now + for_ms * 1_000;
-        if self.network.calm {
+        let until = self.now + duration_ms * 1_000;
+        if self.network.is_healed {
             return;
         }
-        if kind.is_clients() {
-            return self.befall_client(fault);
+        if kind.targets_client() {
+            return self.client_fault(fault);
         }
         if kind == Kind::Sever {
-            let waits = |id: u16| {
+            let awaits_copy = |id: u16| {
                 let host = self.nodes[usize::from(id)].host.as_ref();
                 host.is_none_or(|host| host.status().recovering)
             };
-            if waits(who) || waits(much as u16) {
+            if awaits_copy(target) || awaits_copy(amount as u16) {
                 // A replica with an empty disk would correctly wait for the other one forever.
                 self.counts.skipped += 1;
                 return;
             }
-            self.tell(|| format!("sever: rm{who} and rm{much}"));
+            self.log(|| format!("sever: rm{target} and rm{amount}"));
             *self.counts.faults.entry(kind).or_default() += 1;
-            return self.network.sever((who, much as u16));
+            return self.network.sever((target, amount as u16));
         }
-        let victim = if kind == Kind::CrashLeader { self.leader() } else { Some(ReplicaId(who)) };
-        let Some(id @ ReplicaId(who)) = victim else {
+        let victim =
+            if kind == Kind::CrashLeader { self.leader() } else { Some(ReplicaId(target)) };
+        let Some(id @ ReplicaId(target)) = victim else {
             self.counts.skipped += 1;
             return;
         };
@@ -44,23 +45,23 @@ impl<J: Judge> Cluster<J> {
             self.counts.skipped += 1;
             return;
         }
-        self.tell(|| format!("{}: rm{who}, {much}, {for_ms} ms", kind.name()));
+        self.log(|| format!("{}: rm{target}, {amount}, {duration_ms} ms", kind.name()));
         *self.counts.faults.entry(kind).or_default() += 1;
         let node = &mut self.nodes[id.index()];
-        node.down_ms = for_ms;
+        node.down_ms = duration_ms;
         match kind {
-            Kind::Crash | Kind::CrashLeader if much == 0 => self.lose_power(id),
+            Kind::Crash | Kind::CrashLeader if amount == 0 => self.lose_power(id),
             Kind::Crash | Kind::CrashLeader => {
                 node.may_stop = true;
                 let Some(disk) = node.disk() else { return };
-                disk.disk.fails_at = Some(disk.disk.steps() + much);
+                disk.disk.fails_at = Some(disk.disk.steps() + amount);
             }
             Kind::Kill => self.stop(id, until),
             Kind::CrashStart => {
                 self.lose_power(id);
-                self.nodes[id.index()].start_fails = Some(much);
+                self.nodes[id.index()].start_fails = Some(amount);
             }
-            Kind::Boast => self.boast(id, much),
+            Kind::FalseDependencies => self.claim_false_dependencies(id, amount),
             Kind::Replace => self.replace(fault),
             Kind::SyncFails => {
                 node.may_stop = true;
@@ -72,19 +73,19 @@ impl<J: Judge> Cluster<J> {
                 if let Some(disk) = node.disk() {
                     disk.lies |= kind == Kind::Lie;
                     if kind == Kind::Full {
-                        disk.fill(much as usize);
+                        disk.fill(amount as usize);
                     }
                 }
-                self.at(until, Scheduled::Over(id, kind));
+                self.at(until, Scheduled::FaultEnds(id, kind));
             }
             Kind::Pause => node.idle_until = node.idle_until.max(until),
-            Kind::Slow => node.slow = (much, until),
+            Kind::Slow => node.slow = (amount, until),
             Kind::Jump => {
-                node.jump(now, much * 1_000);
+                node.jump(now, amount * 1_000);
                 self.due(id, now);
             }
             Kind::Drift => {
-                node.drift(now, much);
+                node.drift(now, amount);
                 self.due(id, now);
             }
             Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
@@ -100,27 +101,28 @@ impl<J: Judge> Cluster<J> {
     /// Returns the running replica that leads the highest view, or tries to.
     fn leader(&self) -> Option<ReplicaId> {
         let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
-        let leading = states.filter(|state| state.sequencer.phase != Phase::Follower);
+        let leading =
+            states.filter(|state| state.sequencer.phase != chinwag::protocol::Phase::Follower);
         Some(leading.map(|state| state.replica.votes().view).max()?.leader)
     }
 
-    fn befall_client(&mut self, fault: Fault) {
-        let client = usize::from(fault.who);
+    fn client_fault(&mut self, fault: Fault) {
+        let client = usize::from(fault.target);
         let is_here = fault.kind == Kind::Return && !self.vanished[client];
         if is_here || fault.kind == Kind::Renew && self.vanished[client] {
             self.counts.skipped += 1;
             return;
         }
-        self.tell(|| format!("{}: client {client}", fault.kind.name()));
+        self.log(|| format!("{}: client {client}", fault.kind.name()));
         *self.counts.faults.entry(fault.kind).or_default() += 1;
         match fault.kind {
             Kind::Roam => self.clients[client].roam(),
-            Kind::Renew => self.renew(fault.who, false),
+            Kind::Renew => self.renew(fault.target, false),
             Kind::Return => {
                 self.vanished[client] = false;
                 let slip = Some(ClientSlip::ForgetsItsNumbers);
-                if self.common.client_slip() == slip && self.callers[client].is_through() {
-                    self.open_session(fault.who);
+                if self.config.client_slip() == slip && self.workloads[client].is_idle() {
+                    self.open_session(fault.target);
                 }
                 self.wake_client(client, self.now);
             }
@@ -142,23 +144,23 @@ impl<J: Judge> Cluster<J> {
 
     /// Sends an update with false dependencies from an unknown client, without the simulated network. The
     /// replica must reject it and not change.
-    fn boast(&mut self, id: ReplicaId, more: u64) {
-        let knows = self.nodes[id.index()].knows;
-        let membership = self.common.membership(knows);
-        let codec = self.common.codec(knows);
+    fn claim_false_dependencies(&mut self, id: ReplicaId, more: u64) {
+        let is_reconfigured = self.nodes[id.index()].is_reconfigured;
+        let membership = self.config.membership(is_reconfigured);
+        let codec = self.config.codec(is_reconfigured);
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
         if !membership.is_writable(id) {
             return;
         }
         let front_end = ClientId(u64::MAX - self.counts.events);
         let serial = Serial::default();
-        let op = self.judge.boast();
+        let op = self.checker.any_op();
         // Otherwise, blocked updates could create that many records first, and the false claim would become
         // true.
         let ahead = INBOX_MAX as u64 + more;
         let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
         let request = RequestId { front_end, serial };
-        let update = Update::<J::Service> { id: request, acknowledged: serial, prev, op };
+        let update = Update::<C::Service> { id: request, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));
         let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
         let to = node_address(id);
@@ -170,15 +172,15 @@ impl<J: Judge> Cluster<J> {
         let everyone = self.everyone();
         match fault.kind {
             Kind::Partition => {
-                let side = |place: Place| fault.much >> (place % 16) & 1;
+                let side = |place: Endpoint| fault.amount >> (place % 16) & 1;
                 for (a, b) in (0..everyone).flat_map(|a| (0..everyone).map(move |b| (a, b))) {
                     if side(a) != side(b) {
                         self.network.cut((a, b), until);
                     }
                 }
             }
-            Kind::OneWay => self.network.cut((fault.who, fault.much as u16), until),
-            _ => self.network.clog((fault.who, fault.much as u16), until),
+            Kind::OneWay => self.network.cut((fault.target, fault.amount as u16), until),
+            _ => self.network.clog((fault.target, fault.amount as u16), until),
         }
     }
 
@@ -189,11 +191,11 @@ impl<J: Judge> Cluster<J> {
         // A checkpoint is always written and synced.
         if done.is_ok() {
             let disk = host.storage_mut().file.disk();
-            let slips = matches!(self.common.slip, Some(Slip::Storage(_)));
-            disk.dirty = disk.dirty && slips;
-            disk.truly_dirty = disk.truly_dirty && (slips || disk.lies);
+            let mutations = matches!(self.config.slip, Some(Slip::Storage(_)));
+            disk.dirty = disk.dirty && mutations;
+            disk.truly_dirty = disk.truly_dirty && (mutations || disk.lies);
         }
-        self.note(id, done.is_err());
+        self.on_step(id, done.is_err());
         match done {
             Err(HostError::Storage(StorageError::NoSpace { .. })) | Ok(()) => {}
             Err(error) => self.stopped(id, &error),
@@ -214,9 +216,9 @@ impl<J: Judge> Cluster<J> {
         let Some(host) = node.host.take() else { return };
         let mut file = host.into_storage().file;
         let own = file.disk().lose_power(1, || true);
-        let has_lied = own.has_lied;
-        let opened = node.open(&self.common, (disk, first), self.now, node_address);
-        let knows_better = opened.is_ok() && !has_lied && self.is_known_to_lack(id);
+        let has_faked_sync = own.has_faked_sync;
+        let opened = node.open(&self.config, (disk, first), self.now, node_address);
+        let knows_better = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
         let node = &mut self.nodes[id.index()];
         if !knows_better {
             node.host = None;
@@ -229,7 +231,7 @@ impl<J: Judge> Cluster<J> {
     }
 
     pub(super) fn disk_slip(&self) -> Option<DiskSlip> {
-        if let Some(Slip::Disk(slip)) = self.common.slip { Some(slip) } else { None }
+        if let Some(Slip::Disk(slip)) = self.config.slip { Some(slip) } else { None }
     }
 
     pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {
@@ -243,13 +245,13 @@ impl<J: Judge> Cluster<J> {
 
     /// Ends all faults: links work again except severed ones, disks have space, and the remaining clients
     /// continue.
-    pub fn calm(&mut self) {
-        self.tell(|| "calm".into());
-        self.network.mend();
+    pub fn end_faults(&mut self) {
+        self.log(|| "the faults end".into());
+        self.network.heal();
         let now = self.now;
         // The operator stops a replaced replica that is still running.
         let has_come = self.nodes.last().is_some_and(|node| !node.absent);
-        let old = self.common.replaced.filter(|_| has_come);
+        let old = self.config.replaced.filter(|_| has_come);
         if let Some(old) = old.filter(|old| !self.nodes[old.index()].absent) {
             self.leave(old);
         }
@@ -277,23 +279,23 @@ impl<J: Judge> Cluster<J> {
     pub fn join(&mut self) -> bool {
         let joined = self.network.join();
         if joined {
-            self.tell(|| "severed links are restored".into());
+            self.log(|| "severed links are restored".into());
         }
         joined
     }
 
     /// Returns 1 for a run of thousands of updates, else 0.
     pub fn is_large(&self) -> usize {
-        self.plan.set.large as usize
+        self.plan.settings.large as usize
     }
 
     /// Returns the number of checks of all properties.
-    pub fn looks(&self) -> u64 {
-        self.judge.looks()
+    pub fn checks(&self) -> u64 {
+        self.checker.checks()
     }
 
     /// The counters of the network.
-    pub fn weather(&self) -> crate::network::Weather {
-        self.network.weather
+    pub fn stats(&self) -> crate::network::NetworkStats {
+        self.network.stats
     }
 }

@@ -11,12 +11,12 @@ use chinwag::{
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
     Plan,
-    cluster::{Cluster, clients::Seat, node_address},
+    checker::{Checker, Workload},
+    cluster::{Cluster, clients::ClientProcess, node_address},
     disk::SimDisk,
     driver::Driver,
-    judge::{Caller, Judge},
-    node::{Common, SimHost},
-    plan::{Setting, Task},
+    node::{ClusterConfig, SimHost},
+    plan::{Action, Settings},
 };
 use std::{
     cell::{RefCell, RefMut},
@@ -31,7 +31,7 @@ use std::{
 pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
 
 struct World<S: Service> {
-    cluster: Cluster<Unjudged<S>>,
+    cluster: Cluster<Unchecked<S>>,
     /// The updates, queries and status requests of all clients, by replica. A long query counts as an update.
     sent: [Vec<u64>; 3],
 }
@@ -57,16 +57,16 @@ impl<S: Service> Shared<S> {
 
     /// Replicas that have sent nothing yet. The first ones take updates.
     pub fn starting(replicas: u16, writable: u16) -> Self {
-        let set = Setting {
+        let settings = Settings {
             replicas: replicas.into(),
             writable: writable.into(),
             ack_replicas: 1,
             delay_ms: 1,
-            ..Setting::default()
+            ..Settings::default()
         };
         let serves = Serves::Transcript;
         let level = DurabilityLevel::Fsync;
-        let plan = Plan { seed: 0, set, serves, level, errands: vec![], faults: vec![] };
+        let plan = Plan { seed: 0, settings, serves, level, operations: vec![], faults: vec![] };
         let cluster = Cluster::new(&plan, None, false, None);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
         Self(Rc::new(RefCell::new(World { cluster, sent })))
@@ -151,33 +151,33 @@ impl<S: Service> Shared<S> {
         sending: RequestPolicy,
     ) -> TestClient<S> {
         let cluster = &mut self.0.borrow_mut().cluster;
-        let number = (cluster.guests.len() * cluster.nodes.len()) as u16 + first;
-        let seat = Seat::new(number);
-        cluster.guests.insert(seat.address, Default::default());
-        let setup = seat.setup(&cluster.plan, &cluster.common);
+        let number = (cluster.external_clients.len() * cluster.nodes.len()) as u16 + first;
+        let process = ClientProcess::new(number);
+        cluster.external_clients.insert(process.address, Default::default());
+        let setup = process.setup(&cluster.plan, &cluster.config);
         let setup = ClientSetup { give_up_after, sending, ..setup };
-        Client::new(setup, Socket(self.clone(), seat.address), self.clone())
+        Client::new(setup, Socket(self.clone(), process.address), self.clone())
     }
 
     /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
     pub fn send_update(&self, replica: u16, update: Update<S>) {
         let cluster = &mut self.0.borrow_mut().cluster;
         let client = update.id.front_end;
-        let from = Seat::new(client.0 as u16).address;
-        cluster.guests.entry(from).or_default();
+        let from = ClientProcess::new(client.0 as u16).address;
+        cluster.external_clients.entry(from).or_default();
         let packet = Packet::Message(Message::Update(update));
-        let bytes = cluster.common.codec(false).encode(Sender::FrontEnd(client), &packet).unwrap();
+        let bytes = cluster.config.codec(false).encode(Sender::FrontEnd(client), &packet).unwrap();
         cluster.send(from, node_address(ReplicaId(replica)), bytes);
     }
 
     /// Changes the delays or the faults of all links.
-    pub fn set_network(&self, change: fn(&mut Setting)) {
-        change(&mut self.0.borrow_mut().cluster.network.set);
+    pub fn set_network(&self, change: fn(&mut Settings)) {
+        change(&mut self.0.borrow_mut().cluster.network.settings);
     }
 
     /// Returns the number of all datagrams so far.
     pub fn datagrams(&self) -> u64 {
-        self.0.borrow().cluster.network.weather.sent
+        self.0.borrow().cluster.network.stats.sent
     }
 
     /// Time passes.
@@ -212,7 +212,7 @@ impl<S: Service> Clock for Shared<S> {
 impl<S: Service> Transport for Socket<S> {
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
-        let codec = cluster.common.codec(false);
+        let codec = cluster.config.codec(false);
         let kind = match codec.decode::<S>(bytes).expect("a client sends valid datagrams").1 {
             Packet::Message(Message::Update(_)) | Packet::Transfer(_, Transfer::Offer(_)) => {
                 Some(0)
@@ -237,7 +237,8 @@ impl<S: Service> Transport for Socket<S> {
         let cluster = &mut self.0.0.borrow_mut().cluster;
         let end = cluster.now + wait.as_nanos().div_ceil(1_000) as u64;
         loop {
-            let inbox = cluster.guests.get_mut(&self.1).expect("the client has an address");
+            let inbox =
+                cluster.external_clients.get_mut(&self.1).expect("the client has an address");
             if let Some((from, bytes)) = inbox.pop_front() {
                 buffer[..bytes.len()].copy_from_slice(&bytes);
                 return Ok(Some((bytes.len(), from)));
@@ -250,38 +251,38 @@ impl<S: Service> Transport for Socket<S> {
     }
 }
 
-/// Leaves all judgement to the test, and has no clients of a plan.
-struct Unjudged<S>(PhantomData<S>);
+/// Leaves all checks to the test, and has no clients of a plan.
+struct Unchecked<S>(PhantomData<S>);
 
-enum Nobody {}
+enum NoWorkload {}
 
-impl<S: Service> Judge for Unjudged<S> {
+impl<S: Service> Checker for Unchecked<S> {
     type Service = S;
-    type Caller = Nobody;
+    type Workload = NoWorkload;
 
-    fn new(_: &Plan, _: &Common) -> Self {
+    fn new(_: &Plan, _: &ClusterConfig) -> Self {
         Self(PhantomData)
     }
 
-    fn caller(&self, _: u16, _: Driver<S>) -> Nobody {
+    fn workload(&self, _: u16, _: Driver<S>) -> NoWorkload {
         unreachable!("the plan has no clients")
     }
 
-    fn boast(&self) -> S::Op {
+    fn any_op(&self) -> S::Op {
         unreachable!("the plan has no faults")
     }
 }
 
-impl<S: Service> Caller<S> for Nobody {
+impl<S: Service> Workload<S> for NoWorkload {
     fn driver(&mut self) -> &mut Driver<S> {
         match *self {}
     }
 
-    fn look(&mut self, _: Duration) {}
+    fn poll(&mut self, _: Duration) {}
 
-    fn ask(&mut self, _: Duration, _: Task) {}
+    fn ask(&mut self, _: Duration, _: Action) {}
 
-    fn renew(&mut self, _: Duration, _: ClientSetup, _: &Common) {}
+    fn renew(&mut self, _: Duration, _: ClientSetup, _: &ClusterConfig) {}
 
     fn left(&self) -> usize {
         0

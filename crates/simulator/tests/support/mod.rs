@@ -4,21 +4,22 @@ pub mod blocking;
 
 use chinwag::command::{Services, WithService};
 use chinwag_simulator::{
-    End, Plan, run,
-    slips::{self, Slip},
+    End, Plan,
+    mutations::{self, Slip},
+    run,
 };
 
 /// The seeded bug of this name.
 pub fn slip(name: &str) -> Slip {
-    let found = slips::all().into_iter().find(|(known, ..)| *known == name);
+    let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
     found.expect("the table has it").1
 }
 
 /// Returns the property that the plan violates with this bug, if any.
-pub fn broken(plan: &Plan, name: &str) -> Option<String> {
+pub fn violation(plan: &Plan, name: &str) -> Option<String> {
     match run(plan, Some(slip(name)), false).end {
-        End::Broken(what) => Some(what),
-        End::Sound | End::Refused | End::Excused => None,
+        End::Violated(what) => Some(what),
+        End::Passed | End::DetectedLoss | End::UndetectableLoss => None,
     }
 }
 

@@ -7,8 +7,8 @@
 
 use crate::{
     disk::{SimDisk, SimStorage},
-    node::{Common, EXTENT},
-    slips::StorageSlip,
+    mutations::StorageSlip,
+    node::{ClusterConfig, EXTENT},
 };
 use chinwag::{
     ReplicaId,
@@ -53,14 +53,14 @@ struct Member {
 
 impl Follower for &mut Followers {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
-        let common = common(node);
+        let cluster = cluster_config(node);
         let config = HostConfig {
             node: node.clone(),
-            codec: common.codec(false),
+            codec: cluster.codec(false),
             gossip_interval: GOSSIP_INTERVAL,
             grace: Duration::ZERO,
-            durability: common.durability,
-            ack_replicas: common.ack_replicas,
+            durability: cluster.durability,
+            ack_replicas: cluster.ack_replicas,
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -124,9 +124,9 @@ impl Followers {
         let now = self.pass_time();
         let id = config.node.id;
         let membership = config.node.membership;
-        let common = common(&config.node);
+        let cluster = cluster_config(&config.node);
         let file =
-            FileStorage::on(disk, &common.identity(id, false), first).map_err(told("a disk"))?;
+            FileStorage::on(disk, &cluster.identity(id, false), first).map_err(told("a disk"))?;
         let storage = SimStorage {
             file: file.with_extent(EXTENT),
             slip: self.slip,
@@ -186,10 +186,18 @@ fn address(place: u16) -> SocketAddr {
 }
 
 /// Returns the settings that all hosts share.
-fn common(node: &ReplicaManager) -> Common {
+fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
     let membership = node.membership;
     let batch = node.batch;
     let durability = Durability::Fsync;
     let replaced = None;
-    Common { membership, replaced, durability, ack_replicas: 1, batch, fragment: 0, slip: None }
+    ClusterConfig {
+        membership,
+        replaced,
+        durability,
+        ack_replicas: 1,
+        batch,
+        fragment: 0,
+        slip: None,
+    }
 }

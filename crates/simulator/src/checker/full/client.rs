@@ -1,10 +1,10 @@
-//! A client in a run of few updates: the client of the models, with all its notes for the judge.
+//! A client in a run of few updates: the client of the models, with all its notes for the checker.
 
 use crate::{
+    checker::Workload,
     driver::Driver,
-    judge::Caller,
-    node::Common,
-    plan::{Plan, Task},
+    node::ClusterConfig,
+    plan::{Action, Plan},
 };
 use chinwag::{
     protocol::{ClientId, FrontEnd, Request, Routing},
@@ -19,7 +19,7 @@ use chinwag_models::{
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 /// A client with few requests. It contains the client of the models.
-pub struct ExactCaller {
+pub struct FullClient {
     client: Client,
     driver: Driver<Application>,
     pub(super) local: ClientLocal,
@@ -37,40 +37,40 @@ pub struct ExactCaller {
     wide: Option<(usize, ClientLocal)>,
 }
 
-impl Caller<Application> for ExactCaller {
+impl Workload<Application> for FullClient {
     fn driver(&mut self) -> &mut Driver<Application> {
         &mut self.driver
     }
 
-    fn look(&mut self, now: Duration) {
-        self.takes(now, None);
+    fn poll(&mut self, now: Duration) {
+        self.process_results(now, None);
         while self.local.must.is_none()
             && let Some((from, body, datagram)) = self.held.pop_front()
         {
             self.driver.handle_datagram(now, &datagram);
-            self.takes(now, Some((from, &body)));
+            self.process_results(now, Some((from, &body)));
         }
     }
 
-    fn ask(&mut self, now: Duration, task: Task) {
-        let line = match task {
-            Task::Update => Line::Update(self.tags.remove(0)),
-            Task::Independent => Line::Independent(self.tags.remove(0)),
-            Task::Query => Line::Query,
-            Task::Tell(to) => Line::Tell(to.into()),
+    fn ask(&mut self, now: Duration, action: Action) {
+        let line = match action {
+            Action::Update => Line::Update(self.tags.remove(0)),
+            Action::Independent => Line::Independent(self.tags.remove(0)),
+            Action::Query => Line::Query,
+            Action::Tell(to) => Line::Tell(to.into()),
         };
         self.client.script.push(line);
-        self.look(now);
+        self.poll(now);
     }
 
     fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], datagram: &[u8]) {
         self.held.push_back((from, body.into(), datagram.into()));
-        self.look(now);
+        self.poll(now);
     }
 
-    fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common) {
+    fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig) {
         let entries = setup.codec.membership.writable.into();
-        let left = self.driver.renew(setup, common);
+        let left = self.driver.renew(setup, config);
         for request in left.iter().rev() {
             self.abandon(request);
         }
@@ -80,8 +80,8 @@ impl Caller<Application> for ExactCaller {
         }
         self.local.must = None;
         self.held.clear();
-        self.becomes(self.local.clone());
-        self.look(now);
+        self.set_local(self.local.clone());
+        self.poll(now);
     }
 
     fn left(&self) -> usize {
@@ -89,24 +89,30 @@ impl Caller<Application> for ExactCaller {
     }
 }
 
-impl ExactCaller {
+impl FullClient {
     /// Creates a client that has done nothing.
-    pub fn new(plan: &Plan, common: &Common, client: u16, driver: Driver<Application>) -> Self {
-        let Plan { errands, serves, .. } = plan;
-        let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
+    pub fn new(
+        plan: &Plan,
+        config: &ClusterConfig,
+        client: u16,
+        driver: Driver<Application>,
+    ) -> Self {
+        let Plan { operations, serves, .. } = plan;
+        let updates =
+            operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
         let client = Client {
             // This value only describes the session, which runs a client of its own.
-            node: FrontEnd::new(ClientId(client.into()), 0, common.membership, Routing::Any),
+            node: FrontEnd::new(ClientId(client.into()), 0, config.membership, Routing::Any),
             script: Vec::new(),
             route: None,
             retries: 0,
             restarts: 0,
-            seen: common.membership.zero(),
+            seen: config.membership.zero(),
             op: operation(*serves),
             // The history checker assumes that all updates of a session are ordered, but independent updates
             // are not.
-            keeps_history: !errands.iter().any(|e| e.what == Task::Independent),
+            keeps_history: !operations.iter().any(|e| e.action == Action::Independent),
             gives_up: false,
             driver: Disk::Honest,
             duties: false,
@@ -114,21 +120,21 @@ impl ExactCaller {
         let (local, _) = client.start();
         let tags = tags.collect();
         let held = VecDeque::new();
-        let entries = common.replaced.map(|_| usize::from(common.membership(true).writable));
+        let entries = config.replaced.map(|_| usize::from(config.membership(true).writable));
         let wide = entries.map(|entries| (entries, local.clone()));
         let is_new = Cell::new(true);
         let abandoned = Tags::default();
-        let mut caller = Self { client, driver, local, tags, is_new, held, abandoned, wide };
-        caller.becomes(caller.local.clone());
-        caller
+        let mut workload = Self { client, driver, local, tags, is_new, held, abandoned, wide };
+        workload.set_local(workload.local.clone());
+        workload
     }
 
-    /// Returns the client's state for the judge.
+    /// Returns the client's state for the checker.
     pub(super) fn shown(&self) -> &ClientLocal {
         self.wide.as_ref().map_or(&self.local, |(_, wide)| wide)
     }
 
-    fn becomes(&mut self, next: ClientLocal) {
+    fn set_local(&mut self, next: ClientLocal) {
         self.is_new.set(true);
         if let Some((entries, wide)) = &mut self.wide {
             *wide = next.clone();
@@ -142,7 +148,7 @@ impl ExactCaller {
 
     /// Removes an abandoned request from the session. An abandoned update may or may not take effect.
     fn abandon(&mut self, request: &Request<Application>) {
-        let happened = match request {
+        let named_counts = match request {
             Request::Update(op) | Request::Independent(op) => {
                 self.abandoned = self.abandoned.with(op.tag);
                 self.local.own.0 &= !(1 << op.tag);
@@ -152,7 +158,7 @@ impl ExactCaller {
             Request::Tell { to, .. } => Happening::Told(to.0),
         };
         let history = &mut self.local.history;
-        if let Some(at) = history.iter().rposition(|known| *known == happened) {
+        if let Some(at) = history.iter().rposition(|known| *known == named_counts) {
             history.remove(at);
         }
     }
@@ -166,7 +172,7 @@ impl ExactCaller {
     }
 
     /// Processes the results of the session, and a message of another client.
-    fn takes(&mut self, now: Duration, told: Option<(ClientId, &[u8])>) {
+    fn process_results(&mut self, now: Duration, told: Option<(ClientId, &[u8])>) {
         let mut next = self.local.clone();
         let driver = &mut self.driver;
         if let Some((ClientId(from), body)) = told {
@@ -179,7 +185,7 @@ impl ExactCaller {
             next.state = driver.state().clone();
         });
         if next != self.local {
-            self.becomes(next);
+            self.set_local(next);
         }
     }
 }

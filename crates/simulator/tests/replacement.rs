@@ -3,14 +3,14 @@
 use crate::support;
 use chinwag_simulator::{End, Plan, RunResult, fault::Kind, run, shrink::shrink};
 
-use support::{broken, slip};
+use support::{slip, violation};
 
 /// Returns a plan of three replicas and two clients that write and read before and after `rest`.
 fn set_of_three(rest: &str) -> Plan {
     let text = format!(
         "seed 7\nservice set\ndurability fsync\nreplicas 3\nwritable 3\nclients 2\ncopies 1\n\
-         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 9000\nloss 0\ntwice 0\nlate 0\ncorrupt 0\n\
-         stray 0\ndelay_ms 5\nlarge 0\ndo 1000 0 update\ndo 1100 0 query\ndo 1200 1 update\n\
+         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 9000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
+         outlier 0\ndelay_ms 5\nlarge 0\ndo 1000 0 update\ndo 1100 0 query\ndo 1200 1 update\n\
          do 1300 0 tell 1\ndo 5500 0 update\ndo 5600 1 query\ndo 5700 1 update\ndo 6000 0 query\n{rest}\n"
     );
     Plan::parse(&text).expect("it makes sense")
@@ -24,7 +24,7 @@ fn told(outcome: &RunResult, what: &str) -> bool {
 fn sessions_continue_after_a_replacement() {
     for old in 0..3 {
         let outcome = run(&set_of_three(&format!("fault 3000 replace {old} 0 1000")), None, true);
-        assert_eq!(outcome.end, End::Sound, "rm{old}");
+        assert_eq!(outcome.end, End::Passed, "rm{old}");
         assert_eq!((outcome.counts.faults[&Kind::Replace], outcome.counts.copies), (1, 1));
         assert!(told(&outcome, "rm3 has its copy") && told(&outcome, "client 0 continues"));
     }
@@ -35,7 +35,7 @@ fn replaced_replica_that_still_runs_stops() {
     // The replica can send the updates that it accepts now only to peers that ignore it.
     let unheard = "do 3200 0 update\ndo 3250 0 update\nfault 3000 replace 0 1 1000";
     let outcome = run(&set_of_three(unheard), None, true);
-    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.end, End::Passed);
     assert!(told(&outcome, "rm0 stops") && told(&outcome, "was replaced"), "{:?}", outcome.story);
 }
 
@@ -43,7 +43,7 @@ fn replaced_replica_that_still_runs_stops() {
 #[test]
 fn replaced_replica_with_an_empty_disk_stops() {
     let wiped = "do 2900 0 update\nfault 3000 replace 0 1 5000\nfault 5000 wipe 0 0 1000";
-    assert_eq!(run(&set_of_three(wiped), None, false).end, End::Sound);
+    assert_eq!(run(&set_of_three(wiped), None, false).end, End::Passed);
 }
 
 /// Power loss at each step of the disk while each member records the replacement. The new replica still gets
@@ -55,7 +55,7 @@ fn power_loss_during_a_replacement_loses_nothing() {
     for step in 1..=32 {
         let fault = format!("fault 3000 replace 0 {} 1000", 2 * step);
         let outcome = run(&set_of_three(&fault), None, false);
-        assert_eq!(outcome.end, End::Sound, "step {step}");
+        assert_eq!(outcome.end, End::Passed, "step {step}");
         assert_eq!(outcome.counts.copies, 1, "step {step}");
         cut += outcome.counts.recoveries_cut;
     }
@@ -81,15 +81,15 @@ fn only_clients_that_saw_lost_updates_are_blocked() {
     let mut kept = unheard(1);
     kept.faults.retain(|fault| fault.kind != Kind::Partition);
     let kept = run(&kept, None, false);
-    assert_eq!((lost.end, kept.end), (End::Sound, End::Sound));
-    assert_eq!([lost.counts.in_vain, kept.counts.in_vain], [1, 0]);
+    assert_eq!((lost.end, kept.end), (End::Passed, End::Passed));
+    assert_eq!([lost.counts.blocked_clients, kept.counts.blocked_clients], [1, 0]);
 }
 
 #[test]
 fn update_on_two_replicas_survives_the_loss_of_one() {
     let outcome = run(&unheard(2), None, false);
-    assert_eq!(outcome.end, End::Sound);
-    assert_eq!(outcome.counts.in_vain, 0);
+    assert_eq!(outcome.end, End::Passed);
+    assert_eq!(outcome.counts.blocked_clients, 0);
 }
 
 /// The process of a client ends while an update is outstanding. The next process continues the session with
@@ -99,9 +99,9 @@ fn sessions_continue_in_other_processes() {
     let ends = "do 2000 1 update\nfault 2001 renew 1 0 0\ndo 2002 1 update\nfault 2500 renew 0 0 0";
     let plan = set_of_three(ends);
     let outcome = run(&plan, None, false);
-    assert_eq!(outcome.end, End::Sound);
+    assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.faults[&Kind::Renew], 2);
-    assert!(broken(&plan, "client: keeps its incarnation").is_some());
+    assert!(violation(&plan, "client: keeps its incarnation").is_some());
 }
 
 #[test]
@@ -110,11 +110,12 @@ fn a_failing_replacement_is_made_small() {
     let name = "does not count the replacement";
     let (small, _) = shrink(&Plan::of_seed(47, false), Some(slip(name)));
     assert!(
-        broken(&small, name).is_some_and(|what| what.contains("only after every replica has it"))
+        violation(&small, name)
+            .is_some_and(|what| what.contains("only after every replica has it"))
     );
-    assert!(small.errands.len() <= 6 && small.set.replicas <= 3, "{small}");
+    assert!(small.operations.len() <= 6 && small.settings.replicas <= 3, "{small}");
     assert!(matches!(&small.faults[..], [only] if only.kind == Kind::Replace), "{small}");
-    assert_eq!(run(&small, None, false).end, End::Sound);
+    assert_eq!(run(&small, None, false).end, End::Passed);
 }
 
 #[test]

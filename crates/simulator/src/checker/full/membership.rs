@@ -1,7 +1,7 @@
 //! Present, future and former members of the cluster, and the data that a new replica copies.
 
-use super::{Exact, ExactCaller, Snapshot};
-use crate::{node::Common, widen};
+use super::{FullChecker, FullClient, Snapshot};
+use crate::{checker::widen, node::ClusterConfig};
 use chinwag::{
     ReplicaId, Timestamp,
     protocol::{ManagerState, Membership, RecordKey},
@@ -13,16 +13,16 @@ use chinwag_models::{
 };
 
 /// Returns the first stage of a replica. A new replica waits for its copy.
-pub(super) fn at_first(common: &Common, id: ReplicaId) -> Life {
-    if common.membership.is_member(id) {
+pub(super) fn initial_state(config: &ClusterConfig, id: ReplicaId) -> Life {
+    if config.membership.is_member(id) {
         Life::Up
     } else {
         Life::Waits { confirmed: 0, asked: false }
     }
 }
 
-impl Exact {
-    /// Returns a view of the replicas that serve or are lost. Nothing is judged about the others.
+impl FullChecker {
+    /// Returns a view of the replicas that serve or are lost. Nothing is checked about the others.
     pub(super) fn view<'a>(
         &'a self,
         clients: &[&'a ClientLocal],
@@ -60,11 +60,11 @@ impl Exact {
     }
 
     /// An update that several replicas hold when it is acknowledged is not lost with one of them.
-    pub(super) fn lost_though_held(&self, callers: &[ExactCaller]) -> Option<String> {
+    pub(super) fn lost_despite_copies(&self, workloads: &[FullClient]) -> Option<String> {
         let held = self.view(&[], |_| true).managers.into_iter().flat_map(|(_, m)| m.records());
         let held: Tags = held.map(|r| r.update.op.tag).collect();
-        let stamped = |caller: &ExactCaller| caller.local.stamped.within(held);
-        let holds = self.common.ack_replicas == 1 || callers.iter().all(stamped);
+        let stamped = |workload: &FullClient| workload.local.stamped.within(held);
+        let holds = self.config.ack_replicas == 1 || workloads.iter().all(stamped);
         (!holds).then(|| "an update that several replicas acknowledged survives one loss".into())
     }
 }

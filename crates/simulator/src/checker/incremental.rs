@@ -1,11 +1,11 @@
-//! Judges runs of thousands of updates by incremental sums, whose cost depends only on the changes.
+//! Checks runs of thousands of updates by incremental sums, whose cost depends only on the changes.
 
 use crate::{
+    checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
-    judge::{HostStep, Judge, Moment, ReadBack},
     ledger::{Entry, Ledger, SHOWN, Tags, entry, fingerprint},
-    node::Common,
-    plan::{Plan, Task},
+    node::ClusterConfig,
+    plan::{Action, Plan},
     random::Random,
 };
 use chinwag::{
@@ -17,15 +17,15 @@ use chinwag_history::{Outcome, Question, Recorder, Verdict, judge};
 use chinwag_models::properties::needless_identifiers;
 use std::{collections::VecDeque, rc::Rc};
 
-mod caller;
-pub use caller::BySumsCaller;
-use caller::{Causes, Happening};
+mod client;
+pub use client::IncrementalClient;
+use client::{Causes, Happening};
 
 #[derive(Clone)]
 struct Known {
     ran: Tags,
     /// The number of applied updates that were already checked.
-    looked_at: usize,
+    checked_updates: usize,
     replica_ts: Timestamp,
     value_ts: Timestamp,
     discarded: Timestamp,
@@ -37,52 +37,53 @@ struct Known {
     left: usize,
 }
 
-/// Judges a run by sums.
-pub struct BySums {
+/// Checks a run by sums.
+pub struct IncrementalChecker {
     plan: Plan,
-    common: Common,
+    config: ClusterConfig,
     causes: Causes,
     known: Vec<Known>,
     broken: Option<&'static str>,
-    looks: u64,
+    checks: u64,
 }
 
-impl Judge for BySums {
+impl Checker for IncrementalChecker {
     type Service = Ledger;
-    type Caller = BySumsCaller;
+    type Workload = IncrementalClient;
 
-    fn new(plan: &Plan, common: &Common) -> Self {
-        let zero = common.membership.zero();
+    fn new(plan: &Plan, config: &ClusterConfig) -> Self {
+        let zero = config.membership.zero();
         let known = |_| Known {
             ran: Tags::default(),
-            looked_at: 0,
+            checked_updates: 0,
             replica_ts: zero.clone(),
             value_ts: zero.clone(),
             discarded: zero.clone(),
-            table: common.membership.members().map(|_| zero.clone()).collect(),
+            table: config.membership.members().map(|_| zero.clone()).collect(),
             told: zero.clone(),
             shown: String::new(),
             left: 0,
         };
         Self {
             plan: plan.clone(),
-            common: *common,
+            config: *config,
             causes: Causes::default(),
-            known: common.membership.members().map(known).collect(),
+            known: config.membership.members().map(known).collect(),
             broken: None,
-            looks: 0,
+            checks: 0,
         }
     }
 
-    fn boast(&self) -> Entry {
+    fn any_op(&self) -> Entry {
         entry(self.plan.serves, 0)
     }
 
-    fn caller(&self, client: u16, driver: Driver<Ledger>) -> BySumsCaller {
-        let Plan { errands, serves, .. } = &self.plan;
-        let updates = errands.iter().filter(|e| matches!(e.what, Task::Update | Task::Independent));
+    fn workload(&self, client: u16, driver: Driver<Ledger>) -> IncrementalClient {
+        let Plan { operations, serves, .. } = &self.plan;
+        let updates =
+            operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        BySumsCaller {
+        IncrementalClient {
             state: driver.state().clone(),
             driver,
             serves: *serves,
@@ -98,7 +99,7 @@ impl Judge for BySums {
         }
     }
 
-    fn note(&mut self, step: HostStep<'_, Ledger>) {
+    fn on_step(&mut self, step: HostStep<'_, Ledger>) {
         if step.stopped {
             return;
         }
@@ -116,49 +117,49 @@ impl Judge for BySums {
         if step.synced {
             self.known[me].told = replica.replica_ts().clone();
         }
-        self.judge_sends(&step);
+        self.check_sends(&step);
         self.take(step.me, step.state);
-        self.judge_pairs(me);
-        self.looks += 1;
+        self.check_pairs(me);
+        self.checks += 1;
     }
 
-    fn read_back(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) -> ReadBack {
+    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) -> Recovery {
         let known = &mut self.known[me.index()];
-        let sound = state.replica.replica_ts().covers(&known.told);
+        let is_complete = state.replica.replica_ts().covers(&known.told);
         known.ran = Tags::default();
-        known.looked_at = 0;
+        known.checked_updates = 0;
         known.told = state.replica.replica_ts().clone();
         self.take(me, state);
-        if sound { ReadBack::Sound } else { ReadBack::Less }
+        if is_complete { Recovery::Complete } else { Recovery::Incomplete }
     }
 
-    fn broken(
+    fn violation(
         &mut self,
-        callers: &[BySumsCaller],
+        workloads: &[IncrementalClient],
         vanished: &[bool],
         _judged: &[bool],
-        moment: Moment,
+        moment: Phase,
     ) -> Option<String> {
-        let broken = self.broken.or(callers.iter().find_map(|caller| caller.broken));
-        if broken.is_some() || moment == Moment::Any {
+        let broken = self.broken.or(workloads.iter().find_map(|workload| workload.broken));
+        if broken.is_some() || moment == Phase::Any {
             return broken.map(str::to_owned);
         }
         let mut asked = Tags::default();
-        for (caller, gone) in callers.iter().zip(vanished) {
+        for (workload, gone) in workloads.iter().zip(vanished) {
             let ran = |own: &Tags| self.known.iter().map(|k| k.ran.meet(own)).collect::<Vec<_>>();
             let mut abandoned = Tags::default();
-            for tag in &caller.abandoned {
+            for tag in &workload.abandoned {
                 abandoned.add(*tag);
             }
             for ran in ran(&abandoned).iter() {
                 asked.merge(ran);
             }
             if *gone {
-                for ran in ran(&caller.own).iter() {
+                for ran in ran(&workload.own).iter() {
                     asked.merge(ran);
                 }
             } else {
-                asked.merge(&caller.own)
+                asked.merge(&workload.own)
             }
         }
         let first = &self.known[0];
@@ -171,17 +172,17 @@ impl Judge for BySums {
         ];
         // A replica that cannot hear a peer keeps its log for it. The answer is compared only if the replica
         // is idle.
-        let judged = if moment == Moment::Spread { 2 } else { unfinished.len() };
-        let broken = unfinished[..judged].iter().find(|(holds, _)| !holds);
-        broken.map(|(_, what)| (*what).to_owned()).or_else(|| self.history(callers))
+        let checked = if moment == Phase::Converged { 2 } else { unfinished.len() };
+        let broken = unfinished[..checked].iter().find(|(holds, _)| !holds);
+        broken.map(|(_, what)| (*what).to_owned()).or_else(|| self.history(workloads))
     }
 
-    fn looks(&self) -> u64 {
-        self.looks
+    fn checks(&self) -> u64 {
+        self.checks
     }
 }
 
-impl BySums {
+impl IncrementalChecker {
     fn must(&mut self, holds: bool, what: &'static str) {
         if !holds {
             self.broken.get_or_insert(what);
@@ -195,11 +196,11 @@ impl BySums {
         let known = &mut self.known[me.index()];
         let mut once = true;
         let mut causal = true;
-        for tag in &replica.value().ran[known.looked_at..] {
+        for tag in &replica.value().ran[known.checked_updates..] {
             causal &= causes.borrow().get(tag).is_some_and(|past| past.within(&known.ran));
             once &= known.ran.add(*tag);
         }
-        known.looked_at = replica.value().ran.len();
+        known.checked_updates = replica.value().ran.len();
         known.replica_ts = replica.replica_ts().clone();
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
@@ -218,10 +219,10 @@ impl BySums {
         self.must(within, "the value contains only received updates");
     }
 
-    fn judge_sends(&mut self, step: &HostStep<'_, Ledger>) {
+    fn check_sends(&mut self, step: &HostStep<'_, Ledger>) {
         let durable = self.known[step.me.index()].told.clone();
-        let fsync = self.common.durability == Durability::Fsync;
-        let holds = step.notes.sent.iter().all(|(_, message)| match message {
+        let fsync = self.config.durability == Durability::Fsync;
+        let holds = step.messages.sent.iter().all(|(_, message)| match message {
             Message::Gossip(gossip) => durable.covers(&gossip.ts),
             Message::UpdateReply { ts, .. } if fsync && step.me.index() < ts.len() => {
                 ts.get(step.me) <= durable.get(step.me)
@@ -229,26 +230,27 @@ impl BySums {
             _ => true,
         });
         self.must(holds, "nothing is sent before it is durable");
-        let answers = step.notes.received.iter().all(|(sender, message)| match (sender, message) {
-            (Sender::FrontEnd(_), Message::Update(update)) if self.common.ack_replicas == 1 => {
-                let finished = step.state.replica.known(update.id).finished;
-                // An ordered update needs the votes of a majority.
-                finished
-                    || Ledger::order(&update.op) != Order::Causal
-                    || step.notes.sent.iter().any(|(_, m)| match m {
-                        Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
-                            *id == update.id
-                        }
-                        _ => false,
-                    })
-            }
-            _ => true,
-        });
+        let answers =
+            step.messages.received.iter().all(|(sender, message)| match (sender, message) {
+                (Sender::FrontEnd(_), Message::Update(update)) if self.config.ack_replicas == 1 => {
+                    let finished = step.state.replica.known(update.id).finished;
+                    // An ordered update needs the votes of a majority.
+                    finished
+                        || Ledger::order(&update.op) != Order::Causal
+                        || step.messages.sent.iter().any(|(_, m)| match m {
+                            Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
+                                *id == update.id
+                            }
+                            _ => false,
+                        })
+                }
+                _ => true,
+            });
         self.must(answers, "an isolated replica still serves clients");
     }
 
-    fn judge_pairs(&mut self, me: usize) {
-        let membership = self.common.membership;
+    fn check_pairs(&mut self, me: usize) {
+        let membership = self.config.membership;
         let mine = &self.known[me];
         let mut true_of = true;
         let mut everywhere = true;
@@ -261,18 +263,18 @@ impl BySums {
         self.must(everywhere, "a log record is discarded only after every replica has it");
     }
 
-    /// Judges the observations of clients without timestamps. Where updates are independent, their session
+    /// Checks the observations of clients without timestamps. Where updates are independent, their session
     /// promises no order.
-    fn history(&self, callers: &[BySumsCaller]) -> Option<String> {
-        if self.plan.errands.iter().any(|e| e.what == Task::Independent) {
+    fn history(&self, workloads: &[IncrementalClient]) -> Option<String> {
+        if self.plan.operations.iter().any(|e| e.action == Action::Independent) {
             return None;
         }
         let updates = self.plan.updates() as u64;
-        let mut dice = Random::of(&[self.plan.seed, 0x415]);
+        let mut random = Random::of(&[self.plan.seed, 0x415]);
         let mut recorder = Recorder::new();
-        for (client, caller) in callers.iter().enumerate() {
+        for (client, workload) in workloads.iter().enumerate() {
             let session = client.to_string();
-            for happening in &caller.history {
+            for happening in &workload.history {
                 let key = |tag: u32| format!("u{tag}");
                 if matches!(happening, Happening::Read(None)) {
                     continue;
@@ -282,7 +284,7 @@ impl BySums {
                     Happening::Wrote(tag) => drop(transaction.write(&key(*tag), "1")),
                     Happening::Read(Some(answer)) if updates > 0 => {
                         (0..SHOWN).fold(transaction, |transaction, _| {
-                            let tag = dice.below(updates) as u32;
+                            let tag = random.below(updates) as u32;
                             transaction.read(&key(tag), answer.has(tag).then_some("1"))
                         });
                     }
@@ -290,16 +292,16 @@ impl BySums {
                 }
             }
         }
-        for tag in callers.iter().flat_map(|caller| &caller.abandoned) {
+        for tag in workloads.iter().flat_map(|workload| &workload.abandoned) {
             let transaction = recorder.begin(&format!("abandoned {tag}"), Outcome::Committed, 0);
             let _ = transaction.write(&format!("u{tag}"), "1");
         }
         let history = match recorder.finish() {
             Ok(history) => history,
-            Err(mistake) => return Some(format!("a history can be judged: {mistake}")),
+            Err(mistake) => return Some(format!("a history can be checked: {mistake}")),
         };
-        let judged = judge(&history, &[Question::Causal, Question::ReadYourWrites]);
-        let violated = judged.answers.iter().find(|(_, v)| matches!(v, Verdict::Violated(_)));
+        let checked = judge(&history, &[Question::Causal, Question::ReadYourWrites]);
+        let violated = checked.answers.iter().find(|(_, v)| matches!(v, Verdict::Violated(_)));
         violated.map(|(question, _)| format!("the client history satisfies {}", question.name()))
     }
 }

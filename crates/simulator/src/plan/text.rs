@@ -1,13 +1,13 @@
 //! Reads and writes the text form of a plan. `plan.rs` checks the constraints between its lines.
 
 use crate::{
-    draw,
     fault::{Fault, Kind},
+    generate,
     plan::{
-        BANK, CLIENTS_MAX, Errand, INTEREST, LINES_MAX, MILLISECONDS_MAX, PLAN_BEGINS, Plan,
-        Setting, Task,
+        Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
+        Plan, Settings,
     },
-    users,
+    user_services,
 };
 use chinwag::storage::DurabilityLevel;
 use chinwag_models::model::Serves;
@@ -32,8 +32,8 @@ const LEVELS: &[(DurabilityLevel, &str)] = &[
 impl Plan {
     /// Reads the text form.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut plan = draw::plan(0, false);
-        plan.errands = Vec::new();
+        let mut plan = generate::plan(0, false);
+        plan.operations = Vec::new();
         plan.faults = Vec::new();
         if text.lines().count() > LINES_MAX {
             return Err(format!("more than {LINES_MAX} lines: leave some out"));
@@ -50,14 +50,14 @@ impl Plan {
             let read = plan.line(&words);
             read.map_err(|what| format!("line {number}: {what}"))?;
         }
-        plan.sound().map(|()| plan)
+        plan.validate().map(|()| plan)
     }
 
     fn line(&mut self, words: &[&str]) -> Result<(), String> {
         match words {
             [] => {}
             ["service", "model", model] => {
-                let there = users::operations(whole(model, u64::MAX)?);
+                let there = user_services::operations(whole(model, u64::MAX)?);
                 self.serves = there.ok_or("only the program of that service can run this plan")?;
             }
             ["service", name] => self.serves = known(SERVICES, name)?,
@@ -65,31 +65,35 @@ impl Plan {
             ["seed", value] => self.seed = whole(value, u64::MAX)?,
             ["do", at, client, rest @ ..] => {
                 let what = match rest {
-                    ["update"] => Task::Update,
-                    ["independent"] => Task::Independent,
-                    ["query"] => Task::Query,
-                    ["tell", to] => Task::Tell(whole(to, u64::from(CLIENTS_MAX) - 1)? as u16),
+                    ["update"] => Action::Update,
+                    ["independent"] => Action::Independent,
+                    ["query"] => Action::Query,
+                    ["tell", to] => Action::Tell(whole(to, u64::from(CLIENTS_MAX) - 1)? as u16),
                     _ => return Err("a client does update, independent, query or tell N".into()),
                 };
                 let client = whole(client, u64::from(CLIENTS_MAX) - 1)? as u16;
-                self.errands.push(Errand { at_ms: whole(at, MILLISECONDS_MAX)?, client, what });
+                self.operations.push(Operation {
+                    at_ms: whole(at, MILLISECONDS_MAX)?,
+                    client,
+                    action: what,
+                });
             }
-            ["fault", at, kind, who, much, length] => self.faults.push(Fault {
+            ["fault", at, kind, target, amount, length] => self.faults.push(Fault {
                 at_ms: whole(at, MILLISECONDS_MAX)?,
                 kind: Kind::named(kind).ok_or(format!("there is no fault `{kind}`"))?,
-                who: whole(who, u64::from(CLIENTS_MAX) - 1)? as u16,
-                much: whole(much, MILLISECONDS_MAX)?,
-                for_ms: whole(length, MILLISECONDS_MAX)?,
+                target: whole(target, u64::from(CLIENTS_MAX) - 1)? as u16,
+                amount: whole(amount, MILLISECONDS_MAX)?,
+                duration_ms: whole(length, MILLISECONDS_MAX)?,
             }),
             [name, value] => {
-                let at = Setting::NAMES.iter().position(|(known, ..)| known == name);
+                let at = Settings::NAMES.iter().position(|(known, ..)| known == name);
                 let at = at.ok_or(format!("unknown name `{name}`"))?;
-                let (_, least, most) = Setting::NAMES[at];
+                let (_, least, most) = Settings::NAMES[at];
                 let value = whole(value, most)?;
                 if value < least {
                     return Err(format!("`{name}` must be at least {least}"));
                 }
-                *self.set.all()[at] = value;
+                *self.settings.all()[at] = value;
             }
             _ => return Err(format!("cannot parse `{}`", words.join(" "))),
         }
@@ -114,25 +118,25 @@ impl fmt::Display for Plan {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
         match self.serves {
-            Serves::User(_) => writeln!(f, "service model {}", users::number(self.serves))?,
+            Serves::User(_) => writeln!(f, "service model {}", user_services::number(self.serves))?,
             serves => writeln!(f, "service {}", name(serves).unwrap_or("transcript"))?,
         }
         writeln!(f, "durability {}", self.level)?;
-        let mut set = self.set;
-        for ((name, ..), value) in Setting::NAMES.iter().zip(set.all()) {
+        let mut set = self.settings;
+        for ((name, ..), value) in Settings::NAMES.iter().zip(set.all()) {
             writeln!(f, "{name} {value}")?;
         }
-        for Errand { at_ms, client, what } in &self.errands {
+        for Operation { at_ms, client, action: what } in &self.operations {
             let what = match what {
-                Task::Update => "update".to_owned(),
-                Task::Independent => "independent".to_owned(),
-                Task::Query => "query".to_owned(),
-                Task::Tell(to) => format!("tell {to}"),
+                Action::Update => "update".to_owned(),
+                Action::Independent => "independent".to_owned(),
+                Action::Query => "query".to_owned(),
+                Action::Tell(to) => format!("tell {to}"),
             };
             writeln!(f, "do {at_ms} {client} {what}")?;
         }
-        for Fault { at_ms, kind, who, much, for_ms } in &self.faults {
-            writeln!(f, "fault {at_ms} {} {who} {much} {for_ms}", kind.name())?;
+        for Fault { at_ms, kind, target, amount, duration_ms } in &self.faults {
+            writeln!(f, "fault {at_ms} {} {target} {amount} {duration_ms}", kind.name())?;
         }
         Ok(())
     }

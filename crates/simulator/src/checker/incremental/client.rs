@@ -1,11 +1,11 @@
 //! A client of a run of thousands of updates: the protocol's client, and sets of its own and of seen updates.
 
 use crate::{
+    checker::Workload,
     driver::Driver,
-    judge::Caller,
     ledger::{Entry, Ledger, Tags, entry},
-    node::Common,
-    plan::Task,
+    node::ClusterConfig,
+    plan::Action,
 };
 use chinwag::{
     protocol::{ClientId, Event, FrontEndState, Request},
@@ -23,7 +23,7 @@ use std::{
 pub(super) type Causes = Rc<RefCell<BTreeMap<u32, Tags>>>;
 
 /// A client with many requests.
-pub struct BySumsCaller {
+pub struct IncrementalClient {
     pub(super) driver: Driver<Ledger>,
     /// The state of the protocol's client at the last check.
     pub(super) state: FrontEndState<Ledger>,
@@ -49,7 +49,7 @@ pub(super) enum Happening {
     Read(Option<Tags>),
 }
 
-impl BySumsCaller {
+impl IncrementalClient {
     fn observe(&mut self, event: Event<Ledger>, before: &FrontEndState<Ledger>) {
         match event {
             Event::Acknowledged { id, .. } => {
@@ -79,19 +79,19 @@ impl BySumsCaller {
         entry(self.serves, tag)
     }
 
-    fn knows(&self, own: &Tags) -> Tags {
-        let mut knows = own.clone();
-        knows.merge(&self.seen);
-        knows
+    fn dependencies(&self, own: &Tags) -> Tags {
+        let mut dependencies = own.clone();
+        dependencies.merge(&self.seen);
+        dependencies
     }
 }
 
-impl Caller<Ledger> for BySumsCaller {
+impl Workload<Ledger> for IncrementalClient {
     fn driver(&mut self) -> &mut Driver<Ledger> {
         &mut self.driver
     }
 
-    fn look(&mut self, _now: Duration) {
+    fn poll(&mut self, _now: Duration) {
         let before = std::mem::replace(&mut self.state, self.driver.state().clone());
         for event in self.driver.take_events() {
             self.observe(event, &before);
@@ -101,47 +101,47 @@ impl Caller<Ledger> for BySumsCaller {
         }
     }
 
-    fn ask(&mut self, now: Duration, task: Task) {
-        let request = match task {
-            Task::Update => {
-                let builds_on = self.knows(&self.own);
+    fn ask(&mut self, now: Duration, action: Action) {
+        let request = match action {
+            Action::Update => {
+                let builds_on = self.dependencies(&self.own);
                 Request::Update(self.update(builds_on))
             }
-            Task::Independent => {
-                let builds_on = self.knows(&self.stamped);
+            Action::Independent => {
+                let builds_on = self.dependencies(&self.stamped);
                 Request::Independent(self.update(builds_on))
             }
-            Task::Query => {
-                self.must.push_back((self.knows(&self.own), self.history.len()));
+            Action::Query => {
+                self.must.push_back((self.dependencies(&self.own), self.history.len()));
                 self.history.push(Happening::Read(None));
                 Request::Query(())
             }
-            Task::Tell(to) => {
+            Action::Tell(to) => {
                 // Outstanding requests are included later.
-                let body = self.knows(&self.own).bytes().to_vec();
+                let body = self.dependencies(&self.own).bytes().to_vec();
                 Request::Tell { to: ClientId(to.into()), body }
             }
         };
         self.driver.request(now, request);
-        self.look(now);
+        self.poll(now);
     }
 
-    fn renew(&mut self, _now: Duration, setup: ClientSetup, common: &Common) {
-        let left = self.driver.renew(setup, common);
-        let under_way = left.iter().filter_map(|request| match request {
+    fn renew(&mut self, _now: Duration, setup: ClientSetup, config: &ClusterConfig) {
+        let left = self.driver.renew(setup, config);
+        let in_transit = left.iter().filter_map(|request| match request {
             Request::Update(op) | Request::Independent(op) => Some(op.tag),
             Request::Query(()) | Request::Tell { .. } => None,
         });
-        let under_way: Vec<_> = under_way.collect();
+        let in_transit: Vec<_> = in_transit.collect();
         for happening in &mut self.history {
-            if matches!(happening, Happening::Wrote(tag) if under_way.contains(tag)) {
+            if matches!(happening, Happening::Wrote(tag) if in_transit.contains(tag)) {
                 *happening = Happening::Read(None);
             }
         }
-        for tag in under_way.iter() {
+        for tag in in_transit.iter() {
             self.own.remove(*tag);
         }
-        self.abandoned.extend(under_way);
+        self.abandoned.extend(in_transit);
         self.must.clear();
         self.state = self.driver.state().clone();
     }

@@ -1,15 +1,15 @@
-//! The points in a run at which the judge checks it.
+//! The points in a run at which the checker checks it.
 
 use super::*;
 use chinwag::encoding::ValueDigest;
 
-impl<J: Judge> Cluster<J> {
-    /// Shows the steps of a host to the judge. Returns how many datagrams could not be read.
-    pub(super) fn note(&mut self, id: ReplicaId, stopped: bool) -> u64 {
+impl<C: Checker> Cluster<C> {
+    /// Shows the steps of a host to the checker. Returns how many datagrams could not be read.
+    pub(super) fn on_step(&mut self, id: ReplicaId, stopped: bool) -> u64 {
         let node = &mut self.nodes[id.index()];
-        let notes = node.notes.take();
-        let unreadable = notes.unreadable;
-        if node.suspect.is_some() || node.waits {
+        let messages = node.messages.take();
+        let unreadable = messages.unreadable;
+        if node.suspect.is_some() || node.awaits_copy {
             return unreadable;
         }
         let written = node.written.take();
@@ -19,16 +19,24 @@ impl<J: Judge> Cluster<J> {
         let truly_synced = !disk.truly_dirty;
         let me = id;
         let state = host.state();
-        let notes = &notes;
+        let messages = &messages;
         let written = &written[..];
-        self.judge.note(HostStep { me, state, notes, written, synced, truly_synced, stopped });
+        self.checker.on_step(HostStep {
+            me,
+            state,
+            messages,
+            written,
+            synced,
+            truly_synced,
+            stopped,
+        });
         unreadable
     }
 
-    /// Judges the present state.
-    pub fn look(&mut self, moment: Moment) {
-        let judged: Vec<_> = self.nodes.iter().map(|node| node.suspect.is_none()).collect();
-        let broken = self.judge.broken(&self.callers, &self.vanished, &judged, moment);
+    /// Checks the present state.
+    pub fn check(&mut self, moment: Phase) {
+        let checked: Vec<_> = self.nodes.iter().map(|node| node.suspect.is_none()).collect();
+        let broken = self.checker.violation(&self.workloads, &self.vanished, &checked, moment);
         if let Some(what) = broken {
             self.fail(what);
         }
@@ -36,8 +44,9 @@ impl<J: Judge> Cluster<J> {
 
     /// Compares the digests of replicas with equal value timestamps, as `chinwag doctor` does.
     pub fn compare_values(&mut self) {
-        let judged = self.nodes.iter().filter(|node| node.suspect.is_none() && !node.waits);
-        let hosts = judged.filter_map(|node| node.host.as_ref()).filter(|host| !host.has_no_copy());
+        let checked = self.nodes.iter().filter(|node| node.suspect.is_none() && !node.awaits_copy);
+        let hosts =
+            checked.filter_map(|node| node.host.as_ref()).filter(|host| !host.has_no_copy());
         let replicas = hosts.map(|host| &host.state().replica);
         let digests: Vec<_> = replicas
             .map(|replica| {
@@ -54,12 +63,12 @@ impl<J: Judge> Cluster<J> {
 
     /// Returns the number of requests that are not sent or not answered yet.
     pub fn left(&self) -> usize {
-        self.callers.iter().map(Caller::left).sum()
+        self.workloads.iter().map(Workload::left).sum()
     }
 
     /// Returns the property that would be violated if the run ended now.
     pub fn unfinished(&mut self) -> Option<String> {
-        // A replica with an empty disk correctly waits for a peer behind a severed link. All is judged again
+        // A replica with an empty disk correctly waits for a peer behind a severed link. All is checked again
         // when the links are whole.
         let joins =
             |node: &Node<_>| node.host.as_ref().is_some_and(|host| host.status().recovering);
@@ -67,17 +76,19 @@ impl<J: Judge> Cluster<J> {
             return None;
         }
         let is_up = |node: &Node<_>| {
-            node.absent || node.host.is_some() && node.suspect.is_none() && !node.waits
+            node.absent || node.host.is_some() && node.suspect.is_none() && !node.awaits_copy
         };
         if !self.nodes.iter().all(is_up) {
             return Some("every replica restarts".into());
         }
-        let mut callers = self.callers.iter().zip(&self.vanished);
-        if callers.any(|(c, gone)| !gone && !c.is_through() && !self.judge.waits_in_vain(c)) {
+        let mut workloads = self.workloads.iter().zip(&self.vanished);
+        if workloads
+            .any(|(c, gone)| !gone && !c.is_idle() && !self.checker.waits_for_lost_update(c))
+        {
             return Some("every request is eventually answered".into());
         }
-        let judged = vec![true; self.nodes.len()];
-        let moment = if self.network.is_severed() { Moment::Spread } else { Moment::End };
-        self.judge.broken(&self.callers, &self.vanished, &judged, moment)
+        let checked = vec![true; self.nodes.len()];
+        let moment = if self.network.is_severed() { Phase::Converged } else { Phase::End };
+        self.checker.violation(&self.workloads, &self.vanished, &checked, moment)
     }
 }

@@ -18,10 +18,10 @@ use chinwag_models::{
 
 /// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
 pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
-    // `check` judges bugs that are visible in a single step. The simulator judges only the consequences of
+    // `check` checks bugs that are visible in a single step. The simulator checks only the consequences of
     // steps.
     let shows = |m: &&Mutant| !matches!(m.fate, Fate::Dies { by, .. } if is_of_a_step(by));
-    let of_the_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
+    let from_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
         let slip = match mutant.disk {
             Disk::Honest => Slip::Rules(mutant),
             Disk::Hasty => Slip::Storage(StorageSlip::WritesLater),
@@ -37,7 +37,7 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
         };
         Some((mutant.name, slip, why))
     });
-    of_the_catalogue.chain(simulated().map(|(name, slip)| (name, slip, None))).collect()
+    from_catalogue.chain(simulated().map(|(name, slip)| (name, slip, None))).collect()
 }
 
 /// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.

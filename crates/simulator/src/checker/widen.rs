@@ -1,7 +1,7 @@
-//! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the judge
+//! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the checker
 //! sees one cluster, in which the new replica's entry always existed and was zero.
 
-use crate::{judge::HostStep, node::Notes};
+use crate::{checker::HostStep, node::Messages};
 use chinwag::{
     Service,
     protocol::{Change, Gossip, ManagerState, Membership, Message, Sequencing},
@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct Wide<S: Service> {
     /// The state after the step.
     pub state: ManagerState<S>,
-    notes: Notes<S>,
+    messages: Messages<S>,
     written: Vec<Vec<Change<S>>>,
 }
 
@@ -21,12 +21,12 @@ impl<S: Service> Wide<S> {
     pub fn of(step: &HostStep<'_, S>, membership: Membership) -> Self {
         let entries = usize::from(membership.writable);
         let received =
-            step.notes.received.iter().map(|(from, m)| (*from, message(m, entries))).collect();
-        let sent = step.notes.sent.iter().map(|(to, m)| (*to, message(m, entries))).collect();
+            step.messages.received.iter().map(|(from, m)| (*from, message(m, entries))).collect();
+        let sent = step.messages.sent.iter().map(|(to, m)| (*to, message(m, entries))).collect();
         let change = |c: &Change<S>| change(c, entries);
         Self {
             state: state(step.state, membership),
-            notes: Notes { received, sent, unreadable: 0 },
+            messages: Messages { received, sent, unreadable: 0 },
             written: step.written.iter().map(|batch| batch.iter().map(change).collect()).collect(),
         }
     }
@@ -35,9 +35,9 @@ impl<S: Service> Wide<S> {
     pub fn step(&self, step: &HostStep<'_, S>) -> HostStep<'_, S> {
         let HostStep { me, synced, truly_synced, stopped, .. } = *step;
         let state = &self.state;
-        let notes = &self.notes;
+        let messages = &self.messages;
         let written = &self.written[..];
-        HostStep { me, state, notes, written, synced, truly_synced, stopped }
+        HostStep { me, state, messages, written, synced, truly_synced, stopped }
     }
 }
 

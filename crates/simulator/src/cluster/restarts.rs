@@ -4,10 +4,10 @@ use super::*;
 use chinwag::storage::FaultyDisk;
 use std::rc::Rc;
 
-impl<J: Judge> Cluster<J> {
+impl<C: Checker> Cluster<C> {
     /// Handles a host that has stopped with an error.
     pub(super) fn stopped(&mut self, id: ReplicaId, error: &HostError) {
-        self.tell(|| format!("rm{} stops: {error}", id.0));
+        self.log(|| format!("rm{} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
         let is_loss = matches!(
             error,
@@ -22,7 +22,7 @@ impl<J: Judge> Cluster<J> {
             (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
             }
-            (HostError::Replaced, _) if self.common.replaced == Some(id) => self.leave(id),
+            (HostError::Replaced, _) if self.config.replaced == Some(id) => self.leave(id),
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
             (error, _) => self.fail(format!("a replica runs as long as its disk works: {error}")),
         }
@@ -31,7 +31,7 @@ impl<J: Judge> Cluster<J> {
     /// Handles a replica that has detected the loss of its state.
     fn refused(&mut self, id: ReplicaId, suspect: Suspect) {
         self.counts.refused += 1;
-        self.network.favoured.clear();
+        self.network.fault_free.clear();
         let node = &mut self.nodes[id.index()];
         node.host = None;
         match (suspect, node.own_disk.take()) {
@@ -41,14 +41,14 @@ impl<J: Judge> Cluster<J> {
                 node.down_ms = 100;
                 self.at(self.now + 100_000, Scheduled::Start(id));
             }
-            _ => self.end = Some(End::Refused),
+            _ => self.end = Some(End::DetectedLoss),
         }
     }
 
     /// Cuts the power of a replica, and schedules its restart.
     pub(super) fn lose_power(&mut self, id: ReplicaId) {
         let Some(host) = self.nodes[id.index()].host.take() else { return };
-        let left = self.remains(host.into_storage().file.disk());
+        let left = self.after_power_loss(host.into_storage().file.disk());
         let node = &mut self.nodes[id.index()];
         node.disk = Some(left);
         let down = node.down_ms.max(1) * 1_000;
@@ -56,10 +56,10 @@ impl<J: Judge> Cluster<J> {
     }
 
     /// Returns the disk after power loss. Chance decides which unsynced data remains.
-    fn remains(&mut self, disk: &SimDisk) -> SimDisk {
-        let survival = self.dice.one(&[0, 500, 900, 1_000]);
-        let piece = self.dice.one(&[1, 7, 64, 512]) as usize;
-        disk.lose_power(piece, || self.dice.chance(survival))
+    fn after_power_loss(&mut self, disk: &SimDisk) -> SimDisk {
+        let survival = self.random.pick(&[0, 500, 900, 1_000]);
+        let piece = self.random.pick(&[1, 7, 64, 512]) as usize;
+        disk.lose_power(piece, || self.random.chance(survival))
     }
 
     pub(super) fn restart(&mut self, id: ReplicaId) {
@@ -84,45 +84,45 @@ impl<J: Judge> Cluster<J> {
         let fails = self.nodes[id.index()].start_fails.take();
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
         disk.left = disk.disk.fails_at.is_some().then(|| Rc::clone(&left));
-        self.tell(|| format!("rm{} starts", id.0));
-        let common = self.common;
-        let has_lied = disk.has_lied;
+        self.log(|| format!("rm{} starts", id.0));
+        let config = self.config;
+        let has_faked_sync = disk.has_faked_sync;
         let kept = disk.clone();
         let node = &mut self.nodes[id.index()];
-        let waited = node.waits;
-        let mut opened = node.open(&common, (disk, first), now, node_address);
+        let waited = node.awaits_copy;
+        let mut opened = node.open(&config, (disk, first), now, node_address);
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
         if nothing && first.is_none() && !node.was_up {
             // Power was lost before the first start was complete, so the directory is created again.
             let number = Some(u64::from(id.0) + 1);
-            opened = node.open(&common, (kept.clone(), number), now, node_address);
+            opened = node.open(&config, (kept.clone(), number), now, node_address);
         }
         let left: Option<FaultyDisk> = left.take();
         if let (Err(HostError::Storage(_)), Some(left)) = (&opened, left) {
             return self.lose_power_in_recovery(id, SimDisk { disk: left, ..kept });
         }
         if let Err(error) = opened {
-            self.tell(|| format!("rm{} does not start: {error}", id.0));
-            if has_lied {
-                self.end = Some(End::Refused);
+            self.log(|| format!("rm{} does not start: {error}", id.0));
+            if has_faked_sync {
+                self.end = Some(End::DetectedLoss);
             } else {
                 self.fail(format!("written data can be read back: {error}"));
             }
             return;
         }
         node.was_up = true;
-        let waits = node.waits;
+        let awaits_copy = node.awaits_copy;
         let is_sound = node.suspect.is_none();
-        let is_newcomer = common.membership(true).is_newcomer(id);
+        let is_newcomer = config.membership(true).is_newcomer(id);
         if first.is_none() && !waited {
             if is_sound {
-                if self.nodes[id.index()].knows && !is_newcomer {
-                    self.judge.recorded(id);
+                if self.nodes[id.index()].is_reconfigured && !is_newcomer {
+                    self.checker.recorded(id);
                 }
-                self.read_back(id, has_lied);
+                self.check_recovery(id, has_faked_sync);
             }
-        } else if is_newcomer && !waits {
+        } else if is_newcomer && !awaits_copy {
             // With this seeded bug, the new replica does not wait for a copy at its first start.
             self.has_copy(id);
         }
@@ -131,32 +131,32 @@ impl<J: Judge> Cluster<J> {
 
     /// Cuts the power of a replica while it recovers its state, and schedules its restart.
     fn lose_power_in_recovery(&mut self, id: ReplicaId, disk: SimDisk) {
-        self.tell(|| format!("rm{} loses power while it recovers", id.0));
+        self.log(|| format!("rm{} loses power while it recovers", id.0));
         self.counts.recoveries_cut += 1;
-        let left = self.remains(&disk);
+        let left = self.after_power_loss(&disk);
         let node = &mut self.nodes[id.index()];
         node.disk = Some(left);
         let down = node.down_ms.max(1) * 1_000;
         self.at(self.now + down, Scheduled::Start(id));
     }
 
-    fn read_back(&mut self, id: ReplicaId, has_lied: bool) {
+    fn check_recovery(&mut self, id: ReplicaId, has_faked_sync: bool) {
         let Some(host) = &self.nodes[id.index()].host else { return };
-        match self.judge.read_back(id, host.state()) {
-            ReadBack::Sound => {}
-            ReadBack::Less | ReadBack::Strange if has_lied => self.lied_to(id),
-            ReadBack::Less => self.fail("sent data survives a power failure"),
-            ReadBack::Strange => self.fail("recovered data equals written data"),
+        match self.checker.check_recovery(id, host.state()) {
+            Recovery::Complete => {}
+            Recovery::Incomplete | Recovery::Unknown if has_faked_sync => self.on_false_sync(id),
+            Recovery::Incomplete => self.fail("sent data survives a power failure"),
+            Recovery::Unknown => self.fail("recovered data equals written data"),
         }
     }
 
     /// Handles the loss of confirmed data. If a peer holds more of the replica's own records than the replica
     /// itself, the replica must detect the loss. Otherwise nobody can detect it, and no guarantee remains.
-    fn lied_to(&mut self, id: ReplicaId) {
-        if self.is_known_to_lack(id) {
-            self.suspect(id, Suspect::LiedTo)
+    fn on_false_sync(&mut self, id: ReplicaId) {
+        if self.peer_knows_lost_updates(id) {
+            self.suspect(id, Suspect::FalseSync)
         } else {
-            self.end = Some(End::Excused);
+            self.end = Some(End::UndetectableLoss);
         }
     }
 
@@ -166,18 +166,19 @@ impl<J: Judge> Cluster<J> {
         for node in &mut self.nodes {
             node.slow = (0, 0);
         }
-        self.network.favoured = vec![id.0];
+        self.network.fault_free = vec![id.0];
     }
 
     /// Returns whether a running peer holds more of the replica's own records than the replica itself.
-    pub(super) fn is_known_to_lack(&self, id: ReplicaId) -> bool {
-        let count = |node: &Node<J::Service>| {
+    pub(super) fn peer_knows_lost_updates(&self, id: ReplicaId) -> bool {
+        let count = |node: &Node<C::Service>| {
             node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id))
         };
         let own = count(&self.nodes[id.index()]);
-        let knows = self.nodes[id.index()].knows;
+        let is_reconfigured = self.nodes[id.index()].is_reconfigured;
         let peers = self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
-        let peers = peers.filter(|node| node.knows == knows && !node.waits);
-        self.common.membership.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
+        let peers =
+            peers.filter(|node| node.is_reconfigured == is_reconfigured && !node.awaits_copy);
+        self.config.membership.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
     }
 }

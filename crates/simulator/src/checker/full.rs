@@ -1,13 +1,13 @@
-//! Judges runs of a few updates by every property of the models, with the same view of the cluster as the
+//! Checks runs of a few updates by every property of the models, with the same view of the cluster as the
 //! model checker.
 
 use crate::{
+    checker::widen::{self, Wide},
+    checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
-    judge::{HostStep, Judge, Moment, ReadBack},
-    node::Common,
+    mutations::Slip,
+    node::ClusterConfig,
     plan::Plan,
-    slips::Slip,
-    widen::{self, Wide},
 };
 use chinwag::{
     Order, ReplicaId, Service, Timestamp,
@@ -27,21 +27,21 @@ use chinwag_models::{
 };
 use std::collections::BTreeSet;
 
-mod caller;
-mod standing;
-pub use caller::ExactCaller;
-use caller::operation;
+mod client;
+mod membership;
+pub use client::FullClient;
+use client::operation;
 
-/// A state of a replica that may remain after power loss, with the judge's notes about it.
+/// A state of a replica that may remain after power loss, with the checker's notes about it.
 #[derive(Clone)]
 struct Snapshot(ManagerLocal);
 
-/// Judges a run by every property.
-pub struct Exact {
+/// Checks a run by every property.
+pub struct FullChecker {
     setting: Setting,
     /// Whether a replica is replaced. Then all timestamps are widened to the group after the replacement.
     is_wide: bool,
-    common: Common,
+    config: ClusterConfig,
     locals: Vec<ManagerLocal>,
     /// For each replica, the states that may remain after power loss, oldest first: the last synced one, and
     /// all later ones.
@@ -51,18 +51,18 @@ pub struct Exact {
     plan: Plan,
     /// The replicas that have changed since the last check.
     new: BTreeSet<ReplicaId>,
-    looks: u64,
+    checks: u64,
 }
 
-impl Judge for Exact {
+impl Checker for FullChecker {
     type Service = Application;
-    type Caller = ExactCaller;
+    type Workload = FullClient;
 
-    fn new(plan: &Plan, common: &Common) -> Self {
-        let membership = common.membership(true);
+    fn new(plan: &Plan, config: &ClusterConfig) -> Self {
+        let membership = config.membership(true);
         let lawful = !matches!(plan.serves, Serves::Transcript | Serves::User(_));
         let asked = Tags::default();
-        let replaced = common.replaced;
+        let replaced = config.replaced;
         let setting = Setting { membership, honest: true, whole: true, lawful, asked, replaced };
         let local = |id| {
             let empty = Replica::empty(membership.writable.into());
@@ -72,7 +72,7 @@ impl Judge for Exact {
                 disk: empty,
                 unwritten: Vec::new(),
                 crashes: 0,
-                life: standing::at_first(common, id),
+                life: membership::initial_state(config, id),
                 backup: None,
                 said: 0,
                 received: Default::default(),
@@ -84,34 +84,35 @@ impl Judge for Exact {
         let locals: Vec<_> = membership.places().map(local).collect();
         Self {
             setting,
-            is_wide: common.replaced.is_some(),
-            common: *common,
+            is_wide: config.replaced.is_some(),
+            config: *config,
             snapshots: locals.iter().map(|local| vec![Snapshot(local.clone())]).collect(),
             told: locals.iter().map(|_| membership.zero()).collect(),
             locals,
             plan: plan.clone(),
             new: BTreeSet::new(),
-            looks: 0,
+            checks: 0,
         }
     }
 
-    fn caller(&self, client: u16, driver: Driver<Application>) -> ExactCaller {
-        ExactCaller::new(&self.plan, &self.common, client, driver)
+    fn workload(&self, client: u16, driver: Driver<Application>) -> FullClient {
+        FullClient::new(&self.plan, &self.config, client, driver)
     }
 
-    fn boast(&self) -> Op {
+    fn any_op(&self) -> Op {
         operation(self.plan.serves).get(0)
     }
 
-    fn note(&mut self, step: HostStep<'_, Application>) {
+    fn on_step(&mut self, step: HostStep<'_, Application>) {
         let wide = self.is_wide.then(|| Wide::of(&step, self.setting.membership));
         let step = match &wide {
             Some(wide) => wide.step(&step),
             None => step,
         };
         let me = step.me.index();
-        let notes = step.notes;
-        let idle = step.written.is_empty() && notes.sent.is_empty() && notes.received.is_empty();
+        let messages = step.messages;
+        let idle =
+            step.written.is_empty() && messages.sent.is_empty() && messages.received.is_empty();
         if idle && !step.stopped {
             // At most, earlier changes were synced.
             let last = self.snapshots[me].len().saturating_sub(1);
@@ -142,8 +143,8 @@ impl Judge for Exact {
         }
         // Without a sync, the replica may send only what was synced earlier.
         let durable = self.told[me].clone();
-        next.broken |= self.judge_step(&self.locals[me], &step, &durable);
-        for (_, message) in &notes.sent {
+        next.broken |= self.check_step(&self.locals[me], &step, &durable);
+        for (_, message) in &messages.sent {
             next.broken |= next.judge_outcome(message);
         }
         let snapshots = &mut self.snapshots[me];
@@ -178,78 +179,82 @@ impl Judge for Exact {
         self.take_copy(me, state);
     }
 
-    fn waits_in_vain(&self, caller: &ExactCaller) -> bool {
-        self.view(&[], |_| true).waits_for_lost(&caller.shown().state.ts)
+    fn waits_for_lost_update(&self, workload: &FullClient) -> bool {
+        self.view(&[], |_| true).waits_for_lost(&workload.shown().state.ts)
     }
 
-    fn read_back(&mut self, me: ReplicaId, state: &ManagerState<Application>) -> ReadBack {
+    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState<Application>) -> Recovery {
         let wide = self.is_wide.then(|| widen::state(state, self.setting.membership));
         let state = wide.as_ref().unwrap_or(state);
         let snapshots = &mut self.snapshots[me.index()];
         let is_it = |Snapshot(s): &Snapshot| s.disk == state.replica;
         let Some(at) = snapshots.iter().rposition(is_it) else {
             let less = !state.replica.replica_ts().covers(&self.told[me.index()]);
-            return if less { ReadBack::Less } else { ReadBack::Strange };
+            return if less { Recovery::Incomplete } else { Recovery::Unknown };
         };
         let Snapshot(mut found) = snapshots.swap_remove(at);
         found.state = state.clone();
         *snapshots = vec![Snapshot(found.clone())];
-        let sound = state.replica.replica_ts().covers(&self.told[me.index()]);
+        let is_complete = state.replica.replica_ts().covers(&self.told[me.index()]);
         self.told[me.index()] = state.replica.replica_ts().clone();
         self.locals[me.index()] = found;
         self.new.insert(me);
-        if sound { ReadBack::Sound } else { ReadBack::Less }
+        if is_complete { Recovery::Complete } else { Recovery::Incomplete }
     }
 
-    fn broken(
+    fn violation(
         &mut self,
-        callers: &[ExactCaller],
+        workloads: &[FullClient],
         vanished: &[bool],
-        judged: &[bool],
-        moment: Moment,
+        checked: &[bool],
+        moment: Phase,
     ) -> Option<String> {
-        if moment == Moment::Any {
-            return self.changed(callers, judged);
+        if moment == Phase::Any {
+            return self.changed(workloads, checked);
         }
         let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.or(local.ran()));
-        let asked = callers.iter().zip(vanished).map(|(caller, gone)| {
+        let asked = workloads.iter().zip(vanished).map(|(workload, gone)| {
             if *gone {
-                (caller.local.own.0 | caller.abandoned.0) & ran.0
+                (workload.local.own.0 | workload.abandoned.0) & ran.0
             } else {
-                caller.local.own.0 | caller.abandoned.0 & ran.0
+                workload.local.own.0 | workload.abandoned.0 & ran.0
             }
         });
         self.setting.asked = Tags(asked.fold(0, |all, one| all | one));
-        self.looks += 1;
-        let all = callers.iter().map(ExactCaller::shown);
+        self.checks += 1;
+        let all = workloads.iter().map(FullClient::shown);
         let here = all.clone().zip(vanished).filter(|(_, gone)| !**gone).map(|(local, _)| local);
         let here: Vec<_> = here.collect();
         let view = self.view(&here, |_| true);
         let unfinished = match moment {
             // A replica that cannot hear a peer never learns that this peer has all records, so it keeps its
             // log.
-            Moment::Spread => broken_but(&view, &[Scope::Idle, Scope::End], &NEED_EVERY_LINK),
-            _ => broken_of(&view, &[Scope::Idle, Scope::End]),
+            Phase::Converged => {
+                first_violation_except(&view, &[Scope::Idle, Scope::End], &NEED_EVERY_LINK)
+            }
+            _ => first_violation(&view, &[Scope::Idle, Scope::End]),
         };
         if unfinished.is_some() {
             return unfinished;
         }
         let abandoned: Vec<_> =
-            callers.iter().flat_map(ExactCaller::sessions_of_abandoned).collect();
+            workloads.iter().flat_map(FullClient::sessions_of_abandoned).collect();
         let clients: Vec<_> = all.collect();
         let view = View { clients: clients.iter().copied().chain(&abandoned).collect(), ..view };
         let seen = sessions::all(&histories::history(&view));
         let seen = seen.map_err(|violation| format!("{CAUSAL}: {violation}")).err();
         let view = View { clients, ..view };
-        broken_of(&view, &[Scope::Node, Scope::Pair]).or(seen).or(self.lost_though_held(callers))
+        first_violation(&view, &[Scope::Node, Scope::Pair])
+            .or(seen)
+            .or(self.lost_despite_copies(workloads))
     }
 
-    fn looks(&self) -> u64 {
-        self.looks
+    fn checks(&self) -> u64 {
+        self.checks
     }
 }
 
-/// This property is judged for all clients, including those that stopped.
+/// This property is checked for all clients, including those that stopped.
 const CAUSAL: &str = "client histories are causally consistent";
 
 /// Properties that hold only if every replica hears every peer.
@@ -259,70 +264,70 @@ const NEED_EVERY_LINK: [&str; 2] = [
 ];
 
 /// Returns the first property of these scopes that the view violates.
-fn broken_of(view: &View<'_>, scopes: &[Scope]) -> Option<String> {
-    broken_but(view, scopes, &[])
+fn first_violation(view: &View<'_>, scopes: &[Scope]) -> Option<String> {
+    first_violation_except(view, scopes, &[])
 }
 
-fn broken_but(view: &View<'_>, scopes: &[Scope], but: &[&str]) -> Option<String> {
+fn first_violation_except(view: &View<'_>, scopes: &[Scope], but: &[&str]) -> Option<String> {
     let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always && p.sentence != CAUSAL);
     let promises = promises.filter(|p| !but.contains(&p.sentence));
     let mut promises = promises.filter(|p| scopes.contains(&p.scope));
     promises.find(|p| !(p.holds)(view)).map(|p| p.sentence.to_owned())
 }
 
-impl Exact {
+impl FullChecker {
     /// Checks the changed replicas and clients, each alone and in pairs. Larger sets need no check (see
     /// `View`).
-    fn changed(&mut self, callers: &[ExactCaller], judged: &[bool]) -> Option<String> {
-        let is_judged = |id: &ReplicaId| judged[id.index()];
+    fn changed(&mut self, workloads: &[FullClient], checked: &[bool]) -> Option<String> {
+        let is_checked = |id: &ReplicaId| checked[id.index()];
         let mut broken = None;
         let mut look = |managers: &[ReplicaId], clients: &[&ClientLocal]| {
             let scope = if managers.len() + clients.len() == 1 { Scope::Node } else { Scope::Pair };
             let view = self.view(clients, |id| managers.contains(&id));
-            broken = broken.take().or_else(|| broken_of(&view, &[scope]));
+            broken = broken.take().or_else(|| first_violation(&view, &[scope]));
         };
-        let all: Vec<_> = self.setting.membership.places().filter(is_judged).collect();
+        let all: Vec<_> = self.setting.membership.places().filter(is_checked).collect();
         let (new, old): (Vec<_>, Vec<_>) = all.iter().partition(|id| self.new.contains(id));
-        let mut looks = 0;
+        let mut checks = 0;
         for a in &new {
-            looks += 1;
+            checks += 1;
             look(&[*a], &[]);
             for b in all.iter().filter(|b| *b != a) {
                 look(&[*a, *b], &[]);
             }
-            for caller in callers.iter() {
-                look(&[*a], &[caller.shown()]);
+            for workload in workloads.iter() {
+                look(&[*a], &[workload.shown()]);
             }
         }
-        for caller in callers.iter().filter(|caller| caller.is_new.take()) {
-            looks += 1;
-            look(&[], &[caller.shown()]);
+        for workload in workloads.iter().filter(|workload| workload.is_new.take()) {
+            checks += 1;
+            look(&[], &[workload.shown()]);
             for a in old.iter() {
-                look(&[*a], &[caller.shown()]);
+                look(&[*a], &[workload.shown()]);
             }
         }
-        self.looks += looks;
+        self.checks += checks;
         self.new.clear();
         broken
     }
 
     fn rules(&self) -> &'static Rules {
-        match self.common.slip {
+        match self.config.slip {
             Some(Slip::Rules(mutant)) => mutant.rules,
             _ => &STANDARD,
         }
     }
 
     /// Returns the violated properties that are visible only in a single step.
-    fn judge_step(
+    fn check_step(
         &self,
         before: &ManagerLocal,
         step: &HostStep<'_, Application>,
         durable: &Timestamp,
     ) -> u32 {
         let mut found = 0;
-        let alone = self.common.ack_replicas == 1;
-        for (_, message) in &step.notes.sent {
+        let alone = self.config.ack_replicas == 1;
+        for (_, message) in &step.messages.sent {
             match message {
                 Message::UpdateReply { id, ts, .. } => {
                     let mut records = before.received.values().filter(|r| r.update.id == *id);
@@ -330,7 +335,7 @@ impl Exact {
                         found |= broken::REPLY;
                     }
                     let counts = step.me.index() < ts.len();
-                    let synced = self.common.durability != Durability::Fsync
+                    let synced = self.config.durability != Durability::Fsync
                         || !counts
                         || ts.get(step.me) <= durable.get(step.me);
                     if !synced {
@@ -342,7 +347,7 @@ impl Exact {
             }
         }
         let came = |key| {
-            step.notes.received.iter().any(|(_, message)| match message {
+            step.messages.received.iter().any(|(_, message)| match message {
                 Message::Gossip(gossip) => gossip.log.iter().any(|r| r.key() == key),
                 _ => false,
             })
@@ -355,7 +360,7 @@ impl Exact {
             found |= broken::READ_ONLY;
         }
         let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);
-        if alone && step.notes.received.iter().any(unanswered) {
+        if alone && step.messages.received.iter().any(unanswered) {
             found |= broken::AVAILABLE;
         }
         found
@@ -369,7 +374,7 @@ fn serves(
     message: &Message<Application>,
 ) -> bool {
     let sent = |what: &dyn Fn(&Message<Application>) -> bool| {
-        step.notes.sent.iter().any(|(_, message)| what(message))
+        step.messages.sent.iter().any(|(_, message)| what(message))
     };
     match message {
         Message::Update(update) => {

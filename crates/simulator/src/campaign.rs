@@ -1,10 +1,10 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
+    mutations::Slip,
     outcome::{End, RunResult},
     plan::Plan,
     run::run,
-    slips::Slip,
 };
 use chinwag_models::shard::Shard;
 use std::{
@@ -20,7 +20,7 @@ use std::{
 
 /// The result of many runs.
 #[derive(Clone, Debug, Default)]
-pub struct Sum {
+pub struct Summary {
     /// Runs.
     pub runs: u64,
     /// Virtual time, in milliseconds.
@@ -33,49 +33,49 @@ pub struct Sum {
     /// The longest time in milliseconds from the end of the faults until all replicas had converged.
     pub healed_ms_max: u64,
     /// Checks of all properties.
-    pub looks: u64,
+    pub checks: u64,
     /// Updates that clients sent.
     pub updates: u64,
     /// The failing runs: the seed and the violated property.
-    pub broken: Vec<(u64, String)>,
+    pub failures: Vec<(u64, String)>,
     /// Seeds that were not run, because the time was over.
     pub not_run: u64,
 }
 
-impl Sum {
+impl Summary {
     /// Adds the outcome of a run.
     pub fn add(&mut self, seed: u64, plan: &Plan, outcome: &RunResult) {
         self.runs += 1;
         self.virtual_ms += outcome.virtual_ms;
-        self.looks += outcome.looks;
+        self.checks += outcome.checks;
         self.updates += plan.updates() as u64;
         self.healed_ms_max = self.healed_ms_max.max(outcome.healed_ms.unwrap_or(0));
         match &outcome.end {
-            End::Sound => {}
-            End::Broken(what) => self.broken.push((seed, what.clone())),
-            End::Refused => self.ended_early[0] += 1,
-            End::Excused => self.ended_early[1] += 1,
+            End::Passed => {}
+            End::Violated(what) => self.failures.push((seed, what.clone())),
+            End::DetectedLoss => self.ended_early[0] += 1,
+            End::UndetectableLoss => self.ended_early[1] += 1,
         }
-        for (name, count) in happened(outcome) {
+        for (name, count) in named_counts(outcome) {
             *self.counts.entry(name).or_default() += count;
         }
     }
 }
 
-fn happened(outcome: &RunResult) -> Vec<(String, u64)> {
-    let weather = &outcome.weather;
+fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
+    let stats = &outcome.stats;
     let counts = &outcome.counts;
     let mut all = vec![
-        ("datagrams sent", weather.sent),
-        ("datagrams lost", weather.lost),
-        ("datagrams cut off by a partition", weather.cut),
-        ("datagrams delayed by congestion", weather.clogged),
-        ("datagrams duplicated", weather.twice),
-        ("datagrams repeated minutes later", weather.late),
-        ("datagrams changed or cut", weather.corrupt),
-        ("of these, left to UDP's checksum", weather.checksum),
-        ("datagrams misdelivered", weather.stray),
-        ("datagrams dropped by a full buffer", counts.overflown),
+        ("datagrams sent", stats.sent),
+        ("datagrams lost", stats.lost),
+        ("datagrams cut off by a partition", stats.cut),
+        ("datagrams delayed by congestion", stats.clogged),
+        ("datagrams duplicated", stats.duplicate),
+        ("datagrams repeated minutes later", stats.late),
+        ("datagrams changed or cut", stats.corrupt),
+        ("of these, left to UDP's checksum", stats.checksum),
+        ("datagrams misdelivered", stats.outlier),
+        ("datagrams dropped by a full buffer", counts.overflowed),
         ("datagrams that could not be read", counts.unreadable),
         ("steps of replicas", counts.steps),
         ("steps that took several datagrams", counts.batched),
@@ -84,7 +84,7 @@ fn happened(outcome: &RunResult) -> Vec<(String, u64)> {
         ("older or empty disks put in place", counts.swapped),
         ("replicas refused for lost state", counts.refused),
         ("copies taken by new replicas", counts.copies),
-        ("clients blocked on lost updates", counts.in_vain),
+        ("clients blocked on lost updates", counts.blocked_clients),
         ("recoveries in which power was lost", counts.recoveries_cut),
         ("events", counts.events),
     ]
@@ -99,19 +99,19 @@ fn happened(outcome: &RunResult) -> Vec<(String, u64)> {
 
 /// Runs these seeds. Stops early at the time limit or, if requested, at the first failure. Apart from that,
 /// the result does not depend on the threads and their order.
-pub fn seeds(
+pub fn run_seeds(
     (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
-    draw: impl Fn(u64) -> Plan + Sync,
+    generate: impl Fn(u64) -> Plan + Sync,
     (slip, threads): (Option<Slip>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
-) -> Sum {
+) -> Summary {
     let begun = Instant::now();
     // Counts from the first seed, because there may be no number after the last one.
     let next = AtomicU64::new(0);
     let over = AtomicBool::new(false);
     let others = seeds.end() - seeds.start();
-    let sum = Mutex::new(Sum::default());
+    let summary = Mutex::new(Summary::default());
     thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -126,31 +126,31 @@ pub fn seeds(
                     }
                     let seed = seeds.start() + before;
                     if is_over || over.load(Ordering::Relaxed) {
-                        lock(&sum).not_run += 1;
+                        lock(&summary).not_run += 1;
                         continue;
                     }
-                    let plan = draw(seed);
+                    let plan = generate(seed);
                     let outcome = run(&plan, slip, false);
-                    if stops_at_first && matches!(outcome.end, End::Broken(_)) {
+                    if stops_at_first && matches!(outcome.end, End::Violated(_)) {
                         over.store(true, Ordering::Relaxed);
                     }
-                    lock(&sum).add(seed, &plan, &outcome);
+                    lock(&summary).add(seed, &plan, &outcome);
                 }
             });
         }
     });
-    let mut sum = sum.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
-    sum.broken.sort();
-    sum
+    let mut summary = summary.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
+    summary.failures.sort();
+    summary
 }
 
-fn lock(sum: &Mutex<Sum>) -> std::sync::MutexGuard<'_, Sum> {
-    sum.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+fn lock(summary: &Mutex<Summary>) -> std::sync::MutexGuard<'_, Summary> {
+    summary.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 /// The result for a seeded bug.
 #[derive(Clone, Debug)]
-pub struct Hunted {
+pub struct Search {
     /// The name of the seeded bug.
     pub name: &'static str,
     /// The reason why it cannot be distinguished from the correct protocol, if this is the case.
@@ -164,22 +164,22 @@ pub struct Hunted {
 }
 
 /// Searches for a seeded bug, seed by seed.
-pub fn hunt(
+pub fn search(
     (name, slip, equivalent): (&'static str, Slip, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
-    draw: impl Fn(u64) -> Plan,
-) -> Hunted {
-    let mut hunted = Hunted { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
+    generate: impl Fn(u64) -> Plan,
+) -> Search {
+    let mut search = Search { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {
-        let outcome = run(&draw(seed), Some(slip), false);
-        hunted.runs += 1;
-        hunted.virtual_ms += outcome.virtual_ms;
-        if let End::Broken(what) = outcome.end {
-            hunted.found = Some((seed, what));
+        let outcome = run(&generate(seed), Some(slip), false);
+        search.runs += 1;
+        search.virtual_ms += outcome.virtual_ms;
+        if let End::Violated(what) = outcome.end {
+            search.found = Some((seed, what));
             break;
         }
     }
-    hunted
+    search
 }
 
 /// Does not print panics, because a panic during a run is a result.

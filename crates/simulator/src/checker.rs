@@ -1,10 +1,14 @@
-//! The interface of the judges: `exact` checks every property with the model checker's view, and `by_sums`
-//! checks sums.
+//! The interface of the checkers. `full` checks every property with the model checker's view, and
+//! `incremental` checks only the changes of each step.
+
+pub mod full;
+pub mod incremental;
+mod widen;
 
 use crate::{
     driver::Driver,
-    node::{Common, Notes},
-    plan::{Plan, Task},
+    node::{ClusterConfig, Messages},
+    plan::{Action, Plan},
 };
 use chinwag::{
     ReplicaId, Service,
@@ -14,30 +18,30 @@ use chinwag::{
 use std::time::Duration;
 
 /// A client of a run: a deployed session, and notes about its requests and observations.
-pub trait Caller<S: Service> {
+pub trait Workload<S: Service> {
     /// Returns its session.
     fn driver(&mut self) -> &mut Driver<S>;
 
     /// Processes the results of its session.
-    fn look(&mut self, now: Duration);
+    fn poll(&mut self, now: Duration);
 
     /// Starts a request, or a message to another client.
-    fn ask(&mut self, now: Duration, task: Task);
+    fn ask(&mut self, now: Duration, action: Action);
 
     /// Receives a message from another client in this datagram.
     fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], datagram: &[u8]) {
         self.driver().handle_datagram(now, datagram);
-        self.look(now);
+        self.poll(now);
     }
 
     /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
-    fn renew(&mut self, now: Duration, setup: ClientSetup, common: &Common);
+    fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig);
 
     /// Returns the number of requests that the client has not sent, or that have no result.
     fn left(&self) -> usize;
 
     /// Returns whether all requests have a result.
-    fn is_through(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.left() == 0
     }
 }
@@ -49,7 +53,7 @@ pub struct HostStep<'a, S: Service> {
     /// The replica's state after the step.
     pub state: &'a ManagerState<S>,
     /// The replica's inputs and messages.
-    pub notes: &'a Notes<S>,
+    pub messages: &'a Messages<S>,
     /// The changes for its storage.
     pub written: &'a [Vec<Change<S>>],
     /// Whether the disk has reported all written data as synced.
@@ -62,49 +66,49 @@ pub struct HostStep<'a, S: Service> {
 
 /// The recovered state after power loss or the end of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadBack {
+pub enum Recovery {
     /// The state contains all updates that the replica has mentioned to others.
-    Sound,
+    Complete,
     /// The state lacks updates that the replica has mentioned to others.
-    Less,
+    Incomplete,
     /// The replica never had this state.
-    Strange,
+    Unknown,
 }
 
-/// The moment at which a run is judged.
+/// The moment at which a run is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum Phase {
     /// After an event.
     Any,
     /// When all replicas should be equal, although some links are severed.
-    Spread,
+    Converged,
     /// When all replicas should be equal, with no work left.
     End,
 }
 
-/// Judges a run by the properties of the protocol. By default, it checks nothing.
-pub trait Judge {
+/// Checks a run by the properties of the protocol. By default, it checks nothing.
+pub trait Checker {
     /// The replicated service.
     type Service: Service;
     /// The type of the clients.
-    type Caller: Caller<Self::Service>;
+    type Workload: Workload<Self::Service>;
 
-    /// Creates a judge before the first event.
-    fn new(plan: &Plan, common: &Common) -> Self;
+    /// Creates a checker before the first event.
+    fn new(plan: &Plan, config: &ClusterConfig) -> Self;
 
     /// Creates this client before its first request.
-    fn caller(&self, client: u16, driver: Driver<Self::Service>) -> Self::Caller;
+    fn workload(&self, client: u16, driver: Driver<Self::Service>) -> Self::Workload;
 
     /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
     /// applied.
-    fn boast(&self) -> <Self::Service as Service>::Op;
+    fn any_op(&self) -> <Self::Service as Service>::Op;
 
     /// Processes a step of a host.
-    fn note(&mut self, _step: HostStep<'_, Self::Service>) {}
+    fn on_step(&mut self, _step: HostStep<'_, Self::Service>) {}
 
     /// Compares the state with which a host was started with the states that it could have had.
-    fn read_back(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> ReadBack {
-        ReadBack::Sound
+    fn check_recovery(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> Recovery {
+        Recovery::Complete
     }
 
     /// The replica is lost permanently.
@@ -117,24 +121,24 @@ pub trait Judge {
     fn copied(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) {}
 
     /// Returns whether the client waits for an update that was lost with a replica.
-    fn waits_in_vain(&self, _caller: &Self::Caller) -> bool {
+    fn waits_for_lost_update(&self, _caller: &Self::Workload) -> bool {
         false
     }
 
-    /// Returns the violated property, if any. `vanished` clients need no answer. `judged` omits replicas that
+    /// Returns the violated property, if any. `vanished` clients need no answer. `checked` omits replicas that
     /// may have lost state, and contains all replicas at the end.
-    fn broken(
+    fn violation(
         &mut self,
-        _callers: &[Self::Caller],
+        _callers: &[Self::Workload],
         _vanished: &[bool],
         _judged: &[bool],
-        _moment: Moment,
+        _moment: Phase,
     ) -> Option<String> {
         None
     }
 
     /// Returns the number of checks.
-    fn looks(&self) -> u64 {
+    fn checks(&self) -> u64 {
         0
     }
 }

@@ -1,0 +1,366 @@
+//! Generates a plan from a seed. Each seed chooses first which kinds of faults there are at all, so that some
+//! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
+
+pub use crate::plan::{BANK, INTEREST};
+use crate::{
+    fault::{Fault, KINDS, Kind, SPECIAL},
+    plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
+    random::Random,
+    user_services,
+};
+use chinwag::storage::DurabilityLevel;
+use chinwag_models::model::Serves;
+
+/// Duration of faults and requests in a run of few updates.
+const SMALL_MS: u64 = 12_000;
+
+/// Duration of faults and requests in a run of thousands of updates.
+const LARGE_MS: u64 = 60_000;
+
+impl Plan {
+    /// Returns the plan of this seed, with thousands of updates or with a few.
+    pub fn of_seed(seed: u64, large: bool) -> Self {
+        plan(seed, large)
+    }
+}
+
+/// Returns the plan of a seed.
+pub fn plan(seed: u64, large: bool) -> Plan {
+    let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
+    of_service(seed, large, is_bank)
+}
+
+/// Returns a plan with ordered updates, in which leaders lose power during and between their votes.
+pub fn with_crashing_leaders(seed: u64, large: bool) -> Plan {
+    let mut plan = of_service(seed, large, true);
+    let mut random = Random::of(&[seed, 0x1ead]);
+    let Plan { operations, faults, settings, serves, .. } = &mut plan;
+    for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
+        let at_ms = random.pick(operations).at_ms + random.between(1, 6 * settings.delay_ms);
+        let amount = random.below(5);
+        let duration_ms = random.pick(&[10, 300, 1_000, 3_000]);
+        faults.push(Fault { at_ms, kind: Kind::CrashLeader, target: 0, amount, duration_ms });
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    plan
+}
+
+fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
+    let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
+    let length = if large { LARGE_MS } else { SMALL_MS };
+    let replicas = random.between(1, u64::from(REPLICAS_MAX));
+    let read_only = if random.chance(300) { random.below(replicas) } else { 0 };
+    let writable = replicas - read_only;
+    let clients = random.between(1, if large { u64::from(CLIENTS_MAX) } else { 5 });
+    let settings = Settings {
+        replicas,
+        writable,
+        clients,
+        copies: if random.chance(300) { random.between(1, 3) } else { 1 },
+        batch: random.pick(&[0, 0, 0, 1, 4]),
+        ack_replicas: if random.chance(150) { random.between(1, writable) } else { 1 },
+        faults_end_ms: length,
+        loss: random.pick(&[0, 0, 20, 100, 300, 500]),
+        duplicate: random.pick(&[0, 0, 50, 300]),
+        late: random.pick(&[0, 0, 5, 20]),
+        corrupt: random.pick(&[0, 0, 10, 100]),
+        outlier: random.pick(&[0, 0, 20, 200]),
+        delay_ms: random.pick(&[1, 5, 20, 100]),
+        fragment: 0,
+        large: u64::from(large),
+    };
+    let settings = with_fragments(seed, settings);
+    let serves =
+        [Serves::Transcript, Serves::Counter, Serves::Set, Serves::Registers, Serves::Board];
+    let level = match random.below(10) {
+        0 => DurabilityLevel::Interval,
+        1 => DurabilityLevel::Os,
+        _ => DurabilityLevel::Fsync,
+    };
+    let serves = if !is_bank {
+        random.pick(&serves)
+    } else if !large && seed.is_multiple_of(3) {
+        INTEREST
+    } else {
+        BANK
+    };
+    let serves = user_services::operations(seed).unwrap_or(serves);
+    let level = if serves.has_order() { DurabilityLevel::Fsync } else { level };
+    // Short intervals between updates put several of them into one gossip message.
+    let busy = if settings.fragment > 0 { length / 6 } else { length };
+    let operations = operations(&mut random, &settings, busy);
+    let mut faults = faults(&mut random, &settings, level, length);
+    faults.extend(severed(seed, &settings, length));
+    faults.extend(special_faults(seed, &settings, level));
+    faults.extend(replaced(seed, &settings, level));
+    if serves.has_order() {
+        // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
+        let ends_vote = [Kind::Sever, Kind::Restore, Kind::Wipe, Kind::Lie];
+        faults.retain(|fault| !ends_vote.contains(&fault.kind));
+    }
+    if faults.iter().any(|fault| fault.kind == Kind::Replace) {
+        // A replica without data correctly waits for all others, across a severed link forever.
+        faults.retain(|fault| fault.kind != Kind::Sever);
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    Plan { seed, settings, serves, level, operations, faults }
+}
+
+/// In some runs, a datagram carries few records. So even a few updates need several fragments, and these can
+/// overtake each other. Requests are also sent to several replicas. These choices have their own random
+/// numbers, so that the rest of a seed's plan does not change.
+fn with_fragments(seed: u64, settings: Settings) -> Settings {
+    let mut random = Random::of(&[seed, settings.large, 0xf1ec]);
+    if !random.chance(150) {
+        return settings;
+    }
+    let replicas = random.pick(&[3, 3, 3, 4, 5]);
+    let writable = replicas;
+    let ack_replicas = 1;
+    let fragment = random.pick(&[1, 1, 1, 2, 3]);
+    let copies = random.between(2, 3);
+    let loss = random.pick(&[100, 300, 500]);
+    let outlier = random.pick(&[20, 200]);
+    let delay_ms = random.pick(&[5, 20, 100]);
+    let several = Settings { replicas, writable, ack_replicas, ..settings };
+    Settings { fragment, copies, loss, outlier, delay_ms, ..several }
+}
+
+fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Operation> {
+    let (count, updates_max) = if settings.large == 1 {
+        (random.between(2_500, 6_000), 3_000)
+    } else {
+        (random.between(4, 60), chinwag_models::application::TAGS_MAX)
+    };
+    let independent = random.chance(300);
+    let mut updates = 0;
+    let mut operations: Vec<_> = (0..count)
+        .map(|_| {
+            let client = random.below(settings.clients) as u16;
+            let what = match random.below(10) {
+                0..=4 if updates < updates_max => Action::Update,
+                5 if independent && updates < updates_max => Action::Independent,
+                6 if settings.clients > 1 => {
+                    let other = random.between(1, settings.clients - 1) as u16;
+                    Action::Tell((client + other) % settings.clients as u16)
+                }
+                _ => Action::Query,
+            };
+            updates += usize::from(matches!(what, Action::Update | Action::Independent));
+            Operation { at_ms: random.below(length), client, action: what }
+        })
+        .collect();
+    operations.sort_by_key(|operation| operation.at_ms);
+    operations
+}
+
+fn faults(
+    random: &mut Random,
+    settings: &Settings,
+    level: DurabilityLevel,
+    length: u64,
+) -> Vec<Fault> {
+    let on: Vec<Kind> = KINDS
+        .iter()
+        .map(|(kind, _)| *kind)
+        // Other functions generate these kinds.
+        .filter(|kind| *kind != Kind::Sever && !SPECIAL.contains(kind))
+        .filter(|kind| {
+            let likely = match kind {
+                // After a disk has lost confirmed data, few guarantees remain.
+                Kind::Lie => 60,
+                Kind::Backup | Kind::Restore | Kind::Wipe | Kind::Vanish => 150,
+                _ => 350,
+            };
+            random.chance(likely) && is_covered(*kind, level)
+        })
+        .collect();
+    let mut faults = Vec::new();
+    if on.is_empty() {
+        return faults;
+    }
+    let count = random.between(1, if settings.large == 1 { 60 } else { 14 });
+    for _ in 0..count {
+        let kind = random.pick(&on);
+        let at_ms = random.between(1, length);
+        add_fault(random, settings, (kind, at_ms), &mut faults);
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+/// Links that are severed permanently. A line through all writable replicas remains, and a link from there to
+/// each read-only replica, because read-only replicas forward nothing. They have their own random numbers, so
+/// that the rest of a seed's plan does not change.
+fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
+    let mut random = Random::of(&[seed, settings.large, 0x5e7e]);
+    // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
+    if settings.replicas < 3 || settings.ack_replicas > 1 || !random.chance(150) {
+        return Vec::new();
+    }
+    let mut line: Vec<_> = (0..settings.writable).collect();
+    for last in (1..line.len()).rev() {
+        line.swap(last, random.below(last as u64 + 1) as usize);
+    }
+    let mut stay: Vec<_> = line.windows(2).map(|pair| [pair[0], pair[1]]).collect();
+    stay.extend(
+        (settings.writable..settings.replicas).map(|last| [random.below(settings.writable), last]),
+    );
+    let mut faults = Vec::new();
+    for (target, amount) in (0..settings.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
+        let goes = !stay.contains(&[target, amount]) && !stay.contains(&[amount, target]);
+        if goes && random.chance(500) {
+            let at_ms = random.below(length);
+            let kind = Kind::Sever;
+            let target = target as u16;
+            faults.push(Fault { at_ms, kind, target, amount, duration_ms: 0 });
+        }
+    }
+    faults
+}
+
+/// Generates the kinds of [`SPECIAL`] except replacements, each in a quarter of the runs. They have their own
+/// random numbers, so that the rest of a seed's plan does not change.
+fn special_faults(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
+    let mut random = Random::of(&[seed, settings.large, 0x1a7e]);
+    let length = settings.faults_end_ms;
+    let mut faults = Vec::new();
+    for kind in [Kind::Return, Kind::CrashStart, Kind::FalseDependencies] {
+        let is_on = random.chance(250) && is_covered(kind, level);
+        for _ in 0..if is_on { random.between(1, 3) } else { 0 } {
+            let at_ms = random.between(1, length);
+            let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
+            let target = random.below(nodes) as u16;
+            let amount = match kind {
+                Kind::CrashStart => random.between(1, 8),
+                Kind::FalseDependencies => random.pick(&[1, 10, 1_000_000]),
+                _ => 0,
+            };
+            let duration_ms = random.between(1, 1_000);
+            let fault = Fault { at_ms, kind, target, amount, duration_ms };
+            let after = |kind, random: &mut Random| Fault {
+                at_ms: at_ms + random.between(500, 6_000),
+                kind,
+                ..fault
+            };
+            match kind {
+                Kind::Return => faults.extend([
+                    Fault { kind: Kind::Vanish, ..fault },
+                    after(Kind::Return, &mut random),
+                ]),
+                _ => faults.push(fault),
+            }
+        }
+    }
+    faults
+}
+
+/// In a quarter of the suitable runs, a replica is replaced, and further faults affect the new replica and
+/// the others meanwhile. In some runs, clients continue their sessions in other processes. All this has its
+/// own random numbers, so that the rest of a seed's plan does not change.
+fn replaced(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
+    let mut random = Random::of(&[seed, settings.large, 0x4e91]);
+    let mut faults = Vec::new();
+    if random.chance(250) {
+        for _ in 0..random.between(1, 4) {
+            let at_ms = random.between(1, settings.faults_end_ms);
+            let target = random.below(settings.clients) as u16;
+            faults.push(Fault { at_ms, kind: Kind::Renew, target, amount: 0, duration_ms: 0 });
+        }
+    }
+    let may =
+        settings.replicas > 1 && settings.writable == settings.replicas && settings.large == 0;
+    if !may || !random.chance(250) {
+        return faults;
+    }
+    let at_ms = random.between(1_000, settings.faults_end_ms);
+    let target = random.below(settings.replicas) as u16;
+    let runs_on = random.below(2);
+    let cut = level == DurabilityLevel::Fsync && random.chance(300);
+    let amount = runs_on + if cut { 2 * random.between(1, 30) } else { 0 };
+    let duration_ms = random.pick(&[100, 1_000, 5_000]);
+    faults.push(Fault { at_ms, kind: Kind::Replace, target, amount, duration_ms });
+    for _ in 0..random.below(4) {
+        let kind =
+            random.pick(&[Kind::Kill, Kind::Crash, Kind::CrashStart, Kind::Pause, Kind::Full]);
+        let target =
+            if random.chance(600) { settings.replicas } else { random.below(settings.replicas) };
+        let at_ms = at_ms + random.between(1, duration_ms + 2_000);
+        let amount = if kind == Kind::Full { random.below(500) } else { random.between(1, 8) };
+        let fault = Fault {
+            at_ms,
+            kind,
+            target: target as u16,
+            amount,
+            duration_ms: random.between(1, 500),
+        };
+        faults.extend(is_covered(kind, level).then_some(fault));
+    }
+    faults
+}
+
+/// Returns whether the guarantees of this durability level cover the fault. The weaker levels guarantee
+/// nothing to clients after power loss. A killed process loses nothing at any level.
+fn is_covered(kind: Kind, level: DurabilityLevel) -> bool {
+    let needs_sync = matches!(
+        kind,
+        Kind::Crash
+            | Kind::CrashStart
+            | Kind::SyncFails
+            | Kind::Lie
+            | Kind::Backup
+            | Kind::Restore
+            | Kind::Wipe
+    );
+    level == DurabilityLevel::Fsync || !needs_sync
+}
+
+fn add_fault(
+    random: &mut Random,
+    settings: &Settings,
+    (kind, at_ms): (Kind, u64),
+    faults: &mut Vec<Fault>,
+) {
+    let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
+    let target = random.below(nodes) as u16;
+    let length = random.pick(&[20, 200, 1_000, 5_000]);
+    let duration_ms = random.between(1, length);
+    let amount = match kind {
+        Kind::Crash => random.pick(&[0, 1, 1, 2, 2, 3, 4, 5, 6, 8]),
+        Kind::Full => random.pick(&[0, 0, 10, 100, 5_000]),
+        Kind::Slow => random.between(1, 40),
+        Kind::Jump => random.pick(&[1, 100, 10_000, 3_600_000]),
+        Kind::Drift => random.pick(&[500, 900, 1_100, 2_000]),
+        Kind::Partition => random.below(1 << settings.replicas),
+        Kind::OneWay | Kind::Clog => random.below(settings.replicas),
+        _ => 0,
+    };
+    let fault = Fault { at_ms, kind, target, amount, duration_ms };
+    if kind == Kind::Clog && random.chance(300) {
+        // Swizzle: links clog one after the other, and recover in a different order.
+        for other in 0..settings.replicas {
+            let at_ms = at_ms + random.below(300);
+            let duration_ms = random.between(200, 3_000);
+            faults.push(Fault {
+                at_ms,
+                target: other as u16,
+                amount: u64::from(target),
+                duration_ms,
+                ..fault
+            });
+            let at_ms = at_ms + random.below(300);
+            faults.push(Fault {
+                at_ms,
+                amount: other,
+                duration_ms: random.between(200, 3_000),
+                ..fault
+            });
+        }
+        return;
+    }
+    if kind == Kind::Restore {
+        let at_ms = random.below(at_ms);
+        faults.push(Fault { at_ms, kind: Kind::Backup, ..fault });
+    }
+    faults.push(fault);
+}
