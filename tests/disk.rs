@@ -37,7 +37,7 @@ fn batch(number: usize) -> Vec<u8> {
     (0..length).map(|i| (number * 16 + i) as u8 | 1).collect()
 }
 
-fn image(batches: usize) -> Vec<u8> {
+fn snapshot(batches: usize) -> Vec<u8> {
     (1..=batches).flat_map(batch).collect()
 }
 
@@ -76,7 +76,7 @@ fn try_run(
                 storage.append(&batch(progress.tried))?;
             }
             Sync => storage.sync()?,
-            Checkpoint => storage.checkpoint(&image(progress.tried))?,
+            Checkpoint => storage.checkpoint(&snapshot(progress.tried))?,
         }
         if !matches!(call, Append) {
             progress.synced = progress.tried;
@@ -91,8 +91,9 @@ fn reopen(disk: &mut FaultyDisk) -> Result<Saved, StorageError> {
 
 /// Returns the number of recovered batches. Panics if they are not the first ones, in order.
 fn recovered(saved: &Saved) -> usize {
-    let is_image = |n: &usize| saved.image.as_ref().is_none_or(|found| *found == image(*n));
-    let covered = (0..=SCRIPT.len()).find(is_image).expect("the image is one that was taken");
+    let is_snapshot =
+        |n: &usize| saved.snapshot.as_ref().is_none_or(|found| *found == snapshot(*n));
+    let covered = (0..=SCRIPT.len()).find(is_snapshot).expect("the image is one that was taken");
     for (i, found) in saved.batches.iter().enumerate() {
         assert_eq!(*found, batch(covered + i + 1), "after an image of {covered}");
     }
@@ -231,7 +232,7 @@ fn a_sync_that_failed_is_not_tried_again() {
     assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
     assert!(matches!(storage.sync(), Err(StorageError::FailedBefore { .. })));
     assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
-    assert!(matches!(storage.checkpoint(&image(2)), Err(StorageError::FailedBefore { .. })));
+    assert!(matches!(storage.checkpoint(&snapshot(2)), Err(StorageError::FailedBefore { .. })));
 
     // The next process has read the batch. From then on, power loss must not remove it.
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
@@ -253,16 +254,16 @@ fn full_disk_is_detected_before_a_batch_is_written() {
         storage.sync().unwrap();
     }
     assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
-    assert!(matches!(storage.checkpoint(&image(count)), Err(StorageError::NoSpace { .. })));
+    assert!(matches!(storage.checkpoint(&snapshot(count)), Err(StorageError::NoSpace { .. })));
     let left_behind = storage.disk().read("journal.new").unwrap();
     assert_eq!(left_behind, None, "the very thing that fills the disk");
     storage.disk().space = Some(2_000);
     count += 1;
     storage.append(&batch(count)).unwrap();
-    storage.checkpoint(&image(count)).unwrap();
+    storage.checkpoint(&snapshot(count)).unwrap();
     let mut disk = disk.lose_power(PIECE, || false);
     let saved = reopen(&mut disk).unwrap();
-    assert_eq!((saved.image, saved.batches.len()), (Some(image(count)), 0));
+    assert_eq!((saved.snapshot, saved.batches.len()), (Some(snapshot(count)), 0));
 }
 
 #[test]

@@ -12,10 +12,9 @@ use chinwag::{
     protocol::{Membership, Message, Sender},
     services::Counter,
     storage::{
-        Durability, DurabilityLevel, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage,
-        StorageError,
+        Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage, StorageError,
     },
-    wire::{ClusterId, Codec, Packet},
+    wire::{ClusterId, Codec, DurabilityLevel, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 

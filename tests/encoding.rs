@@ -437,7 +437,7 @@ fn unreadable_checkpoint_keeps_the_journal() {
     client.update(Item::Clear).unwrap();
     pair.pass(CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(pair.problem(0), "");
-    assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().image.is_some());
+    assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().snapshot.is_some());
 }
 
 #[test]

@@ -277,7 +277,8 @@ fn replies_wait_for_the_common_append() {
     let mut host = open_host(0, MemoryStorage::default());
     for number in 1..=5 {
         let bytes = update(number, GROUP.zero(), 1);
-        host.take(Duration::ZERO, Input::Datagram { from: address(9), bytes: &bytes }).unwrap();
+        host.handle_input(Duration::ZERO, Input::Datagram { from: address(9), bytes: &bytes })
+            .unwrap();
     }
 
     let output = host.commit(Duration::ZERO).unwrap();

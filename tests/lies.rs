@@ -4,7 +4,7 @@ use crate::hosts::{self, MemoryHost, config, open};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     config::MissingDependencies,
-    host::{DropReason, Input, WAITING_UPDATES_MAX},
+    host::{DropReason, HostConfig, Input, WAITING_UPDATES_MAX},
     protocol::{ClientId, Membership, Message, Refusal, Sender, Serial, Update},
     services::Counter,
     storage::MemoryStorage,
@@ -20,7 +20,12 @@ fn codec() -> Codec {
 
 /// The first replica.
 fn host() -> MemoryHost {
-    let mut host = open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+    host_with(MissingDependencies::Wait)
+}
+
+fn host_with(missing_dependencies: MissingDependencies) -> MemoryHost {
+    let config = HostConfig { missing_dependencies, ..config(0, GROUP) };
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
@@ -68,8 +73,7 @@ fn client_with_false_dependencies_fills_only_its_quota() {
 
 #[test]
 fn replica_can_reject_updates_with_missing_dependencies() {
-    let mut host = host();
-    host.set_missing_dependencies(MissingDependencies::Reject);
+    let mut host = host_with(MissingDependencies::Reject);
     let (sender, message) = update(1, 0, [0, 1]);
     let said = give(&mut host, sender, message.clone());
     let asks = |packet: &Packet<Counter>| matches!(packet, Packet::Message(Message::Pull { .. }));
@@ -101,8 +105,7 @@ fn pull_with_nonexistent_updates_changes_nothing() {
 
 #[test]
 fn refusal_for_a_missing_ordered_update_does_not_panic() {
-    let mut host = host();
-    host.set_missing_dependencies(MissingDependencies::Reject);
+    let mut host = host_with(MissingDependencies::Reject);
     let (sender, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
     let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
 
@@ -118,7 +121,7 @@ fn waiting_queries_fill_only_their_own_share() {
                 Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
             let bytes =
                 codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
-            host.take(
+            host.handle_input(
                 Duration::from_secs(seconds),
                 Input::Datagram { from: hosts::address(port), bytes: &bytes },
             )

@@ -8,7 +8,7 @@ use chinwag::{
     protocol::{
         ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
-    server::{self, replacement},
+    server::replacement,
     session::{ClientSetup, Session},
     storage::{Backup, FileStorage, StorageError, inspect},
     wire::{DecodeError, LinkError, Packet},
@@ -106,14 +106,10 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>
     let config = config(directory);
     replacement::record::<S>(&config)?;
     let storage = FileStorage::open(directory, &config.identity::<S>(ReplicaId(0)), init)?;
-    let host = HostConfig {
-        node: server::manager(&config, config.replica.as_ref().unwrap()),
-        codec: config.codec(),
-        gossip_interval: Duration::from_millis(100),
-        grace: Duration::ZERO,
-        durability: Default::default(),
-        ack_replicas: 1,
-    };
+    let host = HostConfig::without_handshake(
+        chinwag::host::replica_manager(&config, config.replica.as_ref().unwrap()),
+        config.codec(),
+    );
     Host::open(host, storage, (), Duration::ZERO)
 }
 
@@ -192,10 +188,10 @@ fn every_reader_of_stored_data_names_the_change() {
 #[test]
 fn interrupted_migration_is_repeated() {
     let directory = written(true);
-    let obstacle = directory.path().join("identity.new");
-    std::fs::create_dir(&obstacle).unwrap();
+    let link_error = directory.path().join("identity.new");
+    std::fs::create_dir(&link_error).unwrap();
     assert!(open::<second::List>(directory.path(), false).is_err());
-    std::fs::remove_dir(obstacle).unwrap();
+    std::fs::remove_dir(link_error).unwrap();
 
     let host = open::<second::List>(directory.path(), false).unwrap();
 
@@ -290,7 +286,7 @@ fn changed_types_without_a_new_version_are_rejected() {
     let both = [types, ServiceTypes::of::<first::List>()].map(|types| types.to_string());
 
     let joining =
-        Packet::<field_in_the_value::List>::Joining { replica_ts: Membership::of(1).zero() };
+        Packet::<field_in_the_value::List>::Heartbeat { replica_ts: Membership::of(1).zero() };
     let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
     assert!(plain.decode::<first::List>(&bytes).is_ok(), "programs without types take part");
     let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode::<first::List>(&bytes)

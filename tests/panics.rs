@@ -496,7 +496,7 @@ fn reload_keeps_other_updates_of_the_batch() {
     for (number, amount) in [(1, 7), (2, 300), (3, 1), (4, 20), (5, 300), (6, 100)] {
         let from = address(CLIENT + number);
         let bytes = &datagram(number.into(), Op::Add(amount));
-        host.take(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
+        host.handle_input(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
         if number % 3 == 0 {
             host.commit(Duration::ZERO).unwrap();
         }
@@ -515,7 +515,7 @@ fn slow_reload_delays_only_its_own_client() {
     let mut give = |at, port, number, amount| {
         let from = address(port);
         let bytes = &datagram(number, Op::Add(amount));
-        network.hosts[0].take(at, Input::Datagram { from, bytes }).unwrap();
+        network.hosts[0].handle_input(at, Input::Datagram { from, bytes }).unwrap();
     };
 
     give(Duration::ZERO, CLIENT, 1, 300);
@@ -589,7 +589,7 @@ fn updates_behind_a_failed_one_fill_only_the_log() {
     let cluster = Cluster::of(2);
     let [mut ann, _] = cluster.overflow();
     for host in &mut cluster.0.borrow_mut().hosts {
-        host.set_log_records_max(20);
+        host.set_log_capacity(20);
     }
 
     let accepted = (0..50).take_while(|_| {
@@ -736,7 +736,7 @@ fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
                 for _ in 0..2 {
                     network.now += 5 * GOSSIP_INTERVAL;
                     let host = &mut network.hosts[usize::from(from)];
-                    host.expire(network.now, Timer::Gossip { to: ReplicaId(to) }).unwrap();
+                    host.fire_timer(network.now, Timer::Gossip { to: ReplicaId(to) }).unwrap();
                     let sent = host.commit(network.now).unwrap().datagrams;
                     for (_, bytes) in sent.iter().filter(|(at, _)| *at == address(to)) {
                         network.handle(to, Input::Datagram { from: address(from), bytes });

@@ -19,7 +19,7 @@ fn host(durability: Durability) -> MemoryHost {
 }
 
 fn give(host: &mut MemoryHost, bytes: &[u8]) {
-    host.take(MS, Input::Datagram { from: address(9), bytes }).unwrap();
+    host.handle_input(MS, Input::Datagram { from: address(9), bytes }).unwrap();
 }
 
 /// The poll of a client that has seen the empty counter.
@@ -57,7 +57,7 @@ fn each_address_gets_a_share_of_the_polls() {
     let mut held = |count: usize, ip: u8, ports: usize| {
         for client in clients.by_ref().take(count) {
             let from = ([10, 0, 0, ip], (client % ports) as u16).into();
-            host.take(MS, Input::Datagram { from, bytes: &poll(client, Counter::VERSION) })
+            host.handle_input(MS, Input::Datagram { from, bytes: &poll(client, Counter::VERSION) })
                 .unwrap();
         }
         count

@@ -3,14 +3,14 @@
 use crate::hosts;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
-    host::{Counters, Host, HostConfig, HostError, INSTANCE_ID_BYTES, Input, QUERY_TIMEOUT},
+    host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     protocol::{ClientId, Gossip, LogRecord, Message, Sender, Serial, Update},
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
     storage::MemoryStorage,
     wire::{
-        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COUNT_MAX, ClusterId, Codec, CopyPart,
-        DATAGRAM_BYTES_MAX, DecodeError, Direction, GOSSIP_FRAGMENTS_MAX, Packet, Topic, Transfer,
-        TransferOffer,
+        COUNT_MAX, Chunk, ClusterId, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction,
+        GOSSIP_FRAGMENTS_MAX, INSTANCE_ID_BYTES, Packet, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES,
+        Topic, Transfer, TransferOffer,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -213,7 +213,7 @@ fn offer_allocates_little_and_has_a_limit() {
 
     for (total, dropped) in [(limit, 0), (limit + 1, 1)] {
         let offer = TransferOffer {
-            digest: [1; COPY_DIGEST_BYTES],
+            digest: [1; TRANSFER_ID_BYTES],
             total,
             topic: Topic::Other,
             is_eager: false,
@@ -242,7 +242,7 @@ fn client_cannot_send_gossip_inside_a_transfer() {
             Transfer::Offer(TransferOffer { digest, total, topic: Topic::Other, is_eager: false }),
         );
         for (offset, bytes) in [0, 1_000].into_iter().zip(whole.chunks(1_000).map(Vec::from)) {
-            upload(&mut host, Transfer::Piece(CopyPart { digest, total, offset, bytes }));
+            upload(&mut host, Transfer::Piece(Chunk { digest, total, offset, bytes }));
         }
         host.status().log
     };
@@ -354,7 +354,7 @@ fn datagram_of_a_later_version_is_only_counted() {
     let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
     bytes[2] = 0x11;
     let before = host.state().clone();
-    host.take(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
+    host.handle_input(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
     assert_eq!(*host.state(), before);
 }
@@ -427,15 +427,15 @@ fn query_with_false_dependencies_expires() {
 #[test]
 fn pieces_outside_of_a_copy_are_rejected() {
     let read = |total, offset| {
-        let digest = [1; COPY_DIGEST_BYTES];
+        let digest = [1; TRANSFER_ID_BYTES];
         let bytes = vec![0; 10];
-        let part = CopyPart { digest, total, offset, bytes };
-        let packet = Packet::<Store>::CopyPart(part);
+        let part = Chunk { digest, total, offset, bytes };
+        let packet = Packet::<Store>::SnapshotChunk(part);
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode::<Store>(&bytes).map(|_| ())
     };
-    assert_eq!(read(COPY_BYTES_MAX, COPY_BYTES_MAX - 10), Ok(()));
-    assert_eq!(read(COPY_BYTES_MAX + 1, 0), Err(DecodeError::Count));
+    assert_eq!(read(SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_MAX - 10), Ok(()));
+    assert_eq!(read(SNAPSHOT_BYTES_MAX + 1, 0), Err(DecodeError::Count));
     assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
     assert_eq!(read(20, 21), Err(DecodeError::Count), "its start is beyond");
 }

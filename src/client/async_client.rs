@@ -2,17 +2,17 @@
 //! blocking client.
 
 use crate::{
-    client::session_methods,
-    client::{Acknowledged, MAIL_MAX, Name, POSTED_MAX, Poster, after_fence},
+    client::{Acknowledged, MAIL_MAX, Name, POSTED_MAX, Poster, after_fence, session_methods},
     config::{self, Config},
-    host::SubscribeError,
     net::{
         Channel, Clock, KeyFile, LOOKUP_POLL, Lookups, Process, Role, SystemClock, Transport,
         socket::{as_seen_from, canonical, is_transient},
     },
     protocol::{ClientId, Event, Order, ReplicaId, RequestId, Service, Timestamp},
     session::{CatchUp, ClientError, IdempotencyKey, Route, Session, Ticket},
-    wire::{DATAGRAM_BYTES_MAX, Notification, SessionError, SessionToken, Since, Status},
+    wire::{
+        DATAGRAM_BYTES_MAX, Notification, SessionError, SessionToken, Since, Status, SubscribeError,
+    },
 };
 use std::{
     io,

@@ -6,7 +6,7 @@ use crate::{
     net::{Clock, Transport},
     protocol::{ReplicaId, Sender, Service},
     storage::{Backup, BackupError},
-    wire::{DATAGRAM_BYTES_MAX, Packet, Pieces, Wanted},
+    wire::{ChunkRequest, DATAGRAM_BYTES_MAX, IncomingTransfer, Packet},
 };
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
         patience: Duration,
     ) -> Result<Backup, BackupError> {
         let image = self.image(of, patience).ok_or(BackupError::Silent(of))?;
-        Backup::received::<S>(config, of, image)
+        Backup::received::<S>(&config.identity::<S>(of), image)
     }
 
     fn image(&mut self, of: ReplicaId, patience: Duration) -> Option<Vec<u8>> {
         let address = self.core.setup.replicas[of.index()]?;
         let codec = self.core.setup.codec;
         let me = self.core.me();
-        let mut pieces = Pieces::default();
+        let mut pieces = IncomingTransfer::default();
         let mut had = 0;
         let mut until = self.clock.now() + patience;
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
@@ -44,7 +44,7 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
             let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) else { continue };
             let now = self.clock.now();
             let part = match codec.decode::<S>(&buffer[..length]) {
-                Ok((Sender::Replica(from), Packet::BackupPart(part))) if from == of => part,
+                Ok((Sender::Replica(from), Packet::BackupChunk(part))) if from == of => part,
                 _ => {
                     self.core.handle_datagram(now, &buffer[..length]);
                     continue;
@@ -52,8 +52,11 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
             };
             if let Some(image) = pieces.take(now, &part) {
                 // Lets the replica free the image. If this message is lost, a timeout frees it.
-                let over =
-                    Packet::<S>::BackupRequest(Wanted { digest: part.digest, first: 0, mask: 0 });
+                let over = Packet::<S>::BackupRequest(ChunkRequest {
+                    digest: part.digest,
+                    first: 0,
+                    mask: 0,
+                });
                 let _ = self.transport.send(address, &codec.encode(me, &over).ok()?);
                 return Some(image);
             }

@@ -20,10 +20,9 @@ use crate::session::{CatchUp, Ticket};
 
 use crate::{
     config::Config,
-    host::SubscribeError,
     net::{Clock, Found, Lookups, Process, Transport},
     protocol::{Event, Order, ReplicaId, RequestId, Service, Timestamp, reason_to_decline},
-    wire::{DATAGRAM_BYTES_MAX, Since, Status},
+    wire::{DATAGRAM_BYTES_MAX, Since, Status, SubscribeError},
 };
 use crate::{
     session::{ClientError, ClientSetup, Route, Session},

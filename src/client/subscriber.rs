@@ -4,13 +4,12 @@
 use super::Client;
 use crate::{
     encoding,
-    host::SubscribeError,
     net::{Clock, Transport},
     protocol::{Refusal, ReplicaId, RequestId, Service, ServiceTypes},
     session::{ClientError, Route, Session, Subscriber},
     wire::{
         Notification, NotificationKind, POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, PROGRESS_EVERY_MIN,
-        Packet, Poll, PollError, PollResult, SessionError, Since,
+        Packet, Poll, PollError, PollResult, SessionError, Since, SubscribeError,
     },
 };
 use std::{ops::ControlFlow, time::Duration};

@@ -16,7 +16,7 @@ pub use interval::INTERVAL_MS_MAX;
 use crate::{
     config::interval::interval_problem,
     protocol::{Membership, REPLACEABLE_MAX, ReplicaId, Service},
-    storage::{DurabilityConfig, Identity},
+    storage::{Backup, BackupError, DurabilityConfig, Identity},
     wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
 };
 use serde::{Deserialize, Serialize};
@@ -262,6 +262,16 @@ impl Config {
             replica,
             types: Schema::of::<S>(),
         }
+    }
+
+    /// Creates the data directory of this replica from a backup. See [`Backup::restore`] for `start`.
+    ///
+    /// # Panics
+    ///
+    /// If the configuration has no section `[replica]`.
+    pub fn restore<S: Service>(&self, backup: &Backup, start: u64) -> Result<(), BackupError> {
+        let replica = self.replica.as_ref().expect("the caller read a replica's configuration");
+        backup.restore::<S>(&self.identity::<S>(ReplicaId(replica.id)), &replica.data_dir, start)
     }
 
     /// How long a client waits for a reply before it asks another replica.

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The interval between attempts to write to a full disk.
 pub const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// While the disk is full, a checkpoint is tried when the journal reaches the size of the image divided by
+/// While the disk is full, a checkpoint is tried when the journal reaches the size of the snapshot divided by
 /// this number, because the checkpoint may then free some space.
 const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 
@@ -36,7 +36,7 @@ pub(super) struct Room {
     /// The most records that the log has had since the last checkpoint.
     records_in_image: usize,
     /// Limits for the number of log records: from the configuration, and from the available memory.
-    log_records_max: Option<u64>,
+    pub log_records_max: Option<u64>,
     log_records_fit: u64,
     /// Are updates refused because the log is full?
     pub is_log_full: bool,
@@ -103,18 +103,8 @@ impl Space {
 }
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Sets how many records the log may have while updates are taken. If it is not set, the memory decides;
-    /// see [`Host::set_log_records_fit`].
-    ///
-    /// While members are silent, only the share of the others counts: with three members and one of them
-    /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
-    /// it is heard again.
-    pub fn set_log_records_max(&mut self, records: u64) {
-        self.room.log_records_max = Some(records);
-    }
-
     /// Sets how many records fit into memory. A host does not measure memory itself.
-    pub fn set_log_records_fit(&mut self, records: u64) {
+    pub fn set_log_capacity(&mut self, records: u64) {
         self.room.log_records_fit = records;
     }
 
@@ -269,7 +259,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             let refused = Message::Refused { id, reason };
             let mut fx = Effects::default();
             fx.sends.push((Destination::FrontEnd(id.front_end), refused));
-            self.tell_of(StepInput::TurnedAway(from, message), &fx);
+            self.tell_of(StepInput::Refused(from, message, reason), &fx);
             self.queued.sends.append(&mut fx.sends);
         }
         self.drop(DropReason::DiskFull)

@@ -5,21 +5,21 @@ use crate::{
     host::{DropReason, HostError, Observer},
     protocol::{ClientId, Service},
     storage::Storage,
-    wire::{Packet, Wanted, payload},
+    wire::{ChunkRequest, Packet, payload},
 };
 use std::{net::SocketAddr, time::Duration};
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Answers a client with pieces. The image is made at its first request, so it has all that the client
+    /// Answers a client with pieces. The snapshot is made at its first request, so it has all that the client
     /// saw before.
     ///
-    /// The replica keeps only one image. Another client waits until this one has all pieces, or is silent for
-    /// [`COPY_KEEP`](crate::wire::COPY_KEEP).
+    /// The replica keeps only one snapshot. Another client waits until this one has all pieces, or is silent for
+    /// [`TRANSFER_IDLE_TIMEOUT`](crate::wire::TRANSFER_IDLE_TIMEOUT).
     pub(super) fn on_backup_request(
         &mut self,
         now: Duration,
         (client, from): (ClientId, SocketAddr),
-        wanted: Wanted,
+        wanted: ChunkRequest,
     ) -> Result<(), HostError> {
         if !self.may_take_updates(now) {
             // The data may be old or incomplete.
@@ -37,7 +37,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.backup = None;
         }
         for part in parts {
-            let packet = Packet::<S>::BackupPart(part);
+            let packet = Packet::<S>::BackupChunk(part);
             let Ok(bytes) = self.config.codec.encode(self.me(), &packet) else { continue };
             self.observer.left(payload::name(&packet), bytes.len());
             self.notices.push((from, bytes));
@@ -45,7 +45,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// Frees images that nobody asks for.
+    /// Frees snapshots that nobody asks for.
     pub(super) fn forget_images(&mut self, now: Duration) {
         self.given.take_if(|given| !given.is_kept(now));
         self.backup.take_if(|(_, given)| !given.is_kept(now));

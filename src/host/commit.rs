@@ -1,20 +1,16 @@
 //! Writes the journal, and then releases datagrams.
 
-use super::{
-    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, admission::Room, digests::Digests,
-    panics::guard, subscribers,
-};
+use super::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, admission::Room};
 use crate::{
     encoding::DataError,
-    host::{Desk, DropReason, HostError, Observer, Output, held_replies::is_held_by},
+    host::{DropReason, HostError, Observer, Output, held_replies::is_held_by},
     protocol::{
-        Change, Destination, Effects, Feed, Interruption, Message, Replica, ReplicaId,
-        ReplicaManager, Sender, Service, Timestamp,
+        Change, Destination, Effects, Message, Replica, ReplicaId, Sender, Service, Timestamp,
     },
-    storage::{Storage, StorageError, encode_changes, journal::read_batch, snapshot as image},
-    wire::{Given, Packet, Readiness, Topic, payload},
+    storage::{Storage, StorageError, encode_changes, snapshot},
+    wire::{OutgoingTransfer, Packet, Readiness, StateError, Topic, payload},
 };
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Makes all queued changes as durable as necessary, then releases the messages.
@@ -77,10 +73,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.data_problems.expire(now);
         if is_due
             && now >= self.room.checkpoint_from
-            && let Some(image) = self.image(now, image::encode)
+            && let Some(snapshot) = self.snapshot(now, snapshot::encode)
         {
             self.room.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL;
-            match self.store_checkpoint(&image) {
+            match self.store_checkpoint(&snapshot) {
                 // Without space for a checkpoint, keep appending to the journal.
                 Err(HostError::Storage(StorageError::NoSpace { .. })) => {}
                 done => done.map(|()| self.room.checkpoint_from = now)?,
@@ -96,12 +92,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let wake_at = wakes.flatten().chain(has_news.then_some(now)).min();
         self.look_at_log(now);
         let Room { for_updates, is_log_full, .. } = &self.room;
-        let condition = Readiness::of(self.is_joining, for_updates.is_full, *is_log_full);
+        let readiness = Readiness::of(self.is_joining, for_updates.is_full, *is_log_full);
         if self.contacts.must_report(now) {
             self.lost = self.contacts.lost(|peer| self.peers[peer.index()], now);
             self.observer.lost(&self.lost);
         }
-        self.observer.committed(&self.state, condition);
+        self.observer.committed(&self.state, readiness);
         Ok(Output { datagrams, wake_at: wake_at.unwrap_or(now + self.config.gossip_interval) })
     }
 
@@ -115,7 +111,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.room.for_votes = 0;
         if !changes.is_empty() {
             let batch = encode_changes(changes)
-                .map_err(|error| HostError::Unwritable(DataError::new(error)))?;
+                .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
             self.storage.append(&batch)?;
             self.journal_bytes += batch.len();
             self.updates += recorded_by(self.config.node.id, changes);
@@ -143,10 +139,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         has_more
     }
 
-    /// Accepts subscribers inside this process.
-    pub(crate) fn serve_subscribers(&mut self, desk: Arc<Desk<S>>) {
-        self.subscribers.serve(desk);
-        self.subscribers.set_issuer(&self.state.replica);
+    /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its first
+    /// notification with the next commit.
+    pub fn subscriptions(&self, waker: std::task::Waker) -> super::Subscriptions<S> {
+        self.subscribers.handle(waker)
     }
 
     /// Returns whether the answer to a query waits for the next commit.
@@ -256,38 +252,40 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Writes a checkpoint. The cost is proportional to the size of the replica, which is smaller than the
     /// journal that it replaces. If the checkpoint cannot be read again, this fails and keeps the journal.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
-        self.store_checkpoint(&image::encode(&self.state.replica)?)
+        self.store_checkpoint(&snapshot::encode(&self.state.replica)?)
     }
 
-    /// Returns the image for a copy or a backup.
-    pub(super) fn image_to_send(&mut self, now: Duration) -> Option<Given> {
-        self.image(now, image::encode_with_types).map(|image| Given::new(image, now))
+    /// Returns the snapshot for a copy or a backup.
+    pub(super) fn image_to_send(&mut self, now: Duration) -> Option<OutgoingTransfer> {
+        self.snapshot(now, snapshot::encode_with_types)
+            .map(|snapshot| OutgoingTransfer::new(snapshot, now))
     }
 
     /// Encodes the replica, unless this has failed recently. The status reports a failure.
-    fn image(
+    fn snapshot(
         &mut self,
         now: Duration,
-        encode: impl FnOnce(&Replica<S>) -> Result<Vec<u8>, HostError>,
+        encode: impl FnOnce(&Replica<S>) -> Result<Vec<u8>, StateError>,
     ) -> Option<Vec<u8>> {
-        let image = self.data_problems.may_make_image(now).then(|| encode(&self.state.replica))?;
-        match &image {
+        let snapshot =
+            self.data_problems.may_make_image(now).then(|| encode(&self.state.replica))?;
+        match &snapshot {
             Ok(_) => self.data_problems.on_image(),
             Err(why) => {
                 self.data_problems.on_failed_image(now, why, self.image_bytes + self.journal_bytes)
             }
         }
-        image.ok()
+        snapshot.ok()
     }
 
-    fn store_checkpoint(&mut self, image: &[u8]) -> Result<(), HostError> {
+    fn store_checkpoint(&mut self, snapshot: &[u8]) -> Result<(), HostError> {
         assert!(self.queued.journal.is_empty(), "an image would be ahead of its journal");
-        self.storage.checkpoint(image)?;
-        self.image_bytes = image.len();
+        self.storage.checkpoint(snapshot)?;
+        self.image_bytes = snapshot.len();
         self.journal_bytes = 0;
         self.sync_at = None;
         self.note_checkpoint();
-        self.observer.checkpointed(image.len());
+        self.observer.checkpointed(snapshot.len());
         Ok(())
     }
 }
@@ -299,59 +297,4 @@ pub(crate) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u
         _ => 0,
     });
     own.sum::<usize>() as u64
-}
-
-/// Recovers a replica from an image and the batches after it.
-pub(crate) fn recover<S: Service>(
-    node: &ReplicaManager,
-    image: Option<&[u8]>,
-    batches: &[impl AsRef<[u8]>],
-) -> Result<Replica<S>, HostError> {
-    replay(node, image, batches, &[], Vec::new()).map(|(replica, _)| replica)
-}
-
-/// Recovers a replica from an image, the batches after it, and further changes. Also returns the updates in
-/// these batches and changes.
-///
-/// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
-pub(super) fn replay<S: Service>(
-    node: &ReplicaManager,
-    image: Option<&[u8]>,
-    batches: &[impl AsRef<[u8]>],
-    further: &[Change<S>],
-    mut failures: Vec<Interruption>,
-) -> Result<(Replica<S>, Feed<S>), HostError> {
-    let rules = node.rules();
-    let attempt = |failures| {
-        let mut replica = match image {
-            None => Replica::empty(node.membership.writable.into()),
-            Some(image) => image::decode(image)
-                .map_err(|why| HostError::Unreadable { what: "image", why: why.to_string() })?,
-        };
-        replica.resume(rules, failures);
-        let mut feed = Feed::starting_at(rules, replica.value_ts());
-        let mut commit = |changes: &[Change<S>]| {
-            let mut processed = Vec::new();
-            for change in changes {
-                replica.commit_noting(rules, change, &mut processed);
-            }
-            Digests::default().add(&mut replica, changes);
-            subscribers::add(&mut feed, rules, &processed);
-        };
-        for batch in batches {
-            commit(&read_batch(node.membership, S::version(), batch.as_ref())?);
-        }
-        commit(further);
-        Ok((replica, feed))
-    };
-    loop {
-        match guard(|| attempt(failures.clone()))? {
-            Ok(recovered) => return recovered,
-            Err(interruption) => {
-                let is_new = failures.iter().all(|known| known.record != interruption.record);
-                assert!(is_new, "a replica does not repeat a failed call");
-                failures.push(interruption);
-            }
-        }
-    }
 }

@@ -66,7 +66,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         now: Duration,
         at: Option<Timestamp>,
     ) -> Result<Result<ValueDigest, NoDigest>, HostError> {
-        if self.has_no_copy() {
+        if self.awaits_data() {
             return Ok(Err(NoDigest::Starting));
         }
         let Some(at) = at else { return Ok(Err(NoDigest::OtherTimestamp)) };

@@ -1,7 +1,15 @@
 //! The settings, the inputs and the outputs of a host.
 
-use crate::{protocol::ReplicaManager, storage::Durability, wire::Codec};
-use std::{net::SocketAddr, time::Duration};
+use crate::{
+    config::{Config, MissingDependencies, ReplicaConfig},
+    protocol::{ClusterSecret, ReplicaId, ReplicaManager},
+    storage::Durability,
+    wire::Codec,
+};
+use std::{net::SocketAddr, num::NonZeroU64, time::Duration};
+
+/// How long a replica takes no updates after its start: some round trips on any network.
+pub const START_GRACE: Duration = Duration::from_millis(300);
 
 /// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
 /// each further leader that orders nothing, up to 32 times.
@@ -13,7 +21,7 @@ pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 /// How often a leader asks again for missing votes.
 pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The settings of a host.
+/// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
     /// The replica, its group and its gossip partners.
@@ -29,6 +37,77 @@ pub struct HostConfig {
     pub durability: Durability,
     /// How many replicas must hold an update before its client gets the reply, this one included.
     pub ack_replicas: u16,
+    /// The encodings before each replacement, to inform replicas that still use them.
+    pub earlier_codecs: Vec<Codec>,
+    /// How to handle updates with missing dependencies.
+    pub missing_dependencies: MissingDependencies,
+    /// How many records the log may have while updates are accepted. With `None`, the memory decides: see
+    /// [`Host::set_log_capacity`](super::Host::set_log_capacity).
+    ///
+    /// While members are silent, only the share of the others counts: with three members and one of them
+    /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
+    /// it is heard again.
+    pub log_records_max: Option<u64>,
+    /// A random number, with which peers tell this process from another one with a copy of its directory.
+    pub process_id: u16,
+    /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
+    /// secret does not wait for one, and cannot verify session tokens.
+    pub proposed_secret: Option<ClusterSecret>,
+}
+
+impl HostConfig {
+    /// Returns the settings of the replica that a configuration file describes. Each process needs other
+    /// random numbers.
+    ///
+    /// # Panics
+    ///
+    /// If the configuration has no section `[replica]`.
+    pub fn new(config: &Config, process_id: u16, random_secret: [u8; 24]) -> Self {
+        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+        let (durability, ack_replicas) = replica.durability.of();
+        Self {
+            node: replica_manager(config, replica),
+            codec: config.codec(),
+            gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
+            grace: if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE },
+            durability,
+            ack_replicas,
+            earlier_codecs: config.earlier_codecs(),
+            missing_dependencies: replica.missing_dependencies,
+            log_records_max: replica.log_records_max.map(NonZeroU64::get),
+            process_id,
+            proposed_secret: Some(ClusterSecret::new(random_secret)),
+        }
+    }
+
+    /// Returns the settings of a host that serves at once, for tests and benchmarks: it waits neither for the
+    /// reports of its peers nor for a secret.
+    pub fn without_handshake(node: ReplicaManager, codec: Codec) -> Self {
+        Self {
+            node,
+            codec,
+            gossip_interval: Duration::from_millis(100),
+            grace: Duration::ZERO,
+            durability: Durability::Fsync,
+            ack_replicas: 1,
+            earlier_codecs: Vec::new(),
+            missing_dependencies: MissingDependencies::default(),
+            log_records_max: None,
+            process_id: 0,
+            proposed_secret: None,
+        }
+    }
+}
+
+/// Returns the protocol's settings for the replica that a configuration describes.
+pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
+    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
+    node.batch = replica.gossip_batch;
+    if replica.durability.ack_replicas > 1 {
+        // A reply waits for reports from peers, so they get the update at once.
+        node.batch = 1;
+    }
+    node
 }
 
 /// An event for a host to handle.

@@ -92,9 +92,9 @@ impl Contacts {
     }
 
     /// Records an obstacle that blocked a datagram from or to this peer.
-    pub fn met(&mut self, peer: ReplicaId, obstacle: LinkError, now: Duration) {
+    pub fn met(&mut self, peer: ReplicaId, link_error: LinkError, now: Duration) {
         if let Some(link) = self.link(peer) {
-            link.sign = Some((now, obstacle));
+            link.sign = Some((now, link_error));
         }
     }
 
@@ -125,7 +125,7 @@ impl Contacts {
             peer: link.peer,
             seconds: u32::try_from(now.saturating_sub(link.answered_at).as_secs())
                 .unwrap_or(u32::MAX),
-            obstacle: link.obstacle(address(link.peer), now),
+            link_error: link.link_error(address(link.peer), now),
         });
         lost.collect()
     }
@@ -151,10 +151,10 @@ impl Link {
         now.saturating_sub(self.answered_at) >= LOST_AFTER && self.unanswered >= UNANSWERED_MIN
     }
 
-    fn obstacle(&self, address: Option<SocketAddr>, now: Duration) -> LinkError {
+    fn link_error(&self, address: Option<SocketAddr>, now: Duration) -> LinkError {
         let within = |time, at: Duration| now.saturating_sub(at) < time;
         let sign =
-            self.sign.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, obstacle)| obstacle);
+            self.sign.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, link_error)| link_error);
         let heard = self.heard.filter(|(at, _)| within(HEARD_FOR, *at)).map(|(_, from)| from);
         match (address.map(canonical), sign, heard) {
             (_, Some(sign), None) => sign,
@@ -168,19 +168,13 @@ impl Link {
 }
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Begins to ask each peer regularly whether it answers, and to report those that do not.
-    pub fn watch_peers(&mut self, now: Duration) {
-        let node = &self.config.node;
-        self.contacts = Contacts::new(node.id, node.membership, now);
-    }
-
     /// Notes the reason why a datagram from or to this address did not arrive. Only addresses of peers count.
-    pub fn note_obstacle(&mut self, now: Duration, address: SocketAddr, obstacle: LinkError) {
+    pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, link_error: LinkError) {
         let is_there = |at: &Option<SocketAddr>| at.map(canonical) == Some(canonical(address));
         let places = self.config.node.membership.places().zip(&self.peers);
         let found: Vec<_> = places.filter(|(_, at)| is_there(at)).map(|(place, _)| place).collect();
         for peer in found {
-            self.contacts.met(peer, obstacle, now);
+            self.contacts.met(peer, link_error, now);
         }
     }
 }
@@ -204,7 +198,7 @@ mod tests {
         }
         event(&mut contacts);
         let lost = contacts.lost(|_| configured, 60 * SECOND);
-        lost.into_iter().map(|lost| lost.obstacle).collect()
+        lost.into_iter().map(|lost| lost.link_error).collect()
     }
 
     #[test]

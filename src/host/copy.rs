@@ -1,10 +1,9 @@
-//! How a replacement replica gets a copy of another replica. `pieces.rs` transfers the image.
+//! How a replacement replica gets a copy of another replica. `chunks.rs` transfers the snapshot.
 
 use crate::{
-    host::HostError,
     protocol::{Replica, ReplicaId, Service, Votes},
-    storage::{migration::recover_image, snapshot as image},
-    wire::{COPY_ASK_INTERVAL, CopyPart, Packet, Pieces},
+    storage::{migration::recover_snapshot, snapshot},
+    wire::{CHUNK_RETRY_INTERVAL, Chunk, IncomingTransfer, Packet, StateError},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,14 +14,14 @@ pub(crate) struct Copying<S: Service> {
     pub votes: BTreeMap<ReplicaId, Votes<S>>,
     /// Selects the member to ask.
     turn: usize,
-    /// The earliest time to ask the next member after an invalid image.
+    /// The earliest time to ask the next member after an invalid snapshot.
     from: Duration,
-    pieces: Pieces,
+    pieces: IncomingTransfer,
 }
 
 impl<S: Service> Copying<S> {
     pub fn new(now: Duration) -> Self {
-        Self { votes: BTreeMap::new(), turn: 0, from: now, pieces: Pieces::default() }
+        Self { votes: BTreeMap::new(), turn: 0, from: now, pieces: IncomingTransfer::default() }
     }
 
     pub fn ask_at(&self) -> Duration {
@@ -36,28 +35,28 @@ impl<S: Service> Copying<S> {
         }
         if self.pieces.is_hopeless() {
             self.turn = self.turn + 1;
-            self.pieces = Pieces::default();
+            self.pieces = IncomingTransfer::default();
         }
         let wanted = self.pieces.ask(now)?;
-        Some((members[self.turn % members.len()], Packet::CopyRequest(wanted)))
+        Some((members[self.turn % members.len()], Packet::SnapshotRequest(wanted)))
     }
 
-    /// Handles a piece. Decodes the image when it is complete and its digest is correct.
+    /// Handles a piece. Decodes the snapshot when it is complete and its digest is correct.
     pub fn take(
         &mut self,
         now: Duration,
         from: ReplicaId,
         members: &[ReplicaId],
-        part: &CopyPart,
+        part: &Chunk,
         entries: u16,
-    ) -> Option<Result<Replica<S>, HostError>> {
+    ) -> Option<Result<Replica<S>, StateError>> {
         if members.is_empty() || from != members[self.turn % members.len()] {
             return None;
         }
-        let mut image = self.pieces.take(now, part)?;
-        self.from = now + COPY_ASK_INTERVAL;
-        let copy = image::pop_types(&mut image)
-            .and_then(|types| recover_image(&types.into(), &image, entries));
+        let mut snapshot = self.pieces.take(now, part)?;
+        self.from = now + CHUNK_RETRY_INTERVAL;
+        let copy = snapshot::pop_types(&mut snapshot)
+            .and_then(|types| recover_snapshot(&types.into(), &snapshot, entries));
         // Another member may have a version that this program can read.
         self.turn += usize::from(copy.is_err());
         Some(copy)
@@ -72,7 +71,7 @@ mod tests {
             ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
         },
         services::Counter,
-        wire::{COPY_PART_BYTES, Given, Wanted},
+        wire::{CHUNK_BYTES, ChunkRequest, OutgoingTransfer},
     };
 
     const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
@@ -96,13 +95,14 @@ mod tests {
     #[test]
     fn only_the_requested_member_may_send_the_copy() {
         let whole = replica(100);
-        let mut given = Given::new(image::encode_with_types(&whole).unwrap(), Duration::ZERO);
+        let mut given =
+            OutgoingTransfer::new(snapshot::encode_with_types(&whole).unwrap(), Duration::ZERO);
         let mut copying = Copying::<Counter>::new(Duration::ZERO);
         let mut now = Duration::ZERO;
         let copy = loop {
-            now += COPY_ASK_INTERVAL;
+            now += CHUNK_RETRY_INTERVAL;
             let asked = copying.ask(now, &MEMBERS);
-            let Some((to, Packet::CopyRequest(wanted))) = asked else { continue };
+            let Some((to, Packet::SnapshotRequest(wanted))) = asked else { continue };
             assert_eq!(to, MEMBERS[0], "it has answered");
             let mut parts = given.answer(now, wanted).into_iter();
             let done = parts.find_map(|part| {
@@ -119,28 +119,30 @@ mod tests {
     #[test]
     fn copy_with_other_types_is_refused() {
         let now = Duration::ZERO;
-        let mut bytes = image::encode_with_types(&replica(1)).unwrap();
+        let mut bytes = snapshot::encode_with_types(&replica(1)).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         let mut copying = Copying::<Counter>::new(now);
-        let parts = Given::new(bytes, now).answer(now, copying.pieces.ask(now).unwrap());
+        let parts = OutgoingTransfer::new(bytes, now).answer(now, copying.pieces.ask(now).unwrap());
 
         let copy = copying.take(now, MEMBERS[0], &MEMBERS, &parts[0], 3);
 
-        assert!(matches!(copy, Some(Err(HostError::ChangedTypes { .. }))));
+        assert!(matches!(copy, Some(Err(StateError::ChangedTypes { .. }))));
     }
 
     /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
     /// panic.
     #[test]
     fn altered_image_is_rejected_or_well_formed() {
-        let image = image::encode(&replica(3)).unwrap();
+        let snapshot = snapshot::encode(&replica(3)).unwrap();
         let mut read = 0;
         let mut sound = 0;
         let mut strangers = 0;
-        for (place, byte) in (0..image.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
-            let mut altered = image.clone();
+        for (place, byte) in
+            (0..snapshot.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)))
+        {
+            let mut altered = snapshot.clone();
             altered[place] = byte;
-            let Ok(replica) = image::decode::<Counter>(&altered) else { continue };
+            let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
             assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
             read = read + 1;
@@ -154,19 +156,20 @@ mod tests {
     fn mixed_or_altered_images_are_rejected() {
         let now = Duration::ZERO;
         let pieces = |updates| {
-            let mut given = Given::new(image::encode_with_types(&replica(updates)).unwrap(), now);
-            given.answer(now, Wanted { digest: given.name(), first: 0, mask: u64::MAX })
+            let mut given =
+                OutgoingTransfer::new(snapshot::encode_with_types(&replica(updates)).unwrap(), now);
+            given.answer(now, ChunkRequest { digest: given.name(), first: 0, mask: u64::MAX })
         };
         let old = pieces(300);
         let new = pieces(301);
-        assert!(old.len() > 3 && old[0].bytes.len() == COPY_PART_BYTES);
+        assert!(old.len() > 3 && old[0].bytes.len() == CHUNK_BYTES);
         let mut copying = Copying::<Counter>::new(now);
-        let take = |copying: &mut Copying<Counter>, part: &CopyPart| {
+        let take = |copying: &mut Copying<Counter>, part: &Chunk| {
             copying.pieces.ask(now);
             copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
         };
         assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
-        // The second piece of the new image is ignored. Its first piece restarts the transfer.
+        // The second piece of the new snapshot is ignored. Its first piece restarts the transfer.
         assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
         let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
         assert_eq!(done, 1, "the new image, whole");

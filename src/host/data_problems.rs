@@ -1,45 +1,48 @@
 //! Remembers data that a replica cannot encode or decode, for its log and its status.
 
 use super::CHECKPOINT_RETRY_INTERVAL;
-use crate::{host::HostError, protocol::ReplicaId, wire::DATA_PROBLEM_BYTES_MAX};
+use crate::{
+    protocol::ReplicaId,
+    wire::{DATA_PROBLEM_BYTES_MAX, StateError},
+};
 use std::{fmt::Display, time::Duration};
 use tracing::error;
 
 /// How long the status shows that data of a peer were unreadable.
 const SHOWN_FOR: Duration = Duration::from_secs(60);
 
-/// A failed image is tried again one second later for each this many stored bytes, because every attempt
+/// A failed snapshot is tried again one second later for each this many stored bytes, because every attempt
 /// stops the replica for a while.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct DataProblems {
-    /// Why the last image has failed, and the time for the next attempt.
-    image: Option<(String, Duration)>,
+    /// Why the last snapshot has failed, and the time for the next attempt.
+    snapshot: Option<(String, Duration)>,
     /// Why data of a peer were unreadable, and the time at which to forget it.
     peer: Option<(String, Duration)>,
 }
 
 impl DataProblems {
     pub fn may_make_image(&self, now: Duration) -> bool {
-        self.image.as_ref().is_none_or(|(_, retry_at)| now >= *retry_at)
+        self.snapshot.as_ref().is_none_or(|(_, retry_at)| now >= *retry_at)
     }
 
     pub fn has_image_failed(&self) -> bool {
-        self.image.is_some()
+        self.snapshot.is_some()
     }
 
     pub fn on_image(&mut self) {
-        self.image = None;
+        self.snapshot = None;
     }
 
-    pub fn on_failed_image(&mut self, now: Duration, why: &HostError, stored_bytes: usize) {
+    pub fn on_failed_image(&mut self, now: Duration, why: &StateError, stored_bytes: usize) {
         let text = format!("it makes no checkpoint or backup, and keeps its journal: {why}");
-        if self.image.is_none() {
+        if self.snapshot.is_none() {
             error!("this replica has a problem: {text}");
         }
         let wait = Duration::from_secs(stored_bytes as u64 / BYTES_PER_SECOND);
-        self.image = Some((text, now + CHECKPOINT_RETRY_INTERVAL + wait));
+        self.snapshot = Some((text, now + CHECKPOINT_RETRY_INTERVAL + wait));
     }
 
     pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, why: &dyn Display) {
@@ -57,7 +60,7 @@ impl DataProblems {
 
     /// Returns the most urgent problem.
     pub fn text(&self) -> Option<String> {
-        let (text, _) = self.peer.as_ref().or(self.image.as_ref())?;
+        let (text, _) = self.peer.as_ref().or(self.snapshot.as_ref())?;
         Some(text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into())
     }
 }

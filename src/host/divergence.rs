@@ -4,14 +4,12 @@
 //! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
 //! wants to keep, so they refuse each other's messages and report the conflict.
 
-use super::{
-    digests::{Digests, claims},
-    joining::known_of,
-};
+use super::joining::known_of;
 use crate::{
-    host::{HostError, InstanceId},
+    host::HostError,
     protocol::{ManagerState, Message, Replica, ReplicaId, Sequencing, Service, Timestamp},
-    wire::{Conflict, Packet, PeerReport, Promises},
+    storage::digests::{Digests, claims},
+    wire::{Conflict, InstanceId, Packet, PeerReport, Promises},
 };
 use std::collections::BTreeMap;
 
@@ -53,11 +51,11 @@ impl Divergence {
                 let theirs = claims(gossip).zip(arrival.digests.iter().copied());
                 digests.differences(theirs, &gossip.log)
             }
-            Packet::Known(report) if is_foreign(replica, report) => {
+            Packet::HeartbeatReply(report) if is_foreign(replica, report) => {
                 self.refused.insert(peer, (process, Conflict::OtherCluster));
                 Vec::new()
             }
-            Packet::Known(report) => {
+            Packet::HeartbeatReply(report) => {
                 check_nothing_is_lost(replica, peer, report)?;
                 digests.differences::<S>(report.digests.iter().copied(), &[])
             }
@@ -87,7 +85,7 @@ impl Divergence {
         peer: ReplicaId,
         held: &Timestamp,
     ) -> Packet<S> {
-        Packet::Known(PeerReport {
+        Packet::HeartbeatReply(PeerReport {
             replica_ts: known_of(state, peer),
             digests: digests.shared_with(held),
             promises: self.promised.get(&peer).copied().unwrap_or_default(),

@@ -7,12 +7,12 @@
 use super::{Host, divergence::Arrival};
 use crate::{
     host::{
-        ASK_INTERVAL, DropReason, Heard, HostError, InstanceId, Observer, PeerCheck,
-        PeerIdentities, joining::known_of,
+        ASK_INTERVAL, DropReason, Heard, HostError, Observer, PeerCheck, PeerIdentities,
+        joining::known_of,
     },
     protocol::{Message, ReplicaId, Sender, Service},
     storage::{Storage, StorageError},
-    wire::{Conflict, Packet, Rejection, payload},
+    wire::{Conflict, InstanceId, Packet, Rejection, payload},
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -41,11 +41,11 @@ impl Identities {
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Marks outgoing datagrams with the data directory and with `run`, a random number of the process, and
     /// checks the marks of peers. Without this call, or without a data directory, every peer is accepted.
-    pub fn identify(&mut self, run: u16) {
+    pub(super) fn identify(&mut self, run: u16) {
         let directories = self.storage.directories();
         let directory = directories.get(self.config.node.id.index()).copied().unwrap_or_default();
         if directory != 0 {
-            self.config.codec.mark = InstanceId { directory, run };
+            self.config.codec.instance = InstanceId { directory, process: run };
             let peers = PeerIdentities::new(&directories, self.peers.len());
             self.identities.peers = Some(peers);
         }
@@ -60,13 +60,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         packet: &Packet<S>,
     ) -> Result<Option<DropReason>, HostError> {
         let Some(peers) = &mut self.identities.peers else { return Ok(None) };
-        let mark = InstanceId::of(bytes);
-        if let (Packet::Rejected { why, other }, true) = (packet, peers.may_be(peer, mark)) {
+        let instance = InstanceId::of(bytes);
+        if let (Packet::Rejected { why, other }, true) = (packet, peers.may_be(peer, instance)) {
             return self.on_rejected(now, peer, from, (*why, *other)).map(Some);
         }
         let takes_part = matches!(packet, Packet::Message(_));
-        if peers.is_current(peer, mark, from, takes_part) {
-            let answers = matches!(packet, Packet::Known { .. });
+        if peers.is_current(peer, instance, from, takes_part) {
+            let answers = matches!(packet, Packet::HeartbeatReply { .. });
             if let Some(rival) = answers.then(|| peers.answered(peer)).flatten() {
                 self.reject(peer, rival, Rejection::SecondProcess);
                 self.report(now, peer, rival, Conflict::SecondProcess);
@@ -76,7 +76,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let holds_nothing = known_of(&self.state, peer).entries().all(|(_, count)| count == 0);
         let configured = self.peers[peer.index()];
         let verdict =
-            peers.judge(now, peer, Heard { mark, from, configured, holds_nothing, takes_part });
+            peers.judge(now, peer, Heard { instance, from, configured, holds_nothing, takes_part });
         // A rejection is never answered, or two replicas could reject each other without end.
         let tell = configured.is_some()
             && !matches!(packet, Packet::Rejected { .. })
@@ -84,7 +84,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             && peers.may_tell(now, peer, ASK_INTERVAL);
         match verdict {
             PeerCheck::Accepted => Ok(None),
-            PeerCheck::FirstContact => match self.storage.pin(peer, mark.directory) {
+            PeerCheck::FirstContact => match self.storage.pin(peer, instance.directory) {
                 // Without space, the directory is recorded at the first contact after the next start.
                 Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(None),
                 Err(error) => Err(error.into()),
@@ -127,8 +127,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // With this report, the peer finds the difference too.
         match packet {
             Packet::Message(Message::Gossip(gossip)) => self.report_to(peer, &gossip.ts),
-            Packet::Joining { replica_ts } => self.report_to(peer, replica_ts),
-            Packet::Known(_) => self.contacts.answered(peer, now),
+            Packet::Heartbeat { replica_ts } => self.report_to(peer, replica_ts),
+            Packet::HeartbeatReply(_) => self.contacts.answered(peer, now),
             _ => {}
         }
         Ok(Some(self.report(now, peer, from, conflict)))
@@ -143,7 +143,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn ignores(&self, sender: Sender) -> bool {
         let is_peer = matches!(sender, Sender::Replica(_));
         let must_stay_empty = self.joining.must_stay_empty() || self.founding.is_some();
-        self.has_no_copy() || self.cannot_sign() || is_peer && must_stay_empty
+        self.awaits_data() || self.cannot_sign() || is_peer && must_stay_empty
     }
 
     /// Asks the process that was heard earlier whether it still runs, wherever it may be.
@@ -152,7 +152,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let configured = self.peers[peer.index()].filter(|at| Some(*at) != heard);
         let replica_ts = self.state.replica.replica_ts().clone();
         for to in [heard, configured].into_iter().flatten().filter(|at| *at != newcomer) {
-            self.notify(to, &Packet::Joining { replica_ts: replica_ts.clone() });
+            self.notify(to, &Packet::Heartbeat { replica_ts: replica_ts.clone() });
         }
     }
 

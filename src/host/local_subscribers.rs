@@ -1,15 +1,13 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API.
 
 use crate::{
-    encoding::{DataError, encode_checked},
+    encoding::encode_checked,
     host::Issuer,
-    net::SocketWaker,
     protocol::{Replica, Service},
-    wire::{Codec, Cursor, Notification, POLL_QUERY_BYTES_MAX, SessionError, Since},
+    wire::{Codec, Cursor, Notification, SUBSCRIBERS_MAX, Since, SubscribeError},
 };
 use std::{
     collections::VecDeque,
-    fmt,
     future::poll_fn,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
@@ -19,9 +17,6 @@ use std::{
     thread::{self, Thread},
     time::{Duration, Instant},
 };
-
-/// Maximum number of subscribers in the process of a replica.
-pub const SUBSCRIBERS_MAX: usize = 20_000;
 
 /// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
 /// again.
@@ -53,11 +48,15 @@ const LEFT_MAX: usize = 256;
 ///     Ok(())
 /// }
 /// ```
-pub struct Subscriptions<S: Service>(pub(crate) Arc<Desk<S>>);
+pub struct Subscriptions<S: Service> {
+    pub(super) desk: Arc<Desk<S>>,
+    /// Wakes the thread of the replica.
+    pub(super) waker: Waker,
+}
 
 impl<S: Service> Clone for Subscriptions<S> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self { desk: Arc::clone(&self.desk), waker: self.waker.clone() }
     }
 }
 
@@ -65,47 +64,14 @@ impl<S: Service> Clone for Subscriptions<S> {
 pub struct Subscription<S: Service> {
     query: S::Query,
     mailbox: Arc<Mailbox<S>>,
-    desk: Arc<Desk<S>>,
+    source: Subscriptions<S>,
 }
-
-/// The reason why a subscription did not begin.
-#[derive(Debug)]
-pub enum SubscribeError {
-    /// The token or position cannot be used in this cluster.
-    Token(SessionError),
-    /// There are [`SUBSCRIBERS_MAX`] subscribers already.
-    TooMany,
-    /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
-    QueryTooLarge,
-    /// The query cannot be encoded and decoded again.
-    Encoding(DataError),
-}
-
-impl fmt::Display for SubscribeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Token(error) => error.fmt(f),
-            Self::Encoding(error) => write!(f, "the query cannot be encoded: {error}"),
-            Self::QueryTooLarge => write!(
-                f,
-                "the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes"
-            ),
-            Self::TooMany => write!(
-                f,
-                "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SubscribeError {}
 
 /// The place where new subscribers wait for the thread of the replica.
 pub(crate) struct Desk<S: Service> {
     codec: Codec,
     earlier: Vec<Codec>,
     issuer: Mutex<Issuer>,
-    waker: SocketWaker,
     /// `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<Newcomer<S>>>>,
     unread: Mutex<Unread<S>>,
@@ -129,13 +95,12 @@ pub(crate) struct Newcomer<S: Service> {
 }
 
 impl<S: Service> Desk<S> {
-    pub fn new(codec: Codec, earlier: Vec<Codec>, waker: SocketWaker) -> Self {
+    pub fn new(codec: Codec, earlier: Vec<Codec>) -> Self {
         let arrived = Mutex::new(Some(Vec::new()));
         Self {
             codec,
             earlier,
             issuer: Mutex::default(),
-            waker,
             arrived,
             unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
             count: AtomicUsize::new(0),
@@ -200,7 +165,6 @@ impl<S: Service> Desk<S> {
             Some(arrived) => arrived.push(newcomer),
             None => mailbox.close(),
         }
-        self.waker.wake();
         mailbox
     }
 
@@ -224,16 +188,22 @@ impl<S: Service> Subscriptions<S> {
     ) -> Result<Subscription<S>, SubscribeError> {
         // The replica groups its subscribers by their encoded queries.
         encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
-        let Desk { codec, earlier, issuer, .. } = &*self.0;
+        let Desk { codec, earlier, issuer, .. } = &*self.desk;
         let from =
             issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec, earlier);
         let from = from.map_err(SubscribeError::Token)?;
-        if self.0.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
-            self.0.count.fetch_sub(1, Ordering::Relaxed);
+        if self.desk.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.desk.count.fetch_sub(1, Ordering::Relaxed);
             return Err(SubscribeError::TooMany);
         }
-        let mailbox = self.0.register(query.clone(), from);
-        Ok(Subscription { query, mailbox, desk: Arc::clone(&self.0) })
+        let mailbox = self.register(query.clone(), from);
+        Ok(Subscription { query, mailbox, source: self.clone() })
+    }
+
+    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
+        let mailbox = self.desk.register(query, from);
+        self.waker.wake_by_ref();
+        mailbox
     }
 }
 
@@ -265,8 +235,8 @@ impl<S: Service> Subscription<S> {
                 return Poll::Ready(Some(notification));
             }
             // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
-            self.desk.deregister(&self.mailbox);
-            self.mailbox = self.desk.register(self.query.clone(), Arc::unwrap_or_clone(from));
+            self.source.desk.deregister(&self.mailbox);
+            self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
 
@@ -298,8 +268,8 @@ impl Wake for Parked {
 
 impl<S: Service> Drop for Subscription<S> {
     fn drop(&mut self) {
-        self.desk.deregister(&self.mailbox);
-        self.desk.count.fetch_sub(1, Ordering::Relaxed);
+        self.source.desk.deregister(&self.mailbox);
+        self.source.desk.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

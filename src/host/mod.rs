@@ -1,6 +1,6 @@
 //! The host: runs one replica on datagrams and storage. It reads no clock and opens no socket.
 //!
-//! **All journal entries are durable before any message leaves.** [`Host::take`] queues the effects of
+//! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects of
 //! inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
 //! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
 
@@ -18,24 +18,26 @@ pub(crate) use held_replies::HeldReplies;
 pub(crate) use issuer::Issuer;
 pub(crate) use joining::Joining;
 pub(crate) use local_subscribers::{Desk, Mailbox, Newcomer};
-pub use local_subscribers::{MAILBOX_MAX, SubscribeError, Subscription, Subscriptions};
+pub use local_subscribers::{MAILBOX_MAX, Subscription, Subscriptions};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub(crate) use peer_identity::{Heard, PeerCheck, PeerIdentities};
 pub use penalties::Penalties;
 pub use shares::Shares;
 
-use crate::wire::payload;
 use crate::{
-    config::MissingDependencies,
     protocol::{
         ClientId, Destination, Effects, Event, Input as NodeInput, ManagerState, Message, Refusal,
         ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
     },
     storage::Storage,
     wire::{
-        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, Given, LinkError, LostPeer, Packet,
-        Transfers, Unreadable, VERSION_AT, versions::service_version,
+        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, LinkError, LostPeer, OutgoingTransfer,
+        Packet, Transfers, Unreadable, VERSION_AT, versions::service_version,
     },
+};
+use crate::{
+    storage::{digests::Digests, recovery::catch_interruption},
+    wire::payload,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,7 +54,6 @@ mod config;
 pub(crate) mod contacts;
 pub(crate) mod copy;
 mod data_problems;
-mod digests;
 mod divergence;
 mod error;
 mod founding;
@@ -76,10 +77,13 @@ mod timers;
 mod transfers;
 mod waiting_requests;
 pub use admission::SPACE_RETRY_INTERVAL;
-pub(crate) use commit::{recorded_by, recover};
+pub(crate) use commit::recorded_by;
 pub use comparisons::VALUE_DIGEST_REST_FACTOR;
 
-pub use config::{HostConfig, Input, LEADER_STAGGER, LEADER_TIMEOUT, Output, VOTE_RETRY_INTERVAL};
+pub use config::{
+    HostConfig, Input, LEADER_STAGGER, LEADER_TIMEOUT, Output, START_GRACE, VOTE_RETRY_INTERVAL,
+    replica_manager,
+};
 
 pub use contacts::LOST_AFTER;
 pub use error::HostError;
@@ -90,13 +94,11 @@ pub use identity::CONFLICT_SHOWN_FOR;
 pub use lag::kept_for;
 
 pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL};
-pub(crate) use panics::guard;
-pub use peer_identity::{CHECK_FOR, INSTANCE_ID_BYTES, InstanceId};
+pub use peer_identity::CHECK_FOR;
 pub use plausibility::WAITING_UPDATES_MAX;
 pub use polls::POLLS_MAX;
 use pulls::News;
 pub use pulls::{PULL_INTERVAL, PULLS_MAX};
-pub use subscribers::FEED_BYTES_MAX;
 
 /// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
 pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
@@ -141,16 +143,16 @@ pub struct Host<S: Service, D, O = ()> {
     panics: panics::Panics,
     joining: Joining,
     is_joining: bool,
-    digests: digests::Digests,
+    digests: Digests,
     divergence: divergence::Divergence,
     /// `Some` while the replica waits for the secret of its cluster.
     founding: Option<founding::Founding>,
     /// The unfinished copy of a replacement replica.
     copying: Option<Copying<S>>,
-    /// The image that a new replica gets.
-    given: Option<Given>,
-    /// The image that a client gets as a backup, and which client.
-    backup: Option<(ClientId, Given)>,
+    /// The snapshot that a new replica gets.
+    given: Option<OutgoingTransfer>,
+    /// The snapshot that a client gets as a backup, and which client.
+    backup: Option<(ClientId, OutgoingTransfer)>,
     /// After a restore, the peers that have not agreed on the start yet.
     restoring: Option<restoring::Restoring>,
     /// The encodings before each replacement, to inform replicas that still use them.
@@ -161,7 +163,6 @@ pub struct Host<S: Service, D, O = ()> {
     held_replies: HeldReplies,
     waiting_requests: waiting_requests::WaitingRequests,
     subscribers: subscribers::Subscribers<S>,
-    missing_dependencies: MissingDependencies,
     /// When unsynced data must be synced. `None` if everything is synced.
     sync_at: Option<Option<Duration>>,
     room: admission::Room,
@@ -184,19 +185,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.peers[peer.index()] = Some(address);
     }
 
-    /// Sets how to handle updates with missing dependencies.
-    pub fn set_missing_dependencies(&mut self, missing_dependencies: MissingDependencies) {
-        self.missing_dependencies = missing_dependencies;
-    }
-
     /// Handles a single input, and makes its changes durable before it returns the output.
     pub fn handle(&mut self, now: Duration, input: Input<'_>) -> Result<Output, HostError> {
-        self.take(now, input)?;
+        self.handle_input(now, input)?;
         self.commit(now)
     }
 
     /// Handles an input. [`Host::commit`] releases its outputs.
-    pub fn take(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
+    pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.panics.on_time(now);
         match input {
             Input::Datagram { from, bytes } => {
@@ -207,7 +203,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
-    pub fn expire(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
+    pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
         self.step(now, None, NodeInput::Timer(timer))
     }
 
@@ -230,8 +226,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 {
                     self.on_unreadable(now, from, &packet);
                 }
-                if let Some(obstacle) = LinkError::of_decoding(error) {
-                    self.note_obstacle(now, from, obstacle);
+                if let Some(link_error) = LinkError::of_decoding(error) {
+                    self.record_link_error(now, from, link_error);
                 }
                 return self.drop(DropReason::Undecodable(error));
             }
@@ -307,17 +303,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.on_transfer(now, (sender, from), transfer)
             }
             // The state of this replica is not confirmed yet.
-            Packet::Joining { .. } | Packet::Known { .. } if self.restoring.is_some() => {
+            Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. }
+                if self.restoring.is_some() =>
+            {
                 self.drop(DropReason::Starting)
             }
-            Packet::Joining { replica_ts } => {
+            Packet::Heartbeat { replica_ts } => {
                 if let Sender::Replica(peer) = sender {
                     self.tell_votes(peer, &replica_ts);
                     self.report_to(peer, &replica_ts);
                 }
                 Ok(())
             }
-            Packet::Known(report) => match sender {
+            Packet::HeartbeatReply(report) => match sender {
                 Sender::Replica(peer) => {
                     self.contacts.answered(peer, now);
                     self.on_known(peer, &report);
@@ -325,11 +323,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 }
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
-            Packet::CopyRequest(wanted) => match sender {
+            Packet::SnapshotRequest(wanted) => match sender {
                 Sender::Replica(peer) => self.on_copy_request(now, peer, wanted),
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
-            Packet::CopyPart(part) => match sender {
+            Packet::SnapshotChunk(part) => match sender {
                 Sender::Replica(peer) => self.on_copy_part(now, peer, &part),
                 Sender::FrontEnd(_) => self.drop(DropReason::Useless),
             },
@@ -365,7 +363,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             Packet::Transfer(Direction::ToClient, _)
             | Packet::AnswerTooLarge { .. }
             | Packet::Declined { .. }
-            | Packet::BackupPart(_)
+            | Packet::BackupChunk(_)
             | Packet::Status(..)
             | Packet::ValueReport(..)
             | Packet::PollReply { .. }
@@ -399,11 +397,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns whether the wait for the peers' reports after a start is over, and a replacement replica has
     /// its copy.
     fn may_take_updates(&self, now: Duration) -> bool {
-        self.joining.may_take_updates(now) && !self.has_no_copy()
+        self.joining.may_take_updates(now) && !self.awaits_data()
     }
 
     fn drop(&mut self, why: DropReason) -> Result<(), HostError> {
-        self.note(why);
+        self.record_drop(why);
         let is_version = matches!(
             why,
             DropReason::Undecodable(
@@ -431,7 +429,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         };
         let seen = self.observer.wants_steps().then(|| input.clone());
         if let Err(interruption) =
-            guard(|| self.config.node.handle(&mut self.state, input, &mut fx))?
+            catch_interruption(|| self.config.node.handle(&mut self.state, input, &mut fx))?
         {
             return self.on_interruption(now, interruption, update);
         }

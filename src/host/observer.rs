@@ -2,8 +2,8 @@
 
 use crate::{
     protocol::{
-        Change, Destination, Event, Input, ManagerState, Membership, Message, ReplicaId, RequestId,
-        Sender, Service, Timer,
+        Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, ReplicaId,
+        RequestId, Sender, Service, Timer,
     },
     storage::Saved,
     wire::{Conflict, DecodeError, LostPeer, Readiness},
@@ -74,8 +74,8 @@ pub trait Observer<S: Service> {
     }
 
     /// All inputs are committed. These are the new state and condition.
-    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
-        let _ = (state, condition);
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        let _ = (state, readiness);
     }
 
     /// Returns whether the host must call [`Observer::stepped`], for which it has to keep each input.
@@ -121,8 +121,8 @@ pub enum StepInput<'a, S: Service> {
     Started,
     /// A handler of the protocol ran.
     Handled(&'a Input<S>),
-    /// The disk had no room for an update, which was refused.
-    TurnedAway(Sender, &'a Message<S>),
+    /// The host refused a request before a handler saw it.
+    Refused(Sender, &'a Message<S>, Refusal),
     /// Queries and ordered updates that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
 }
@@ -189,9 +189,9 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.held_back(id);
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
-        self.0.committed(state, condition);
-        self.1.committed(state, condition);
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        self.0.committed(state, readiness);
+        self.1.committed(state, readiness);
     }
 
     fn wants_steps(&self) -> bool {

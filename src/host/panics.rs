@@ -4,19 +4,18 @@
 //! The host drops the effects of the interrupted step, and recovers the replica from its storage. To the
 //! protocol, this is a crash and a lost message.
 
-use super::{Host, commit::replay};
+use super::Host;
 use crate::{
     host::{HostError, Observer, Penalties},
     protocol::{
         Destination, Effects, Event, Interruption, Message, Refusal, ReplicaId, RequestId, Service,
-        ServicePanic, panic_message,
+        ServicePanic,
     },
-    storage::Storage,
+    storage::{Storage, recovery::replay},
     wire::PanicReport,
 };
 use std::{
     net::{IpAddr, SocketAddr},
-    panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
 
@@ -55,16 +54,6 @@ impl Panics {
         self.of_ports.add(now, client, penalty);
         self.of_addresses.add(now, client.ip(), penalty);
         self.burst_refused_until = now + BURST_REFUSED_FOR;
-    }
-}
-
-/// Runs code that changes a replica. Errors: a panic outside the service, which is a bug of chinwag.
-pub(crate) fn guard<T>(change: impl FnOnce() -> T) -> Result<Result<T, Interruption>, HostError> {
-    // Unwinding is safe, because the caller drops the replica after a panic.
-    match catch_unwind(AssertUnwindSafe(change)).map_err(|cause| cause.downcast::<Interruption>()) {
-        Ok(result) => Ok(Ok(result)),
-        Err(Ok(interruption)) => Ok(Err(*interruption)),
-        Err(Err(cause)) => Err(HostError::Panicked { why: panic_message(&*cause) }),
     }
 }
 
@@ -111,9 +100,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         drop(self.take_replica());
         let saved = self.storage.load()?;
         let node = &self.config.node;
-        let image = saved.image.as_deref();
+        let snapshot = saved.snapshot.as_deref();
         (self.state.replica, _) =
-            replay(node, image, &saved.batches, &self.queued.journal, failures)?;
+            replay(node, snapshot, &saved.batches, &self.queued.journal, failures)?;
         Ok(())
     }
 

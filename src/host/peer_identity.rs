@@ -7,11 +7,12 @@
 //! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
 //! machine. Therefore each datagram between replicas ends with a [`InstanceId`], which tells copies apart.
 
-use crate::{net::socket::canonical, protocol::ReplicaId, wire::Conflict};
+use crate::{
+    net::socket::canonical,
+    protocol::ReplicaId,
+    wire::{Conflict, InstanceId},
+};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
-
-/// Bytes of a [`InstanceId`] at the end of a datagram.
-pub const INSTANCE_ID_BYTES: usize = 6;
 
 /// How long a peer's last known process may take to answer before another one is accepted in its place.
 pub const CHECK_FOR: Duration = Duration::from_secs(1);
@@ -19,33 +20,10 @@ pub const CHECK_FOR: Duration = Duration::from_secs(1);
 /// Refused processes that are remembered for each peer. Beyond it, the oldest is forgotten and checked again.
 const REFUSED_MAX: usize = 16;
 
-/// The sender of a datagram between replicas. Zeros: the replica has no data directory, as in simulations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct InstanceId {
-    /// A random number of the data directory, drawn when it was made. A copy has the same.
-    pub directory: u32,
-    /// A random number of the process. The chance that two processes have the same one is 1 in 65,536.
-    pub run: u16,
-}
-
-impl InstanceId {
-    pub(crate) fn bytes(self) -> [u8; INSTANCE_ID_BYTES] {
-        let [a, b, c, d] = self.directory.to_le_bytes();
-        let [e, f] = self.run.to_le_bytes();
-        [a, b, c, d, e, f]
-    }
-
-    /// Reads the end of a datagram between replicas.
-    pub(crate) fn of(datagram: &[u8]) -> Self {
-        let [a, b, c, d, e, f] = datagram.last_chunk().copied().unwrap_or_default();
-        Self { directory: u32::from_le_bytes([a, b, c, d]), run: u16::from_le_bytes([e, f]) }
-    }
-}
-
 /// A datagram that names a peer as its sender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Heard {
-    pub mark: InstanceId,
+    pub instance: InstanceId,
     pub from: SocketAddr,
     /// The peer's address by the configuration.
     pub configured: Option<SocketAddr>,
@@ -79,7 +57,7 @@ struct Peer {
 /// A process that may be a restart of the current one, or a copy beside it.
 #[derive(Clone, Copy, Debug)]
 struct Rival {
-    mark: InstanceId,
+    instance: InstanceId,
     address: SocketAddr,
     since: Duration,
     heard_at: Duration,
@@ -101,19 +79,19 @@ impl PeerIdentities {
     pub fn is_current(
         &mut self,
         peer: ReplicaId,
-        mark: InstanceId,
+        instance: InstanceId,
         from: SocketAddr,
         takes_part: bool,
     ) -> bool {
         let Peer { current, directory, .. } = &mut self.0[peer.index()];
-        let current = current.as_mut().filter(|(current, _)| *current == mark);
-        let is_recorded = !takes_part || *directory == mark.directory;
+        let current = current.as_mut().filter(|(current, _)| *current == instance);
+        let is_recorded = !takes_part || *directory == instance.directory;
         current.filter(|_| is_recorded).map(|(_, at)| *at = from).is_some()
     }
 
     /// Whether a process of the recorded data directory may have written this.
-    pub fn may_be(&self, peer: ReplicaId, mark: InstanceId) -> bool {
-        [0, mark.directory].contains(&self.0[peer.index()].directory)
+    pub fn may_be(&self, peer: ReplicaId, instance: InstanceId) -> bool {
+        [0, instance.directory].contains(&self.0[peer.index()].directory)
     }
 
     /// Where the accepted process was heard last.
@@ -124,11 +102,11 @@ impl PeerIdentities {
     /// Judges a datagram of a process that is not the accepted one.
     pub fn judge(&mut self, now: Duration, peer: ReplicaId, heard: Heard) -> PeerCheck {
         let peer = &mut self.0[peer.index()];
-        let Heard { mark, from, configured, holds_nothing, takes_part } = heard;
-        if peer.refused.contains(&mark) {
+        let Heard { instance, from, configured, holds_nothing, takes_part } = heard;
+        if peer.refused.contains(&instance) {
             return PeerCheck::Refused(Conflict::SecondProcess);
         }
-        if peer.directory != 0 && peer.directory != mark.directory && !holds_nothing {
+        if peer.directory != 0 && peer.directory != instance.directory && !holds_nothing {
             return PeerCheck::Refused(Conflict::OtherDirectory);
         }
         let is_at = |address: SocketAddr| canonical(address) == canonical(from);
@@ -138,21 +116,21 @@ impl PeerIdentities {
             Some((_, address)) => is_at(address) || holds_nothing && is_configured,
             None => is_configured,
         };
-        let rival = peer.rival.filter(|rival| rival.mark == mark);
+        let rival = peer.rival.filter(|rival| rival.instance == instance);
         // Check a rival again after it was silent, because the current process is challenged only while the
         // rival sends.
         let rival = rival.filter(|rival| now < rival.heard_at + CHECK_FOR);
         let since = rival.map_or(now, |rival| rival.since);
         if !succeeds && now < since + CHECK_FOR {
-            peer.rival = Some(Rival { mark, address: from, since, heard_at: now });
+            peer.rival = Some(Rival { instance, address: from, since, heard_at: now });
             return PeerCheck::Checking;
         }
-        peer.current = Some((mark, from));
+        peer.current = Some((instance, from));
         peer.rival = None;
-        if !takes_part || peer.directory == mark.directory {
+        if !takes_part || peer.directory == instance.directory {
             return PeerCheck::Accepted;
         }
-        peer.directory = mark.directory;
+        peer.directory = instance.directory;
         PeerCheck::FirstContact
     }
 
@@ -163,7 +141,7 @@ impl PeerIdentities {
         if peer.refused.len() == REFUSED_MAX {
             peer.refused.pop_front();
         }
-        peer.refused.push_back(rival.mark);
+        peer.refused.push_back(rival.instance);
         Some(rival.address)
     }
 
@@ -188,9 +166,9 @@ mod tests {
 
     fn heard(directory: u32, run: u16, port: u16) -> Heard {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let mark = InstanceId { directory, run };
+        let instance = InstanceId { directory, process: run };
         let configured = Some(at(1));
-        Heard { mark, from: at(port), configured, holds_nothing: false, takes_part: true }
+        Heard { instance, from: at(port), configured, holds_nothing: false, takes_part: true }
     }
 
     fn met() -> PeerIdentities {
@@ -238,8 +216,8 @@ mod tests {
         for mut peers in [PeerIdentities::new(&[], 2), met()] {
             let asks = Heard { holds_nothing: true, takes_part: false, ..heard(8, 2, 1) };
             assert_eq!(peers.judge(MS, PEER, asks), PeerCheck::Accepted);
-            assert!(peers.is_current(PEER, asks.mark, asks.from, false));
-            assert!(!peers.is_current(PEER, asks.mark, asks.from, true), "it is judged again");
+            assert!(peers.is_current(PEER, asks.instance, asks.from, false));
+            assert!(!peers.is_current(PEER, asks.instance, asks.from, true), "it is judged again");
             let accepted = [PeerCheck::Accepted, PeerCheck::FirstContact];
             assert!(accepted.contains(&peers.judge(2 * MS, PEER, heard(7, 3, 1))));
             let refused = PeerCheck::Refused(Conflict::OtherDirectory);

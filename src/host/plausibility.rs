@@ -112,7 +112,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let unknown = !replica.replica_ts().covers(&update.prev);
         let waiting = replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count();
-        let refused = self.missing_dependencies == MissingDependencies::Reject && unknown
+        let refused = self.config.missing_dependencies == MissingDependencies::Reject && unknown
             || waiting == WAITING_UPDATES_MAX
             || S::order(&update.op) == Order::Causal && !self.has_room_for_blocked();
         refused.then_some(Refusal::Overloaded)

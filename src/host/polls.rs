@@ -190,7 +190,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             let client = Sender::FrontEnd(id.front_end);
             let topic = Topic::Poll(id.serial.number);
             if !self.client_transfers.send(now, (client, to), topic, bytes) {
-                self.note(DropReason::TransfersFull);
+                self.record_drop(DropReason::TransfersFull);
             }
         }
     }

@@ -1,27 +1,27 @@
 //! The replacement of a replica: members send a copy, the new replica receives it, and the replaced one is
 //! informed.
 
-use super::{Host, digests::Digests};
+use super::Host;
 use crate::{
     host::{DropReason, HostError, Observer},
     protocol::{Effects, Message, ReplicaId, Sender, Sequencing, Service, Timestamp, Votes},
-    storage::{Storage, StorageError},
-    wire::{Codec, CopyPart, Packet, Wanted},
+    storage::{Storage, StorageError, digests::Digests},
+    wire::{Chunk, ChunkRequest, Codec, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Sets the encodings before each replacement, so that replaced replicas can be informed. Call
     /// [`Host::identify`] first.
-    pub fn set_earlier(&mut self, earlier: Vec<Codec>) {
-        let mark = self.config.codec.mark;
-        self.earlier = earlier.into_iter().map(|codec| Codec { mark, ..codec }).collect();
+    pub(super) fn set_earlier(&mut self, earlier: Vec<Codec>) {
+        let instance = self.config.codec.instance;
+        self.earlier = earlier.into_iter().map(|codec| Codec { instance, ..codec }).collect();
     }
 
     /// Returns whether the replica cannot take part yet. A new replica without its copy holds nothing that
     /// anyone may build on, and a restored replica does not know yet from which number on updates are
     /// counted.
-    pub fn has_no_copy(&self) -> bool {
+    pub fn awaits_data(&self) -> bool {
         self.copying.is_some() || self.restoring.is_some()
     }
 
@@ -111,10 +111,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self,
         now: Duration,
         from: ReplicaId,
-        wanted: Wanted,
+        wanted: ChunkRequest,
     ) -> Result<(), HostError> {
         let membership = self.config.node.membership;
-        if !membership.is_newcomer(from) || self.has_no_copy() {
+        if !membership.is_newcomer(from) || self.awaits_data() {
             return self.drop(DropReason::Useless);
         }
         if !self.given.as_ref().is_some_and(|given| given.is_kept(now)) {
@@ -122,7 +122,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let Some(given) = &mut self.given else { return self.drop(DropReason::Unencodable) };
         let parts = given.answer(now, wanted);
-        self.packets.extend(parts.into_iter().map(|part| (from, Packet::CopyPart(part))));
+        self.packets.extend(parts.into_iter().map(|part| (from, Packet::SnapshotChunk(part))));
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self,
         now: Duration,
         from: ReplicaId,
-        part: &CopyPart,
+        part: &Chunk,
     ) -> Result<(), HostError> {
         let members = self.members();
         let entries = self.config.node.membership.writable;

@@ -5,12 +5,12 @@
 //! proposal wins, so that no number of an earlier restore from the same backup is used again. A replica
 //! accepts no requests and sends no gossip until all have stored the number.
 
-use super::{Host, digests::Digests};
+use super::Host;
 use crate::{
     host::{ASK_INTERVAL, DropReason, HostError, Observer},
     protocol::{ReplicaId, Restore, Service},
-    storage::{Storage, StorageError},
-    wire::{Packet, Proposal},
+    storage::{Storage, StorageError, digests::Digests},
+    wire::{Packet, RestoreOffer},
 };
 use std::time::Duration;
 
@@ -31,9 +31,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    fn proposal(&self) -> Option<Proposal> {
+    fn proposal(&self) -> Option<RestoreOffer> {
         let restore = self.state.replica.restore();
-        restore.map(|Restore { backup, start, agreed, .. }| Proposal {
+        restore.map(|Restore { backup, start, agreed, .. }| RestoreOffer {
             backup: *backup,
             start: *start,
             agreed: *agreed,
@@ -48,7 +48,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return;
         };
         restoring.ask_at = now + ASK_INTERVAL;
-        let question = |peer: &ReplicaId| (*peer, Packet::Restored(Proposal { asks: true, ..own }));
+        let question =
+            |peer: &ReplicaId| (*peer, Packet::Restored(RestoreOffer { asks: true, ..own }));
         self.packets.extend(restoring.silent.iter().map(question));
     }
 
@@ -59,10 +60,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub(super) fn on_restored(
         &mut self,
         peer: ReplicaId,
-        theirs: Proposal,
+        theirs: RestoreOffer,
     ) -> Result<(), HostError> {
         // A replica that was never restored: its cluster is in service, or was just made.
-        let none = Proposal { backup: 0, start: 0, agreed: true, asks: false };
+        let none = RestoreOffer { backup: 0, start: 0, agreed: true, asks: false };
         let own = self.proposal().unwrap_or(none);
         if self.restoring.is_some() {
             if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
@@ -105,7 +106,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         match self.checkpoint() {
             Err(HostError::Storage(StorageError::NoSpace { .. })) => {
                 self.state.replica = before;
-                self.note(DropReason::DiskFull);
+                self.record_drop(DropReason::DiskFull);
                 return Ok(false);
             }
             done => done?,

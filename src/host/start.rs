@@ -1,17 +1,15 @@
 //! The start of a host: recovery, and the questions to its peers.
 
 use super::{
-    Host, QUERY_TIMEOUT, admission::Room, commit::replay, digests::Digests, divergence::Divergence,
-    founding::Founding, pacing,
+    Host, QUERY_TIMEOUT, admission::Room, divergence::Divergence, founding::Founding, pacing,
 };
 use crate::{
-    config::MissingDependencies,
     host::{
         Contacts, Copying, FrontEnds, HeldReplies, HostConfig, HostError, Joining, Observer, Step,
         StepInput,
     },
     protocol::{ClusterSecret, Destination, Effects, Message, ReplicaId, Service, Timestamp},
-    storage::{Storage, StorageError},
+    storage::{Storage, StorageError, digests::Digests, recovery::replay},
     wire::{Packet, PeerReport, Schema},
 };
 use std::{
@@ -33,10 +31,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         config.codec = config.codec.of_service::<S>();
         let saved = storage.load()?;
         observer.recovered(&saved);
-        let image_bytes = saved.image.as_ref().map_or(0, Vec::len);
+        let image_bytes = saved.snapshot.as_ref().map_or(0, Vec::len);
         let journal_bytes = saved.batches.iter().map(Vec::len).sum();
         let (replica, feed) =
-            replay(&config.node, saved.image.as_deref(), &saved.batches, &[], Vec::new())?;
+            replay(&config.node, saved.snapshot.as_deref(), &saved.batches, &[], Vec::new())?;
         config.codec.secret = replica.lineage.secret;
         let digests = Digests::of(&replica);
         let mut fx = Effects::default();
@@ -50,6 +48,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let joining =
             Joining::new(config.node.id, config.node.membership, &state, config.grace, now);
         let missing = super::pulls::Missing::new(config.node.membership);
+        let desk = super::Desk::new(config.codec, config.earlier_codecs.clone());
+        let contacts = Contacts::new(me, config.node.membership, now);
         let mut host = Self {
             config,
             state,
@@ -65,7 +65,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             status_to: Vec::new(),
             comparisons: Default::default(),
             packets: Vec::new(),
-            contacts: Contacts::default(),
+            contacts,
             lost: Vec::new(),
             identities: super::identity::Identities::default(),
             data_problems: Default::default(),
@@ -85,8 +85,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             client_transfers: Default::default(),
             held_replies: HeldReplies::default(),
             waiting_requests: Default::default(),
-            subscribers: super::subscribers::Subscribers::new(feed),
-            missing_dependencies: MissingDependencies::default(),
+            subscribers: super::subscribers::Subscribers::new(feed, desk),
             sync_at: None,
             room: Room::new(now),
             held_back: BTreeSet::new(),
@@ -119,12 +118,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // Send to each peer at once, because it may be waiting for this replica.
         host.timers.extend(fx.start_timers.into_iter().map(|timer| (timer, now)));
         host.ask_what_peers_know(now);
+        host.identify(host.config.process_id);
+        if let Some(random) = host.config.proposed_secret {
+            host.propose_secret(random);
+        }
+        host.room.log_records_max = host.config.log_records_max;
+        host.set_earlier(host.config.earlier_codecs.clone());
+        host.subscribers.set_issuer(&host.state.replica);
         Ok(host)
     }
 
     /// Lets the replica get the secret of its cluster, unless it has stored one. `random` may become the
     /// secret of a new cluster. Without a secret, session tokens cannot be verified.
-    pub fn propose_secret(&mut self, random: ClusterSecret) {
+    fn propose_secret(&mut self, random: ClusterSecret) {
         if self.config.codec.secret.is_none() {
             self.founding =
                 Some(Founding::new(self.config.node.id, self.config.node.membership, random));
@@ -158,7 +164,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Requests missing updates from all peers, so that the replica catches up sooner.
     pub(super) fn pull_from_all(&mut self) {
-        if self.has_no_copy() {
+        if self.awaits_data() {
             return;
         }
         let me = self.config.node.id;
@@ -176,7 +182,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         asked.dedup();
         for peer in asked {
             let replica_ts = self.state.replica.replica_ts().clone();
-            self.packets.push((peer, Packet::Joining { replica_ts }));
+            self.packets.push((peer, Packet::Heartbeat { replica_ts }));
         }
         self.ask_for_copy(now);
     }

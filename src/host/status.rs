@@ -40,12 +40,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.
-    pub fn set_refused(&mut self, count: u64) {
+    pub fn set_transport_drops(&mut self, count: u64) {
         self.refused = count;
     }
 
     /// Counts a datagram that the transport lost.
-    pub fn note(&mut self, lost: DropReason) {
+    pub fn record_drop(&mut self, lost: DropReason) {
         self.dropped += 1;
         self.observer.dropped(lost);
     }

@@ -20,9 +20,6 @@ use std::{
     time::Duration,
 };
 
-/// The memory for applied updates after which subscribers can resume, in bytes.
-pub const FEED_BYTES_MAX: usize = 32 << 20;
-
 /// The subscribers of a replica.
 pub(super) struct Subscribers<S: Service> {
     feed: Feed<S>,
@@ -31,7 +28,7 @@ pub(super) struct Subscribers<S: Service> {
     unsynced: Vec<ProcessedRecord<S>>,
     /// The number of updates that were ever added to the feed.
     applied: u64,
-    desk: Option<Arc<Desk<S>>>,
+    desk: Arc<Desk<S>>,
     /// Subscribers by the encoding of their query, which needs no order itself. They have got all earlier
     /// notifications, so they get the next ones together.
     groups: BTreeMap<Vec<u8>, QueryGroup<S>>,
@@ -61,7 +58,7 @@ impl<S: Service> std::fmt::Debug for Subscribers<S> {
 
 impl<S: Service> Subscribers<S> {
     /// No subscribers yet, at a replica with these recent updates.
-    pub fn new(feed: Feed<S>) -> Self {
+    pub fn new(feed: Feed<S>, desk: Desk<S>) -> Self {
         let round = feed.reached().clone();
         let unsynced = Vec::new();
         let others = VecDeque::new();
@@ -71,7 +68,7 @@ impl<S: Service> Subscribers<S> {
             feed,
             unsynced,
             applied: 0,
-            desk: None,
+            desk: Arc::new(desk),
             groups,
             round,
             others,
@@ -80,14 +77,15 @@ impl<S: Service> Subscribers<S> {
         }
     }
 
-    /// Accepts the subscribers of this desk from now on.
-    pub fn serve(&mut self, desk: Arc<Desk<S>>) {
-        self.desk = Some(desk);
+    /// Returns a handle for subscribers in this process.
+    pub fn handle(&self, waker: std::task::Waker) -> super::Subscriptions<S> {
+        super::Subscriptions { desk: Arc::clone(&self.desk), waker }
     }
 
     /// Lets the desk check tokens and positions against the secret and the restores of this replica.
     pub fn set_issuer(&self, replica: &crate::protocol::Replica<S>) {
-        if let Some(desk) = &self.desk {
+        {
+            let desk = &self.desk;
             desk.set_issuer(replica);
         }
     }
@@ -105,7 +103,7 @@ impl<S: Service> Subscribers<S> {
 
     /// Returns whether there are subscribers. They get notifications only while the journal is synced.
     pub fn wait_for_sync(&self) -> bool {
-        !self.polls.is_empty() || self.desk.as_ref().is_some_and(|desk| desk.has_subscribers())
+        !self.polls.is_empty() || self.desk.has_subscribers()
     }
 
     /// Adds the noted records to the feed, because they are durable now, and sends notifications. Returns
@@ -113,11 +111,11 @@ impl<S: Service> Subscribers<S> {
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &S) -> bool {
         let processed = std::mem::take(&mut self.unsynced);
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
-        add(&mut self.feed, rules, &processed);
+        self.feed.note_within_limit(rules, &processed);
         let mut clerk = Clerk::new(&self.feed, rules, codec, value);
         self.polls.reply(now, &mut clerk);
         self.panics.append(&mut clerk.panics);
-        let Some(desk) = self.desk.clone() else { return false };
+        let desk = Arc::clone(&self.desk);
         self.others.extend(desk.take());
         if desk.must_sweep() {
             self.sweep();
@@ -232,7 +230,7 @@ impl<S: Service> QueryGroup<S> {
 
 impl<S: Service> Drop for Subscribers<S> {
     fn drop(&mut self) {
-        let arrived = self.desk.iter().flat_map(|desk| desk.close());
+        let arrived = self.desk.close();
         let others = self.others.drain(..).chain(arrived).map(|other| other.mailbox);
         let groups = std::mem::take(&mut self.groups).into_values();
         for mailbox in others.chain(groups.flat_map(|group| group.mailboxes)) {
@@ -241,18 +239,11 @@ impl<S: Service> Drop for Subscribers<S> {
     }
 }
 
-/// Adds processed records to a feed, within its limit.
-pub(super) fn add<S: Service>(feed: &mut Feed<S>, rules: &Rules, processed: &[ProcessedRecord<S>]) {
-    feed.note(processed);
-    feed.forget_while(rules, |feed| feed.bytes() > FEED_BYTES_MAX);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
         host::{MAILBOX_MAX, Subscription, Subscriptions},
-        net::UdpTransport,
         protocol::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Update, rules::STANDARD},
         services::{Store, StoreOp, StoreQuery},
         wire::{ClusterId, Since},
@@ -268,12 +259,10 @@ mod tests {
     impl Replica {
         fn new() -> Self {
             let codec = Codec::new(ClusterId(7), crate::protocol::Membership::of(1));
-            let waker = UdpTransport::bind("127.0.0.1:0").unwrap().waker().unwrap();
-            let desk = Arc::new(Desk::new(codec, Vec::new(), waker));
-            let mut subscribers =
-                Subscribers::new(Feed::starting_at(&STANDARD, &codec.membership.zero()));
-            subscribers.serve(Arc::clone(&desk));
-            Self { subscribers, desk: Subscriptions(desk), codec }
+            let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
+            let subscribers = Subscribers::new(feed, Desk::new(codec, Vec::new()));
+            let desk = subscribers.handle(std::task::Waker::noop().clone());
+            Self { subscribers, desk, codec }
         }
 
         fn publish(&mut self) {

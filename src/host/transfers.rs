@@ -48,7 +48,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.observer.left(message.kind(), bytes.len());
             datagrams.push((address, bytes));
         } else if !self.transfers_with(to).send(now, (to, address), topic(message), bytes) {
-            self.note(DropReason::TransfersFull);
+            self.record_drop(DropReason::TransfersFull);
         }
     }
 

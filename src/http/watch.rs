@@ -2,7 +2,7 @@
 
 use crate::{
     client::{self, AsyncClient},
-    host::{SubscribeError, Subscription, Subscriptions},
+    host::{Subscription, Subscriptions},
     http::{
         access::Rights,
         admission::BODY_BYTES_FREE,
@@ -12,11 +12,10 @@ use crate::{
         seen::Seen,
         sessions::{Api, Sessions},
     },
-    protocol::Refusal,
-    protocol::Service,
+    protocol::{Refusal, Service},
     services::{Page, StoreQuery},
     session::ClientError,
-    wire::{Notification, SeenUpdate, Since},
+    wire::{Notification, SeenUpdate, Since, SubscribeError},
 };
 use axum::{
     Extension,

@@ -50,6 +50,12 @@ struct Wakes {
     is_awake: AtomicBool,
 }
 
+impl std::task::Wake for SocketWaker {
+    fn wake(self: Arc<Self>) {
+        SocketWaker::wake(&self);
+    }
+}
+
 impl SocketWaker {
     fn new() -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;

@@ -21,7 +21,7 @@ pub trait Transport {
     ) -> io::Result<Option<(usize, SocketAddr)>>;
 
     /// Returns the next sender whose datagrams the transport drops, and the reason.
-    fn obstacle(&mut self) -> Option<(SocketAddr, LinkError)> {
+    fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
         None
     }
 

@@ -18,6 +18,9 @@ use crate::{encoding, protocol::Hashable};
 use derive_where::derive_where;
 use std::{collections::VecDeque, marker::PhantomData};
 
+/// The memory for applied updates after which subscribers can resume, in bytes.
+const FEED_BYTES_MAX: usize = 32 << 20;
+
 /// The recently applied updates of one replica, in the order in which it applied them.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
@@ -62,6 +65,12 @@ impl<S: Service> Feed<S> {
         let floor = rules.feed_floor_at_start(value_ts);
         let (recent, ops) = Default::default();
         Self { recent, ops, floor, reached: value_ts.clone(), service: PhantomData }
+    }
+
+    /// Adds processed records, and forgets the oldest ones beyond the limit of memory.
+    pub(crate) fn note_within_limit(&mut self, rules: &Rules, processed: &[ProcessedRecord<S>]) {
+        self.note(processed);
+        self.forget_while(rules, |feed| feed.bytes() > FEED_BYTES_MAX);
     }
 
     /// Adds the records that a step has processed.

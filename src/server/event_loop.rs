@@ -4,7 +4,7 @@ use crate::{
     config::{Config, ReplicaConfig, sealed},
     host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
     net::{Channel, Clock, Role, Transport, UdpTransport, lookup},
-    protocol::{ReplicaId, ReplicaManager, Service},
+    protocol::{ReplicaId, Service},
     server::{MEMORY_LOOK_INTERVAL, Memory},
     storage::{Storage, StorageError},
     telemetry::Warnings,
@@ -25,9 +25,6 @@ use tracing::warn;
 /// How long a loop waits at most before it looks whether it should stop.
 pub const STOP_POLL: Duration = Duration::from_millis(50);
 
-/// How long a replica takes no updates after its start: some round trips on any network.
-pub const START_GRACE: Duration = Duration::from_millis(300);
-
 /// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
@@ -38,35 +35,14 @@ const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
 pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a replica stopped serving.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The replica cannot continue.
-    Host(HostError),
+    #[error(transparent)]
+    Host(#[from] HostError),
     /// The socket failed, or the configuration is unusable.
-    Socket(io::Error),
-}
-
-impl std::fmt::Display for ServerError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Host(error) => error.fmt(f),
-            Self::Socket(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ServerError {}
-
-impl From<io::Error> for ServerError {
-    fn from(error: io::Error) -> Self {
-        Self::Socket(error)
-    }
-}
-
-impl From<HostError> for ServerError {
-    fn from(error: HostError) -> Self {
-        Self::Host(error)
-    }
+    #[error(transparent)]
+    Socket(#[from] io::Error),
 }
 
 /// The host of the replica that a configuration describes.
@@ -79,13 +55,6 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     clock: &impl Clock,
 ) -> Result<Host<S, D, O>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-    let node = manager(config, replica);
-    let gossip_interval = Duration::from_millis(replica.gossip_interval_ms);
-    let grace = if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE };
-    let (durability, ack_replicas) = replica.durability.of();
-    let codec = config.codec();
-    let host = HostConfig { node, codec, gossip_interval, grace, durability, ack_replicas };
-    let mut host = Host::open(host, storage, observer, clock.now())?;
     let mut random = [0; 26];
     getrandom::fill(&mut random).map_err(|error| StorageError::Io {
         doing: "generate a random number for this process",
@@ -93,26 +62,8 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
         error: io::Error::other(error),
     })?;
     let [low, high, secret @ ..] = random;
-    host.identify(u16::from_le_bytes([low, high]));
-    host.propose_secret(crate::protocol::ClusterSecret::new(secret));
-    host.set_missing_dependencies(replica.missing_dependencies);
-    if let Some(records) = replica.log_records_max {
-        host.set_log_records_max(records.get());
-    }
-    host.set_earlier(config.earlier_codecs());
-    host.watch_peers(clock.now());
-    Ok(host)
-}
-
-/// The replica that a configuration describes.
-pub fn manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
-    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
-    node.batch = replica.gossip_batch;
-    if replica.durability.ack_replicas > 1 {
-        // A reply waits for reports from peers, so they get the update at once.
-        node.batch = 1;
-    }
-    node
+    let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
+    Host::open(config, storage, observer, clock.now())
 }
 
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
@@ -142,7 +93,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
                 Ok(None) => break,
                 Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Socket(error))?,
                 Err(error) => {
-                    host.note(DropReason::NotReceived);
+                    host.record_drop(DropReason::NotReceived);
                     if let Some(count) = warnings.count("receive", clock.now()) {
                         warn!(count, "cannot receive a datagram: {error}");
                     }
@@ -152,7 +103,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             };
             let bytes = &buffer[..length];
             let now = clock.now();
-            host.take(now, Input::Datagram { from, bytes })?;
+            host.handle_input(now, Input::Datagram { from, bytes })?;
             if now > *batch_began.get_or_insert(now) + ANSWERS_WITHIN && host.has_queued_answer() {
                 break;
             }
@@ -162,24 +113,24 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
         for (peer, address) in addresses.try_iter() {
             host.set_peer(peer, address);
         }
-        host.set_refused(transport.refused());
-        while let Some((from, obstacle)) = transport.obstacle() {
-            host.note_obstacle(clock.now(), from, obstacle);
+        host.set_transport_drops(transport.refused());
+        while let Some((from, link_error)) = transport.link_error() {
+            host.record_link_error(clock.now(), from, link_error);
         }
         if clock.now() >= look_at {
-            host.set_log_records_fit(memory.log_records_max(&host.state().replica));
+            host.set_log_capacity(memory.log_records_max(&host.state().replica));
             look_at = clock.now() + MEMORY_LOOK_INTERVAL;
         }
-        host.take(clock.now(), Input::Tick)?;
+        host.handle_input(clock.now(), Input::Tick)?;
         let output = host.commit(clock.now())?;
         for (to, bytes) in &output.datagrams {
             // This datagram is lost. The protocol repeats necessary messages.
             if let Err(error) = transport.send(*to, bytes) {
-                host.note(DropReason::NotSent);
+                host.record_drop(DropReason::NotSent);
                 if let Some(count) = warnings.count("send", clock.now()) {
                     warn!(count, "cannot send to {to}: {error}");
                 }
-                host.note_obstacle(clock.now(), *to, LinkError::Unreachable);
+                host.record_link_error(clock.now(), *to, LinkError::Unreachable);
             }
         }
         wake_at = output.wake_at;

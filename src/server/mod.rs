@@ -4,15 +4,13 @@ pub(crate) mod event_loop;
 mod memory;
 pub mod replacement;
 
-pub use event_loop::{
-    RECEIVE_FAILURES_MAX, START_GRACE, STOP_POLL, ServerError, listen, manager, open, serve,
-};
+pub use event_loop::{RECEIVE_FAILURES_MAX, STOP_POLL, ServerError, listen, open, serve};
 pub use memory::MEMORY_LOOK_INTERVAL;
 pub(crate) use memory::Memory;
 
 use crate::{
     config::{Config, ReplicaConfig},
-    host::{Desk, HostError, Subscriptions},
+    host::{HostError, Subscriptions, replica_manager},
     net::{self, Channel, SealError, SystemClock, UdpTransport},
     protocol::{ReplicaId, Service},
     storage::FileStorage,
@@ -25,6 +23,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::Waker,
 };
 use tracing::{debug, info, warn};
 
@@ -135,11 +134,9 @@ impl<S: Service> Server<S> {
             info!("{id:?}: http://{page}/metrics, /healthz and /readyz");
         }
         let observer = (watch, recorder::<S>(&config, replica)?);
-        let mut host = open::<S, _, _>(&config, storage, observer, &clock)?;
-        let waker = transport.inner_mut().waker()?;
-        let desk = Desk::new(config.codec(), config.earlier_codecs(), waker);
-        let subscriptions = Subscriptions(Arc::new(desk));
-        host.serve_subscribers(Arc::clone(&subscriptions.0));
+        let host = open::<S, _, _>(&config, storage, observer, &clock)?;
+        let subscriptions =
+            host.subscriptions(Waker::from(Arc::new(transport.inner_mut().waker()?)));
         Ok(Self { config, host, transport, clock, pages, subscriptions, stop: start.stop })
     }
 
@@ -200,7 +197,7 @@ fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<
         let why = "not after a replacement, because `check conformance` cannot check such a run";
         return Err(problem(io::ErrorKind::InvalidInput, why));
     }
-    let node = manager(config, replica);
+    let node = replica_manager(config, replica);
     let header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::version()));
     let recorder = Recorder::create(directory, &header);
     recorder.map(Some).map_err(|error| problem(error.kind(), &error.to_string()))

@@ -3,12 +3,10 @@
 
 use crate::{
     config::Config,
-    host::HostError,
+    host::{HostError, replica_manager},
     protocol::{ReplicaId, ReplicaManager, Service},
-    server,
     storage::{
-        Disk, FileStorage, Identity, Storage, StorageError, migration::recover_from,
-        snapshot as image,
+        Disk, FileStorage, Identity, Storage, StorageError, migration::recover_from, snapshot,
     },
     wire::earlier::earlier,
 };
@@ -41,7 +39,7 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
         return Ok(Recorded::default());
     }
     let storage = FileStorage::open(directory, &found, false)?;
-    let node = server::manager(&all[epoch], replica);
+    let node = replica_manager(&all[epoch], replica);
     record_in::<S, _>(storage, &node, &config.identity::<S>(id))?;
     Ok(Recorded { replaced, version })
 }
@@ -54,10 +52,10 @@ pub fn record_in<S: Service, D: Disk>(
     next: &Identity,
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
-    let held = recover_from::<S>(storage.types(), node, saved.image.as_deref(), &saved.batches)?;
+    let held = recover_from::<S>(storage.types(), node, saved.snapshot.as_deref(), &saved.batches)?;
     let wide = held.widened(next.membership.writable.into());
-    let image = image::encode(&wide)?;
-    Ok(storage.become_of(next, &image)?)
+    let snapshot = snapshot::encode(&wide)?;
+    Ok(storage.become_of(next, &snapshot)?)
 }
 
 impl Identity {

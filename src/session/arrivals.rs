@@ -69,12 +69,12 @@ impl<S: Service> Session<S> {
             | Packet::ValueReport(..)
             | Packet::Poll(_)
             | Packet::OtherVersion { .. }
-            | Packet::Joining { .. }
-            | Packet::Known { .. }
-            | Packet::CopyRequest(_)
-            | Packet::CopyPart(_)
+            | Packet::Heartbeat { .. }
+            | Packet::HeartbeatReply { .. }
+            | Packet::SnapshotRequest(_)
+            | Packet::SnapshotChunk(_)
             | Packet::BackupRequest(_)
-            | Packet::BackupPart(_)
+            | Packet::BackupChunk(_)
             | Packet::Restored(_)
             | Packet::Transfer(..)
             | Packet::Replaced
@@ -119,7 +119,7 @@ impl<S: Service> Session<S> {
         let Sender::Replica(replica) = sender else { return };
         let took = self.probes.answered(replica, now).filter(|_| !self.is_idle);
         // Avoid a replica that accepts no updates now, even if it responds quickly.
-        if let (Some(took), Readiness::Ready) = (took, status.condition()) {
+        if let (Some(took), Readiness::Ready) = (took, status.readiness()) {
             self.nearest.measured(replica, took);
         }
         self.offer(now, replica, &status);

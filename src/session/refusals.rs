@@ -47,7 +47,7 @@ impl<S: Service> Session<S> {
     /// Sends the updates that wait for room to this replica, if its status says that it takes updates.
     pub(crate) fn offer(&mut self, now: Duration, replica: ReplicaId, status: &Status) {
         let takes_updates = self.setup.codec.membership.is_writable(replica)
-            && status.condition() == Readiness::Ready;
+            && status.readiness() == Readiness::Ready;
         let waits = self.attempts.iter_mut().filter(|(_, attempts)| {
             takes_updates && attempts.room_by.is_some() && !attempts.asked.contains_key(&replica)
         });

@@ -1,23 +1,21 @@
 //! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
-//! The file begins with some lines of text, so that `head` describes it. The schema and the image follow,
+//! The file begins with some lines of text, so that `head` describes it. The schema and the snapshot follow,
 //! and a checksum of the complete file.
 
 use crate::{
-    config::Config,
     encoding::toml_writer::to_toml,
-    host::HostError,
     protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
     storage::{
-        FileStorage, Identity, StorageError, date::http_date, inspect, migration::recover_image,
-        snapshot as image,
+        FileStorage, Identity, StorageError, date::http_date, inspect, migration::recover_snapshot,
+        recovery::catch_interruption, snapshot,
     },
-    wire::{COPY_BYTES_MAX, Schema},
+    wire::{SNAPSHOT_BYTES_MAX, Schema, StateError},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
-    fmt, fs,
+    fs,
     io::{self, Read, Write},
     path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
@@ -54,7 +52,7 @@ pub struct BackupHeader {
     pub replica: u16,
     /// The number of updates in the backup, for each origin.
     pub holds: Timestamp,
-    /// The size of the image, in bytes.
+    /// The size of the snapshot, in bytes.
     pub bytes: u64,
 }
 
@@ -64,19 +62,28 @@ pub struct Backup {
     /// The origin of the backup.
     pub header: BackupHeader,
     schema: Schema,
-    image: Vec<u8>,
+    snapshot: Vec<u8>,
 }
 
 /// The reason why a backup or a restore failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file cannot be read or written.
+    #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
     /// The file is not a backup, or was changed.
+    #[error("{0}: {1}. Use another backup")]
     Damaged(PathBuf, String),
     /// The file has another format version.
+    #[error(
+        "{0}: a backup in format {1}, and this program reads format {BACKUP_VERSION} only. Use the \
+         program that made it, or a newer one"
+    )]
     Version(PathBuf, u16),
     /// The backup is of another service.
+    #[error(
+        "the backup is of service {found:?}, and the configuration says service = {expected:?}"
+    )]
     Service {
         /// The service in the backup.
         found: String,
@@ -84,67 +91,38 @@ pub enum BackupError {
         expected: String,
     },
     /// The data directory cannot be made.
+    #[error(transparent)]
     Storage(StorageError),
     /// The service cannot decode or encode the data.
-    Host(HostError),
+    #[error(transparent)]
+    State(#[from] StateError),
     /// The replica did not answer.
+    #[error(
+        "{0:?} cannot provide a backup: it does not answer, is still starting, cannot encode its \
+         data, or another backup of it is being taken. `chinwag doctor` shows the cause; --replica \
+         asks another one"
+    )]
     Silent(ReplicaId),
 }
 
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::Damaged(path, why) => write!(f, "{}: {why}. Use another backup", path.display()),
-            Self::Version(path, found) => write!(
-                f,
-                "{}: a backup in format {found}, and this program reads format {BACKUP_VERSION} \
-                 only. Use the program that made it, or a newer one",
-                path.display()
-            ),
-            Self::Service { found, expected } => write!(
-                f,
-                "the backup is of service {found:?}, and the configuration says service = {expected:?}"
-            ),
-            Self::Storage(error) => error.fmt(f),
-            Self::Host(error) => error.fmt(f),
-            Self::Silent(replica) => write!(
-                f,
-                "{replica:?} cannot provide a backup: it does not answer, is still starting, cannot encode \
-                 its data, or another backup of it is being taken. `chinwag doctor` shows the cause; \
-                 --replica asks another one"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for BackupError {}
-
-impl From<HostError> for BackupError {
-    fn from(error: HostError) -> Self {
-        Self::Host(error)
-    }
-}
-
 impl Backup {
-    /// Creates a backup from an image that a replica sent.
+    /// Creates a backup from a snapshot that a replica sent.
     pub(crate) fn received<S: Service>(
-        config: &Config,
-        from: ReplicaId,
-        mut image: Vec<u8>,
+        source: &Identity,
+        mut snapshot: Vec<u8>,
     ) -> Result<Self, BackupError> {
-        let types = image::pop_types(&mut image)?;
-        let replica = recover_image::<S>(&types.into(), &image, config.membership().writable)?;
+        let types = snapshot::pop_types(&mut snapshot)?;
+        let replica = recover_snapshot::<S>(&types.into(), &snapshot, source.membership.writable)?;
         if types.version != S::version() {
-            image = image::encode(&replica)?;
+            snapshot = snapshot::encode(&replica)?;
         }
-        Ok(Self::of(&config.identity::<S>(from), &replica, image, SystemTime::now()))
+        Ok(Self::of(source, &replica, snapshot, SystemTime::now()))
     }
 
     fn of<S: Service>(
         identity: &Identity,
         replica: &Replica<S>,
-        image: Vec<u8>,
+        snapshot: Vec<u8>,
         made: SystemTime,
     ) -> Self {
         let header = BackupHeader {
@@ -157,9 +135,9 @@ impl Backup {
             writable: identity.membership.writable,
             replica: identity.replica.0,
             holds: replica.replica_ts().clone(),
-            bytes: image.len() as u64,
+            bytes: snapshot.len() as u64,
         };
-        Self { header, schema: Schema::of::<S>(), image }
+        Self { header, schema: Schema::of::<S>(), snapshot }
     }
 
     /// Creates a backup from a data directory that is not in use, or from a copy of one.
@@ -169,10 +147,10 @@ impl Backup {
         if let Some(damage) = found.damage {
             return Err(BackupError::Storage(damage));
         }
-        let image = image::encode(&replica)?;
+        let snapshot = snapshot::encode(&replica)?;
         let changed = fs::metadata(path.join("journal")).and_then(|file| file.modified());
         let made = changed.unwrap_or_else(|_| SystemTime::now());
-        Ok(Self::of(&found.identity, &replica, image, made))
+        Ok(Self::of(&found.identity, &replica, snapshot, made))
     }
 
     /// Reads a file and checks it.
@@ -180,7 +158,7 @@ impl Backup {
         let unreadable = |error| BackupError::Io(path.into(), error);
         let file = fs::File::open(path).map_err(unreadable)?;
         let mut bytes = Vec::new();
-        let most = COPY_BYTES_MAX + (TEXT_BYTES_MAX + CHECKSUM_BYTES) as u64;
+        let most = SNAPSHOT_BYTES_MAX + (TEXT_BYTES_MAX + CHECKSUM_BYTES) as u64;
         file.take(most + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         Self::parse(path, &bytes)
     }
@@ -217,16 +195,16 @@ impl Backup {
         if Sha256::digest(content)[..] != *checksum {
             return Err(damaged("damaged: its checksum is wrong"));
         }
-        Ok(Self { header, schema, image: content[end..].to_vec() })
+        Ok(Self { header, schema, snapshot: content[end..].to_vec() })
     }
 
     /// Writes the backup in its file format.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         let text = to_toml(&self.header);
         let text = format!("{TITLE}{text}\n{}\n", self.schema);
-        let checksum = Sha256::new().chain_update(&text).chain_update(&self.image).finalize();
+        let checksum = Sha256::new().chain_update(&text).chain_update(&self.snapshot).finalize();
         to.write_all(text.as_bytes())?;
-        to.write_all(&self.image)?;
+        to.write_all(&self.snapshot)?;
         to.write_all(&checksum)
     }
 
@@ -246,40 +224,44 @@ impl Backup {
         write().map_err(failed)
     }
 
-    /// Decodes the replica in the backup. Fails if it belongs to another service.
+    /// Decodes the replica in the backup. Fails if `S` cannot read its types. The name of the service is
+    /// not compared: see [`Backup::check_service`].
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
-        Ok(recover_image(&self.schema, &self.image, self.header.writable)?)
+        Ok(recover_snapshot(&self.schema, &self.snapshot, self.header.writable)?)
     }
 
     /// Makes the data directory of a replica of a new cluster, which starts with this backup.
     ///
     /// All replicas of the cluster must be restored from the same backup. Then they agree on the
     /// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
-    pub fn restore<S: Service>(&self, config: &Config, start: u64) -> Result<(), BackupError> {
-        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-        self.is_of(config)?;
+    pub fn restore<S: Service>(
+        &self,
+        identity: &Identity,
+        directory: &Path,
+        start: u64,
+    ) -> Result<(), BackupError> {
+        self.check_service(&identity.service)?;
         let saved = self.replica::<S>()?;
-        let identity = config.identity::<S>(ReplicaId(replica.id));
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.membership);
         let entries = identity.membership.writable.into();
         let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
-        let new = crate::host::guard(restore)?;
-        let new = new.map_err(|interruption| HostError::ServiceFailed(interruption.panic))?;
-        let image = image::encode(&new)?;
-        FileStorage::restore(&replica.data_dir, &identity, &image).map_err(BackupError::Storage)
+        let new = catch_interruption(restore)?;
+        let new = new.map_err(|interruption| StateError::ServiceFailed(interruption.panic))?;
+        let snapshot = snapshot::encode(&new)?;
+        FileStorage::restore(directory, identity, &snapshot).map_err(BackupError::Storage)
     }
 
-    /// Checks that a cluster with this configuration can start from the backup.
-    pub fn is_of(&self, config: &Config) -> Result<(), BackupError> {
+    /// Checks that the backup is of the service with this name.
+    pub fn check_service(&self, name: &str) -> Result<(), BackupError> {
         let found = self.header.service.clone();
-        let expected = config.service.clone();
+        let expected = name.to_owned();
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
 
     /// Returns an identifier that is equal for all backups with the same content.
     fn name(&self) -> u64 {
-        let digest = Sha256::digest(&self.image);
+        let digest = Sha256::digest(&self.snapshot);
         u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
     }
 }

@@ -1,7 +1,8 @@
 //! The meaning of an acknowledgement.
 
+use crate::wire::DurabilityLevel;
 use serde::{Deserialize, Serialize};
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 /// How durable an update is when its client gets the reply.
 ///
@@ -16,19 +17,6 @@ pub enum Durability {
     /// The update survives a process crash at once, and power loss after this interval.
     Interval(Duration),
     /// The update survives a process crash. The operating system chooses when to write it to disk.
-    Os,
-}
-
-/// A durability level without its interval, as the configuration names it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DurabilityLevel {
-    /// See [`Durability::Fsync`].
-    #[default]
-    Fsync,
-    /// See [`Durability::Interval`].
-    Interval,
-    /// See [`Durability::Os`].
     Os,
 }
 
@@ -49,16 +37,6 @@ impl Durability {
             Self::Interval(interval) => Some(now + interval),
             Self::Os => None,
         }
-    }
-}
-
-impl fmt::Display for DurabilityLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Fsync => "fsync",
-            Self::Interval => "interval",
-            Self::Os => "os",
-        })
     }
 }
 

@@ -5,7 +5,7 @@
 //! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `journal` | the last checkpoint, the batches since, zeros | written on; replaced by a checkpoint |
-//! | `image` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
+//! | `snapshot` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
 //! | `reserve` | zeros; see `reserve.rs` | before an update, if it is missing |
 //!
 //! `journal` alone contains the complete replica. It is only appended to, or replaced as a whole. So a copy
@@ -15,7 +15,7 @@
 //! The journal is filled with zeros ahead of the last frame, so that an append changes no length and no map
 //! of blocks, and so that a full disk is detected before a batch is written.
 //!
-//! `image` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
+//! `snapshot` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
 
 use crate::{
     protocol::ReplicaId,
@@ -31,7 +31,7 @@ use crate::{
 use std::path::Path;
 
 pub(crate) const IDENTITY: &str = "identity";
-pub(crate) const IMAGE: &str = "image";
+pub(crate) const SPARE_SNAPSHOT: &str = "image";
 pub(crate) const JOURNAL: &str = "journal";
 
 /// The number of bytes by which the journal grows at a time.
@@ -71,19 +71,19 @@ impl FileStorage {
         Self::on(disk, identity, init.then_some(number))
     }
 
-    /// Makes a directory that begins with this image. An existing one must be empty, and stays as it is if
+    /// Makes a directory that begins with this snapshot. An existing one must be empty, and stays as it is if
     /// not.
     pub(crate) fn restore(
         directory: &Path,
         identity: &Identity,
-        image: &[u8],
+        snapshot: &[u8],
     ) -> Result<(), StorageError> {
         is_empty(directory)?;
         let number = getrandom::u64().map_err(std::io::Error::other);
         let number = number.map_err(io_error("choose its number", directory))?;
         let numbers = Numbers { own: number, peers: Vec::new() };
         let storage = Self::new(DirectoryDisk::open(directory, true)?, identity, numbers);
-        storage.become_of(identity, image).map(drop)
+        storage.become_of(identity, snapshot).map(drop)
     }
 }
 
@@ -164,11 +164,11 @@ impl<D: Disk> FileStorage<D> {
 
     /// The identity is written last, so a directory without one has never acknowledged an update.
     fn initialise(&mut self, identity: &Identity) -> Result<(), StorageError> {
-        for (name, unused) in [(IMAGE, 0), (JOURNAL, HEADER_BYTES + FRAME_OVERHEAD)] {
+        for (name, unused) in [(SPARE_SNAPSHOT, 0), (JOURNAL, HEADER_BYTES + FRAME_OVERHEAD)] {
             let path = self.disk.path(name);
             let found = self.disk.read(name).map_err(io_error("read it", &path))?;
             let used = found.is_some_and(|bytes| {
-                name == IMAGE || bytes.iter().skip(unused).any(|byte| *byte != 0)
+                name == SPARE_SNAPSHOT || bytes.iter().skip(unused).any(|byte| *byte != 0)
             });
             if used {
                 return Err(StorageError::Initialised { path });
@@ -179,17 +179,17 @@ impl<D: Disk> FileStorage<D> {
         self.replace(IDENTITY, &[text.as_bytes()])
     }
 
-    /// Gives the directory another identity, with this image and no batches. If it is interrupted before
+    /// Gives the directory another identity, with this snapshot and no batches. If it is interrupted before
     /// the new identity is in place, nothing changes; otherwise the next start completes it.
     pub(crate) fn become_of(
         mut self,
         identity: &Identity,
-        image: &[u8],
+        snapshot: &[u8],
     ) -> Result<D, StorageError> {
         let replica = identity.replica;
         let cluster = identity.cluster_id;
         let header = Header { replica, cluster, base: self.chain.sequence, ..self.header };
-        self.replace(&next_journal(identity), &[&beginning(&header, image)?.0])?;
+        self.replace(&next_journal(identity), &[&beginning(&header, snapshot)?.0])?;
         let text = identity.text(&self.numbers);
         self.replace(IDENTITY, &[text.as_bytes()])?;
         self.header = header;
@@ -276,12 +276,12 @@ impl<D: Disk> FileStorage<D> {
     /// Keeps a second copy of the journal's beginning. The copy is optional, so errors are ignored and an
     /// incomplete copy is removed.
     fn keep_spare(&mut self, beginning: &[u8]) {
-        let next = format!("{IMAGE}.new");
+        let next = format!("{SPARE_SNAPSHOT}.new");
         let mut write = || {
             self.disk.create(&next)?;
             self.disk.write_at(&next, 0, beginning)?;
             self.disk.sync(&next)?;
-            self.disk.rename(&next, IMAGE)
+            self.disk.rename(&next, SPARE_SNAPSHOT)
         };
         if write().is_err() {
             let _ = self.disk.remove(&next);
@@ -318,19 +318,23 @@ impl<D: Disk> Storage for FileStorage<D> {
         let mut bytes = found.ok_or_else(|| corrupt(&path, 0, "the file is missing"))?;
         let mut repaired = false;
         if read_journal(&path, &self.header, &bytes).is_err()
-            && let Ok(Some(spare)) = self.disk.read(IMAGE)
+            && let Ok(Some(spare)) = self.disk.read(SPARE_SNAPSHOT)
         {
             repaired = repair(&mut bytes, &spare);
         }
         let (base, found) = read_journal(&path, &self.header, &bytes)?;
-        let (image, batches) = found.frames.split_first().expect("a journal has a first frame");
-        let image = image.2.to_vec();
+        let (snapshot, batches) = found.frames.split_first().expect("a journal has a first frame");
+        let snapshot = snapshot.2.to_vec();
         let batches = batches.iter().map(|(_, _, batch)| batch.to_vec()).collect();
         self.header.base = base;
-        let synced = HEADER_BYTES + FRAME_OVERHEAD + image.len();
+        let synced = HEADER_BYTES + FRAME_OVERHEAD + snapshot.len();
         self.go_on(&bytes, if repaired { 0 } else { synced }, &found)?;
         let torn_bytes = found.torn as u64;
-        Ok(Saved { image: Some(image).filter(|image| !image.is_empty()), batches, torn_bytes })
+        Ok(Saved {
+            snapshot: Some(snapshot).filter(|snapshot| !snapshot.is_empty()),
+            batches,
+            torn_bytes,
+        })
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
@@ -358,9 +362,9 @@ impl<D: Disk> Storage for FileStorage<D> {
         Ok(())
     }
 
-    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
         let header = Header { base: self.chain.sequence, ..self.header };
-        let (beginning, chain) = beginning(&header, image)?;
+        let (beginning, chain) = beginning(&header, snapshot)?;
         let extent = self.or_without_reserve(|storage| {
             storage.by_extent(|storage, extent| {
                 let zeros = vec![0; extent];

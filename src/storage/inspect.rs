@@ -1,10 +1,10 @@
 //! Reads a data directory without changing it, for `chinwag verify` and `chinwag dump`.
 
 use crate::{
-    host::HostError,
     protocol::{Change, Replica, ReplicaManager, Service},
     storage::{
-        Chain, HEADER_BYTES, Header, IDENTITY, IMAGE, Identity, JOURNAL, Locked, StorageError,
+        Chain, HEADER_BYTES, Header, IDENTITY, Identity, JOURNAL, Locked, SPARE_SNAPSHOT,
+        StorageError,
         disk::{io_error, read_if_there},
         file_storage::next_journal,
         frames::read_frames,
@@ -12,6 +12,7 @@ use crate::{
         journal_file::{corrupt, read_journal, repair},
         migration::{conversion, recover_from},
     },
+    wire::StateError,
 };
 use std::{
     fs::{File, TryLockError},
@@ -25,7 +26,7 @@ pub struct Inspection {
     pub identity: Identity,
     /// The last checkpoint and its number among the batches, as far as it can be read. Empty: there was
     /// none yet.
-    pub image: Option<(u64, Vec<u8>)>,
+    pub snapshot: Option<(u64, Vec<u8>)>,
     /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
     /// The size of an incomplete last batch, in bytes. Recovery discards it.
@@ -58,7 +59,7 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
     let cluster = identity.cluster_id;
     let owner = Header { replica, cluster, directory: numbers.own, base: 0 };
     let mut found =
-        Inspection { identity, image: None, batches: Vec::new(), torn_bytes: 0, damage: None };
+        Inspection { identity, snapshot: None, batches: Vec::new(), torn_bytes: 0, damage: None };
     // After an interrupted change of the identity, the new journal does not have its final name yet.
     let next =
         read(&next_journal(&found.identity))?.filter(|bytes| Header::read(&owner, bytes).is_ok());
@@ -68,7 +69,7 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
         return Ok(found);
     };
     if read_journal(&path(JOURNAL), &owner, &bytes).is_err()
-        && let Some(spare) = read(IMAGE)?
+        && let Some(spare) = read(SPARE_SNAPSHOT)?
     {
         repair(&mut bytes, &spare);
     }
@@ -89,28 +90,28 @@ impl Inspection {
         let Ok(header) = Header::read(owner, bytes) else { return };
         let body = &bytes[HEADER_BYTES..whole.max(HEADER_BYTES)];
         let Ok(found) = read_frames(body, Chain::new(header.seed(), header.base)) else { return };
-        let Some(((number, _, image), batches)) = found.frames.split_first() else { return };
+        let Some(((number, _, snapshot), batches)) = found.frames.split_first() else { return };
         let batch = |(sequence, offset, bytes): &(u64, usize, &[u8])| FoundBatch {
             sequence: *sequence,
             offset: (HEADER_BYTES + offset) as u64,
             bytes: bytes.to_vec(),
         };
-        self.image = Some((*number, image.to_vec()));
+        self.snapshot = Some((*number, snapshot.to_vec()));
         self.batches = batches.iter().map(batch).collect();
         self.torn_bytes = found.torn as u64;
     }
 
     /// Returns the replica that a start would recover.
-    pub fn replica<S: Service>(&self) -> Result<Replica<S>, HostError> {
+    pub fn replica<S: Service>(&self) -> Result<Replica<S>, StateError> {
         let Identity { replica, membership, ref types, .. } = self.identity;
         let node = ReplicaManager::new(replica, membership);
-        let image = self.image.as_ref().map(|(_, image)| image.as_slice());
+        let snapshot = self.snapshot.as_ref().map(|(_, snapshot)| snapshot.as_slice());
         let batches: Vec<_> = self.batches.iter().map(|batch| batch.bytes.clone()).collect();
-        recover_from(types, &node, image.filter(|image| !image.is_empty()), &batches)
+        recover_from(types, &node, snapshot.filter(|snapshot| !snapshot.is_empty()), &batches)
     }
 
     /// The changes of one batch.
-    pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, HostError> {
+    pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, StateError> {
         let Identity { membership, types, .. } = &self.identity;
         conversion::<S>(types)?;
         read_batch(*membership, types.types().version, &batch.bytes)

@@ -1,8 +1,11 @@
 //! The storage interface of a host, and an implementation in memory. [`FileStorage`](super::FileStorage)
 //! uses files.
 
-use crate::protocol::{ReplicaId, ServiceTypes};
-use std::{cmp::Ordering, fmt, io, path::PathBuf};
+use crate::{
+    protocol::{ReplicaId, ServiceTypes},
+    wire::StateError,
+};
+use std::{cmp::Ordering, io, path::PathBuf};
 
 /// The version of the disk format. A directory of another version is refused.
 pub const FORMAT_VERSION: u16 = 4;
@@ -30,9 +33,9 @@ pub trait Storage {
     /// failed sync is never repeated, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
 
-    /// Replaces everything by `image`, atomically and durably. After [`StorageError::NoSpace`] the stored
+    /// Replaces everything by `snapshot`, atomically and durably. After [`StorageError::NoSpace`] the stored
     /// state is still complete.
-    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError>;
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError>;
 
     /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
     /// is not known. Empty: this storage is no data directory.
@@ -51,7 +54,7 @@ pub trait Storage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
     /// The last checkpoint; none at first.
-    pub image: Option<Vec<u8>>,
+    pub snapshot: Option<Vec<u8>>,
     /// The batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
     /// The size of an incomplete last batch that was discarded, in bytes.
@@ -59,9 +62,10 @@ pub struct Saved {
 }
 
 /// Why a replica cannot be read or written. The node must not continue.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A system call failed.
+    #[error("{path}: {doing}: {error}")]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -71,6 +75,11 @@ pub enum StorageError {
         error: io::Error,
     },
     /// The content of a file is damaged.
+    #[error(
+        "{path}: corrupt at byte {offset}: {problem}. This replica cannot run with damaged data. Put \
+         back the newest undamaged copy of the whole directory; its peers refuse it if that is too \
+         old. `chinwag dump` shows the readable part"
+    )]
     Corrupt {
         /// The damaged file.
         path: PathBuf,
@@ -80,26 +89,37 @@ pub enum StorageError {
         problem: &'static str,
     },
     /// The directory contains no replica, and initialisation was not requested.
+    #[error(
+        "{path}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
+         restore the directory, because a replica that lost its data must not come back"
+    )]
     Uninitialised {
         /// The directory.
         path: PathBuf,
     },
     /// There is no data directory and no backup at this path.
+    #[error("{path}: is neither a backup nor the data directory of a replica")]
     NoReplica {
         /// The path.
         path: PathBuf,
     },
     /// Initialisation was requested, but the directory already contains a replica.
+    #[error("{path}: a replica is here already. Leave out --init")]
     Initialised {
         /// The directory.
         path: PathBuf,
     },
     /// A replica is to be restored, and the directory is not empty.
+    #[error(
+        "{path}: already exists, but a restore needs an empty data directory. Nothing was changed. \
+         Move the directory away first"
+    )]
     NotEmpty {
         /// The existing file.
         path: PathBuf,
     },
     /// The directory is another replica's.
+    #[error("{path}: belongs to `{found}`, but the configuration says `{expected}`")]
     Foreign {
         /// The file with the identity.
         path: PathBuf,
@@ -109,6 +129,7 @@ pub enum StorageError {
         expected: String,
     },
     /// The data have other types than the service.
+    #[error("{path}: nothing was changed. {}", describe_types(service, found.version, expected.version, change))]
     Types {
         /// The file that names the types.
         path: PathBuf,
@@ -122,6 +143,10 @@ pub enum StorageError {
         change: String,
     },
     /// The directory has another disk format version.
+    #[error(
+        "{path}: written in format {found}, and this program reads format {FORMAT_VERSION} only. Use \
+         the program that wrote it; nothing was changed"
+    )]
     Version {
         /// The file that names the version.
         path: PathBuf,
@@ -129,113 +154,45 @@ pub enum StorageError {
         found: u16,
     },
     /// No space is left. Nothing was changed.
+    #[error("{path}: no space is left for it")]
     NoSpace {
         /// The file that could not grow.
         path: PathBuf,
     },
     /// A checkpoint or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
+    #[error("{}", StateError::TooLarge { bytes: *bytes })]
     TooLarge {
         /// The size of the data, in bytes.
         bytes: usize,
     },
     /// The disk failed earlier in this process, and is not tried again.
+    #[error("{path}: not written, because of an earlier disk failure")]
     FailedBefore {
         /// The file that was not written.
         path: PathBuf,
     },
     /// Another process has locked the directory.
+    #[error("{path}: another process uses this directory")]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
 }
 
-impl fmt::Display for StorageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io { doing, path, error } => write!(f, "{}: {doing}: {error}", path.display()),
-            Self::Corrupt { path, offset, problem } => write!(
-                f,
-                "{}: corrupt at byte {offset}: {problem}. This replica cannot run with damaged \
-                 data. Put back the newest undamaged copy of the whole directory; its peers \
-                 refuse it if that is too old. `chinwag dump` shows the readable part",
-                path.display()
-            ),
-            Self::Uninitialised { path } => write!(
-                f,
-                "{}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
-                 restore the directory, because a replica that lost its data must not come back",
-                path.display()
-            ),
-            Self::NoReplica { path } => {
-                write!(
-                    f,
-                    "{}: is neither a backup nor the data directory of a replica",
-                    path.display()
-                )
-            }
-            Self::Initialised { path } => {
-                write!(f, "{}: a replica is here already. Leave out --init", path.display())
-            }
-            Self::NotEmpty { path } => write!(
-                f,
-                "{}: already exists, but a restore needs an empty data directory. Nothing was \
-                 changed. Move the directory away first",
-                path.display()
-            ),
-            Self::Foreign { path, found, expected } => write!(
-                f,
-                "{}: belongs to `{found}`, but the configuration says `{expected}`",
-                path.display()
-            ),
-            Self::Types { path, service, found, expected, change } => {
-                let path = path.display();
-                let written = found.version;
-                let now = expected.version;
-                write!(
-                    f,
-                    "{path}: nothing was changed. The data were written by {service} {written}"
-                )?;
-                match written.cmp(&now) {
-                    Ordering::Less => write!(
-                        f,
-                        ", and this is {service} {now}, which cannot read them. Return a migration from \
-                         version {written}, with exactly its types, in `Service::migrations`"
-                    ),
-                    Ordering::Greater => {
-                        write!(f, ", and this is {service} {now}. Use the newer program")
-                    }
-                    Ordering::Equal => write!(
-                        f,
-                        ", and since then the types of the service have changed, but not its version: \
-                         {change}. Increase `Service::VERSION` and write a migration, or undo the change"
-                    ),
-                }
-            }
-            Self::Version { path, found } => write!(
-                f,
-                "{}: written in format {found}, and this program reads format {} only. Use the \
-                 program that wrote it; nothing was changed",
-                path.display(),
-                crate::storage::FORMAT_VERSION
-            ),
-            Self::NoSpace { path } => write!(f, "{}: no space is left for it", path.display()),
-            Self::TooLarge { bytes } => write!(
-                f,
-                "the data take {bytes} bytes, and must be smaller than 4 GiB. Delete data, or start \
-                 absent replicas so that the log becomes shorter"
-            ),
-            Self::FailedBefore { path } => {
-                write!(f, "{}: not written, because of an earlier disk failure", path.display())
-            }
-            Self::Locked { path } => {
-                write!(f, "{}: another process uses this directory", path.display())
-            }
-        }
-    }
+fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {
+    let remedy = match written.cmp(&now) {
+        Ordering::Less => format!(
+            "this is {service} {now}, which cannot read them. Return a migration from version {written}, \
+             with exactly its types, in `Service::migrations`"
+        ),
+        Ordering::Greater => format!("this is {service} {now}. Use the newer program"),
+        Ordering::Equal => format!(
+            "since then the types of the service have changed, but not its version: {change}. Increase \
+             `Service::VERSION` and write a migration, or undo the change"
+        ),
+    };
+    format!("The data were written by {service} {written}, and {remedy}")
 }
-
-impl std::error::Error for StorageError {}
 
 /// Storage in memory, for tests and simulations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -261,8 +218,8 @@ impl Storage for MemoryStorage {
         Ok(())
     }
 
-    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
-        self.saved = Saved { image: Some(image.to_vec()), ..Saved::default() };
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
+        self.saved = Saved { snapshot: Some(snapshot.to_vec()), ..Saved::default() };
         Ok(())
     }
 }

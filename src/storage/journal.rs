@@ -1,9 +1,8 @@
 //! Encoding of journal batches.
 
 use crate::{
-    host::HostError,
     protocol::{Change, Membership, Service, ServiceTypes},
-    wire::{DecodeError, EncodeError, Reader, Writer, sequencing},
+    wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing},
 };
 
 /// Maximum number of bytes by which journal changes exceed the datagram that caused them: the numbers of a
@@ -54,12 +53,12 @@ pub(crate) fn read_batch<S: Service>(
     membership: Membership,
     version: u32,
     bytes: &[u8],
-) -> Result<Vec<Change<S>>, HostError> {
+) -> Result<Vec<Change<S>>, StateError> {
     let mut reader = Reader::new(bytes, membership);
     reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
     read(&mut reader).map_err(|error| {
         let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
-        HostError::Unreadable { what: "journal", why }
+        StateError::Unreadable { what: "journal", why }
     })
 }
 

@@ -3,11 +3,14 @@
 use crate::storage::{Chain, Frames, HEADER_BYTES, Header, StorageError, frames::read_frames};
 use std::path::Path;
 
-/// Returns the beginning of a journal: its header and a frame with the image, which is empty at first. Also
+/// Returns the beginning of a journal: its header and a frame with the snapshot, which is empty at first. Also
 /// returns the checksum chain for the next frame.
-pub(crate) fn beginning(header: &Header, image: &[u8]) -> Result<(Vec<u8>, Chain), StorageError> {
+pub(crate) fn beginning(
+    header: &Header,
+    snapshot: &[u8],
+) -> Result<(Vec<u8>, Chain), StorageError> {
     let mut chain = Chain::new(header.seed(), header.base);
-    let frame = chain.frame(0, image)?;
+    let frame = chain.frame(0, snapshot)?;
     Ok(([&header.bytes(), frame.as_slice()].concat(), chain))
 }
 
@@ -27,7 +30,7 @@ pub(crate) fn corrupt(path: &Path, offset: usize, problem: &'static str) -> Stor
     StorageError::Corrupt { path: path.into(), offset: offset as u64, problem }
 }
 
-/// The number before a journal's first frame, and its frames. There is at least one: the image.
+/// The number before a journal's first frame, and its frames. There is at least one: the snapshot.
 pub(crate) fn read_journal<'a>(
     path: &Path,
     owner: &Header,

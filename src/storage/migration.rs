@@ -3,12 +3,12 @@
 
 use crate::{
     encoding::{self, DataError},
-    host::{HostError, recover},
     protocol::{
         Membership, MigrateFrom, Migrations, Replica, ReplicaId, ReplicaManager, Service,
         ServicePanic,
     },
-    wire::{Earlier, Recover, Schema, earlier::earlier},
+    storage::recovery::recover,
+    wire::{Earlier, Recover, Schema, StateError, earlier::earlier},
 };
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl<S: Service> Earlier<S> {
                 encoding::take::<Old, _>(bytes, origin).map(|(query, rest)| (Some(query), rest))
             }),
             answer: Arc::new(|answer| encoding::encode::<Old, _>(answer).ok()),
-            replica: Arc::new(|node, image, batches| recover(node, image, batches)),
+            replica: Arc::new(|node, snapshot, batches| recover(node, snapshot, batches)),
         };
         let all = [own].into_iter().chain(Old::migrations().conversions());
         all.map(Self::after).collect()
@@ -55,8 +55,8 @@ impl<S: Service> Earlier<S> {
         W: Service<Op = S::Op, Query = S::Query, Answer = S::Answer>,
     {
         let Self { schema, op, query, answer, replica } = self;
-        let replica: Recover<W> = Arc::new(move |node, image, batches| {
-            Ok(replica(node, image, batches)?.migrated(wrap, |op| op))
+        let replica: Recover<W> = Arc::new(move |node, snapshot, batches| {
+            Ok(replica(node, snapshot, batches)?.migrated(wrap, |op| op))
         });
         Earlier { schema, op, query, answer, replica }
     }
@@ -81,8 +81,8 @@ impl<S: Service> Earlier<S> {
                 Ok((migrate("migrate_query", || old.and_then(S::migrate_query))?, rest))
             }),
             answer: Arc::new(move |new| answer(&S::migrate_answer(new.clone())?)),
-            replica: Arc::new(move |node, image, batches| {
-                Ok(replica(node, image, batches)?.migrated(S::migrate_value, S::migrate_op))
+            replica: Arc::new(move |node, snapshot, batches| {
+                Ok(replica(node, snapshot, batches)?.migrated(S::migrate_value, S::migrate_op))
             }),
         }
     }
@@ -93,44 +93,44 @@ fn migrate<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, DataError> {
     ServicePanic::catch(method, &format_args!("an earlier version"), call).map_err(DataError::new)
 }
 
-/// Recovers a replica from an image and its later batches, written by any supported version of the service.
+/// Recovers a replica from a snapshot and its later batches, written by any supported version of the service.
 pub(crate) fn recover_from<S: Service>(
     stored: &Schema,
     node: &ReplicaManager,
-    image: Option<&[u8]>,
+    snapshot: Option<&[u8]>,
     batches: &[Vec<u8>],
-) -> Result<Replica<S>, HostError> {
+) -> Result<Replica<S>, StateError> {
     match conversion::<S>(stored)? {
-        None => recover(node, image, batches),
-        Some(earlier) => (earlier.replica)(node, image, batches),
+        None => recover(node, snapshot, batches),
+        Some(earlier) => (earlier.replica)(node, snapshot, batches),
     }
 }
 
 /// Recovers a replica from a backup or a copy, for a cluster with this number of writable replicas.
-pub(crate) fn recover_image<S: Service>(
+pub(crate) fn recover_snapshot<S: Service>(
     stored: &Schema,
-    image: &[u8],
+    snapshot: &[u8],
     writable: u16,
-) -> Result<Replica<S>, HostError> {
+) -> Result<Replica<S>, StateError> {
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(writable));
-    let replica = recover_from::<S>(stored, &node, Some(image), &[])?;
+    let replica = recover_from::<S>(stored, &node, Some(snapshot), &[])?;
     if !replica.is_sound(writable.into()) {
         let why = "its log and timestamps do not fit the cluster".into();
-        return Err(HostError::Unreadable { what: "image", why });
+        return Err(StateError::Unreadable { what: "image", why });
     }
     Ok(replica)
 }
 
 /// Decides how a service reads data with this schema: directly (`None`), with a migration, or not at all.
-pub(crate) fn conversion<S: Service>(stored: &Schema) -> Result<Option<Earlier<S>>, HostError> {
+pub(crate) fn conversion<S: Service>(stored: &Schema) -> Result<Option<Earlier<S>>, StateError> {
     let service = S::name();
     let found = stored.types().version;
-    let unknown = HostError::OtherVersion { service, found, expected: S::version() };
+    let unknown = StateError::OtherVersion { service, found, expected: S::version() };
     let earlier =
         if found == S::version() { None } else { Some(earlier::<S>(found).ok_or(unknown)?) };
     let own = earlier.as_ref().map_or_else(Schema::of::<S>, |earlier| earlier.schema.clone());
     if !stored.types().fits(own.types()) {
-        return Err(HostError::ChangedTypes {
+        return Err(StateError::ChangedTypes {
             service,
             version: found,
             change: stored.change_to(&own),

@@ -2,7 +2,9 @@
 
 mod backup;
 pub(crate) mod date;
+pub(crate) mod digests;
 pub(crate) mod migration;
+pub(crate) mod recovery;
 pub(crate) mod snapshot;
 
 pub use backup::{Backup, BackupError, restore_start};
@@ -22,10 +24,10 @@ pub(crate) mod journal_file;
 mod reserve;
 
 pub use disk::{DirectoryDisk, Disk, create_private_directory, replace_file};
-pub use durability::{Durability, DurabilityConfig, DurabilityLevel};
+pub use durability::{Durability, DurabilityConfig};
 pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, is_empty};
-pub(crate) use file_storage::{IDENTITY, IMAGE, JOURNAL};
+pub(crate) use file_storage::{IDENTITY, JOURNAL, SPARE_SNAPSHOT};
 pub use frames::FRAME_BYTES_MAX;
 pub use identity::Identity;
 pub(crate) use identity::{HEADER_BYTES, Header, Numbers};

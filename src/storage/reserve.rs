@@ -5,7 +5,7 @@
 //! before the next update is taken.
 
 use crate::storage::{
-    Disk, FRAME_OVERHEAD, FileStorage, IMAGE, JOURNAL, StorageError, disk::io_error,
+    Disk, FRAME_OVERHEAD, FileStorage, JOURNAL, SPARE_SNAPSHOT, StorageError, disk::io_error,
 };
 
 /// The file that keeps the space. Its size is one extent of the journal.
@@ -23,7 +23,9 @@ impl<D: Disk> FileStorage<D> {
         };
         match attempt(self) {
             // The second copy of the checkpoint may take the last space. It is not needed.
-            Err(StorageError::NoSpace { .. }) if self.disk.remove(IMAGE).is_ok() => attempt(self),
+            Err(StorageError::NoSpace { .. }) if self.disk.remove(SPARE_SNAPSHOT).is_ok() => {
+                attempt(self)
+            }
             done => done,
         }
     }
@@ -43,7 +45,7 @@ impl<D: Disk> FileStorage<D> {
                 self.has_reserve = false;
                 // An error means that the reserve does not exist.
                 let _ = self.disk.remove(RESERVE);
-                let _ = self.disk.remove(IMAGE);
+                let _ = self.disk.remove(SPARE_SNAPSHOT);
                 attempt(self)
             }
             done => done,

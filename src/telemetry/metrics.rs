@@ -94,7 +94,7 @@ struct Gauges {
     pending: Gauge,
     failed: Gauge,
     executed: Gauge,
-    condition: Family<Label, Gauge>,
+    readiness: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
     silent: Family<Label, Gauge>,
     held: Family<Label, Gauge>,
@@ -203,7 +203,7 @@ fn gauges(r: &mut Registry) -> Gauges {
         all.failed.clone(),
     );
     r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
-    r.register("replica_state", "1 for the current state of the replica", all.condition.clone());
+    r.register("replica_state", "1 for the current state of the replica", all.readiness.clone());
     let help = "Updates held here that a peer is not known to hold";
     r.register("replication_lag_updates", help, all.lag.clone());
     let help = "How long a peer has not answered; 0 while there is contact";
@@ -240,7 +240,7 @@ impl Metrics {
         &self,
         (me, membership): (ReplicaId, Membership),
         state: &ManagerState<S>,
-        condition: Readiness,
+        readiness: Readiness,
     ) {
         let gauges = &self.gauges;
         let replica = &state.replica;
@@ -250,8 +250,8 @@ impl Metrics {
         gauges.pending.set(whole(replica.pending_count() as u64));
         gauges.executed.set(whole(replica.executed().len() as u64));
         for each in Readiness::ALL {
-            let gauge = gauges.condition.get_or_create_owned(&[("state", word(each.word()))]);
-            gauge.set((each == condition).into());
+            let gauge = gauges.readiness.get_or_create_owned(&[("state", word(each.word()))]);
+            gauge.set((each == readiness).into());
         }
         let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
         let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));

@@ -42,7 +42,7 @@ pub const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 /// The condition of a replica, for other threads, and a snapshot for the live view.
 #[derive(Debug, Default)]
 pub struct Health {
-    condition: AtomicUsize,
+    readiness: AtomicUsize,
     /// The time of the last commit, in milliseconds; zero before the first commit.
     committed_at: AtomicU64,
     lost: Mutex<Vec<LostPeer>>,
@@ -51,8 +51,8 @@ pub struct Health {
 
 impl Health {
     /// Returns the condition of the replica at its last commit.
-    pub fn condition(&self) -> Readiness {
-        Readiness::ALL[self.condition.load(Relaxed)]
+    pub fn readiness(&self) -> Readiness {
+        Readiness::ALL[self.readiness.load(Relaxed)]
     }
 
     /// The peers without contact. They do not keep the replica from serving.
@@ -70,9 +70,9 @@ impl Health {
         at > 0 && now.saturating_sub(Duration::from_millis(at)) < HEALTHY_WITHIN
     }
 
-    fn committed(&self, now: Duration, condition: Readiness) {
-        let place = Readiness::ALL.iter().position(|each| *each == condition);
-        self.condition.store(place.expect("it is one of all"), Relaxed);
+    fn committed(&self, now: Duration, readiness: Readiness) {
+        let place = Readiness::ALL.iter().position(|each| *each == readiness);
+        self.readiness.store(place.expect("it is one of all"), Relaxed);
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         self.committed_at.store(now_ms.max(1), Relaxed);
     }
@@ -89,7 +89,7 @@ pub struct Telemetry<C> {
     warnings: Warnings,
     /// The peers without contact, and when the log last said so.
     lost: BTreeMap<ReplicaId, (LinkError, Duration)>,
-    condition: Option<Readiness>,
+    readiness: Option<Readiness>,
     /// The time at which each query was blocked. The host can drop a query without reporting it here.
     held: BTreeMap<RequestId, Duration>,
     look_at: Duration,
@@ -115,16 +115,16 @@ impl<C: Clock> Telemetry<C> {
             metrics,
             health,
             warnings: Warnings::default(),
-            condition: None,
+            readiness: None,
             held: BTreeMap::new(),
             look_at: Duration::ZERO,
             gossip: BTreeMap::new(),
         }
     }
 
-    fn changed<S: Service>(&mut self, state: &ManagerState<S>, condition: Readiness) {
+    fn changed<S: Service>(&mut self, state: &ManagerState<S>, readiness: Readiness) {
         let me = self.me;
-        match condition {
+        match readiness {
             Readiness::LogFull => {
                 let lags: Vec<_> = lags(me, self.membership, state).collect();
                 let absent: Vec<_> = kept_for(&lags).iter().map(|r| format!("{r:?}")).collect();
@@ -132,26 +132,26 @@ impl<C: Clock> Telemetry<C> {
                 let records = state.replica.log().len();
                 warn!(
                     records,
-                    "{me:?}: {condition}: {records} are kept for {absent}. Start it, or replace it with \
+                    "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or replace it with \
                      `chinwag replace`"
                 );
             }
-            Readiness::Full => warn!("{me:?}: {condition}"),
-            Readiness::Recovering | Readiness::Ready => info!("{me:?}: {condition}"),
+            Readiness::Full => warn!("{me:?}: {readiness}"),
+            Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
         }
-        self.condition = Some(condition);
+        self.readiness = Some(readiness);
         if let Some(tell) = self.tell {
-            tell(&format!("{me:?}: {condition}"));
+            tell(&format!("{me:?}: {readiness}"));
         }
     }
 
-    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, condition: Readiness) {
+    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, readiness: Readiness) {
         self.look_at = now + LOOK_INTERVAL;
         self.held.retain(|id, _| state.waiting.contains_key(id));
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
-        self.metrics.look((self.me, self.membership), state, condition);
+        self.metrics.look((self.me, self.membership), state, readiness);
         let live = &self.health.live;
         live.show(now, || {
             live::running((self.me, self.membership), state, &self.gossip, &self.held, now)
@@ -181,13 +181,13 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         self.health.set_lost(peers);
         for lost in peers {
             let said = self.lost.get(&lost.peer);
-            let is_news = |(obstacle, at): &(_, Duration)| {
-                *obstacle != lost.obstacle && now >= *at + WARN_INTERVAL
+            let is_news = |(link_error, at): &(_, Duration)| {
+                *link_error != lost.link_error && now >= *at + WARN_INTERVAL
                     || now >= *at + REMIND_INTERVAL
             };
             if said.is_none_or(is_news) {
                 warn!("{me:?}: {lost}");
-                self.lost.insert(lost.peer, (lost.obstacle, now));
+                self.lost.insert(lost.peer, (lost.link_error, now));
             }
         }
         self.lost.retain(|peer, _| {
@@ -284,15 +284,15 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, condition: Readiness) {
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
         let now = self.clock.now();
-        self.health.committed(now, condition);
-        let changed = self.condition != Some(condition);
+        self.health.committed(now, readiness);
+        let changed = self.readiness != Some(readiness);
         if changed {
-            self.changed(state, condition);
+            self.changed(state, readiness);
         }
         if changed || now >= self.look_at {
-            self.look(now, state, condition);
+            self.look(now, state, readiness);
         }
     }
 

@@ -41,13 +41,13 @@ impl Pages {
             "/metrics" => Response::ok(OPENMETRICS, self.metrics.text()),
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
             "/healthz" => Response::text(503, "the replica hangs, or has not started"),
-            "/readyz" => match self.health.condition() {
+            "/readyz" => match self.health.readiness() {
                 // A replica without contact to a peer, or with a full log, stays ready: all others are in
                 // this condition at the same time, and without any ready replica nobody could read either.
-                condition @ (Readiness::Ready | Readiness::LogFull) => {
+                readiness @ (Readiness::Ready | Readiness::LogFull) => {
                     let lost = self.health.lost_peers();
                     let lost = lost.iter().map(|lost| format!("\n{lost}"));
-                    Response::text(200, &format!("{condition}{}", lost.collect::<String>()))
+                    Response::text(200, &format!("{readiness}{}", lost.collect::<String>()))
                 }
                 other => Response::text(503, &other.to_string()),
             },

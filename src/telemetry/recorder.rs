@@ -176,8 +176,8 @@ impl<S: Service> Observer<S> for Recorder {
             StepInput::Handled(Input::Timer(timer)) => TraceInput::Timer(*timer),
             // Only clients get this input.
             StepInput::Handled(Input::Request(_)) => return,
-            StepInput::TurnedAway(from, message) => {
-                TraceInput::TurnedAway { from, message: message.clone() }
+            StepInput::Refused(from, message, reason) => {
+                TraceInput::Refused { from, message: message.clone(), reason }
             }
             StepInput::GaveUp(queries) => TraceInput::GiveUp { queries: queries.to_vec() },
         };

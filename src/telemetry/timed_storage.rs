@@ -61,9 +61,9 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         synced
     }
 
-    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
         let start = self.clock.now();
-        let taken = self.storage.checkpoint(image);
+        let taken = self.storage.checkpoint(snapshot);
         self.times.checkpoint.observe(self.clock.now().saturating_sub(start).as_secs_f64());
         taken
     }

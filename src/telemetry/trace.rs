@@ -4,8 +4,8 @@
 //! state after each step, so that every step can be computed again.
 
 use crate::protocol::{
-    Change, Destination, ManagerState, Membership, Message, ReplicaId, ReplicaManager, RequestId,
-    Sender, Service, Timer, Timestamp,
+    Change, Destination, ManagerState, Membership, Message, Refusal, ReplicaId, ReplicaManager,
+    RequestId, Sender, Service, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -146,18 +146,26 @@ pub enum TraceInput<S: Service> {
     },
     /// A timer fires.
     Timer(Timer),
-    /// An update arrives for which the disk has no room: the host refuses it.
-    TurnedAway {
+    /// The host refuses a request before a handler sees it.
+    #[serde(rename = "turned_away")]
+    Refused {
         /// The sender.
         from: Sender,
-        /// The update.
+        /// The update or query.
         message: Message<S>,
+        /// The reason in the reply. Older traces have none, because they contain only one kind of refusal.
+        #[serde(default = "disk_full")]
+        reason: Refusal,
     },
     /// The host drops queries and ordered updates that were blocked for too long, as if they had been lost.
     GiveUp {
         /// The identifiers of the dropped requests.
         queries: Vec<RequestId>,
     },
+}
+
+fn disk_full() -> Refusal {
+    Refusal::DiskFull
 }
 
 /// A summary of a state. Different states have different summaries, except for collisions of the 64-bit

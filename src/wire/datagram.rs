@@ -4,19 +4,18 @@
 //! `evidence.rs` has the optional fields before the payload. Each piece of the payload
 //! is `postcard`; see `codec.rs`. Kinds are never renumbered. `versions.rs` explains the version. On the
 //! network, datagrams are encrypted; see `net/seal/`. Datagrams to replicas end with the fingerprint of the
-//! sender's types, and those between replicas also with a [`InstanceId`](crate::host::InstanceId).
+//! sender's types, and those between replicas also with a [`InstanceId`](crate::wire::InstanceId).
 
 use crate::{
     encoding::DataError,
-    host::INSTANCE_ID_BYTES,
     protocol::{
         ClientId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
         ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
     },
     wire::{
         Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, EncodeError, Evidence,
-        GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, MAGIC, MESSAGE_BYTES_MAX, Packet,
-        Reader, Writer,
+        GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, INSTANCE_ID_BYTES, MAGIC,
+        MESSAGE_BYTES_MAX, Packet, Reader, Writer,
         codec::record_bytes,
         earlier::earlier,
         long::check_length,
@@ -116,7 +115,7 @@ impl Codec {
             out.raw(&self.types.to_le_bytes());
         }
         if direction == Some(Direction::BetweenReplicas) {
-            out.raw(&self.mark.bytes());
+            out.raw(&self.instance.bytes());
         }
         within(out.finish()?, MESSAGE_BYTES_MAX)
     }

@@ -2,9 +2,8 @@
 
 use crate::{
     encoding::{DataError, Origin},
-    host::HostError,
     protocol::{Migrations, Replica, ReplicaManager, Service},
-    wire::Schema,
+    wire::{Schema, StateError},
 };
 use std::sync::Arc;
 
@@ -15,9 +14,9 @@ type Read<T> =
 /// Writes an answer. `None`: the earlier version has no such answer.
 type Write<T> = Arc<dyn Fn(&T) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Returns the replica in an image and the batches after it.
+/// Returns the replica in a snapshot and the batches after it.
 pub(crate) type Recover<S> = Arc<
-    dyn Fn(&ReplicaManager, Option<&[u8]>, &[Vec<u8>]) -> Result<Replica<S>, HostError>
+    dyn Fn(&ReplicaManager, Option<&[u8]>, &[Vec<u8>]) -> Result<Replica<S>, StateError>
         + Send
         + Sync,
 >;
@@ -30,7 +29,7 @@ pub(crate) struct Earlier<S: Service> {
     pub query: Read<Option<S::Query>>,
     /// Writes an answer as clients of that version read it.
     pub answer: Write<S::Answer>,
-    /// The replica in an image and the batches after it.
+    /// The replica in a snapshot and the batches after it.
     pub replica: Recover<S>,
 }
 

@@ -1,10 +1,13 @@
 //! Errors of decoding and encoding.
 
-use crate::{encoding::DataError, protocol::ServiceTypes};
-use std::fmt;
+use crate::{
+    encoding::DataError,
+    protocol::{ServicePanic, ServiceTypes},
+};
 
 /// Why received bytes are invalid. They changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
+#[error("{}", self.reason())]
 pub enum DecodeError {
     /// Longer than any datagram that we send.
     TooLong,
@@ -71,18 +74,11 @@ impl DecodeError {
     }
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.reason())
-    }
-}
-
-impl std::error::Error for DecodeError {}
-
 /// The reason why a message cannot be encoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     /// The encoded message exceeds the size limit.
+    #[error("it takes {bytes} bytes, and the limit is {limit}")]
     TooLarge {
         /// The size of the message, in bytes.
         bytes: usize,
@@ -90,18 +86,72 @@ pub enum EncodeError {
         limit: usize,
     },
     /// The service's own encoding failed.
+    #[error(transparent)]
     Service(DataError),
 }
 
-impl fmt::Display for EncodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge { bytes, limit } => {
-                write!(f, "it takes {bytes} bytes, and the limit is {limit}")
-            }
-            Self::Service(error) => error.fmt(f),
-        }
-    }
+/// Why the state of a replica cannot be encoded, decoded or replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    /// The service cannot decode the stored data.
+    #[error(
+        "the {what} is intact, but this service cannot decode it: {why}. If a type was changed, undo \
+         the change, or increase `Service::VERSION` and write a migration"
+    )]
+    Unreadable {
+        /// The unreadable part.
+        what: &'static str,
+        /// The place and the problem.
+        why: String,
+    },
+    /// The program has other types for a version of the service than the stored data.
+    #[error(
+        "the data were written by {service} {version}, and this program has other types for that \
+         version: {change}. Undo the change, or make it in a new `Service::VERSION` with a migration"
+    )]
+    ChangedTypes {
+        /// The service's name.
+        service: &'static str,
+        /// The version of the data.
+        version: u32,
+        /// The first place that differs.
+        change: String,
+    },
+    /// The stored data belongs to another version of the service.
+    #[error(
+        "the data were written by {service} {found}, and this is {service} {expected}, which cannot \
+         read them. Use a program of version {found}, or return a migration in `Service::migrations`"
+    )]
+    OtherVersion {
+        /// The service's name.
+        service: &'static str,
+        /// The version of the data.
+        found: u32,
+        /// The version of the service.
+        expected: u32,
+    },
+    /// The service's data cannot be encoded, or cannot be decoded again.
+    #[error("the data cannot be stored and read again: {0}")]
+    Unwritable(DataError),
+    /// A snapshot exceeds the size of a frame of the journal.
+    #[error(
+        "the data take {bytes} bytes, and must be smaller than 4 GiB. Delete data, or start absent \
+         replicas so that the log becomes shorter"
+    )]
+    TooLarge {
+        /// The size of the snapshot, in bytes.
+        bytes: usize,
+    },
+    /// Code outside the service panicked. No change of this batch is durable.
+    #[error(
+        "the program panicked: {why:?}. The stored data are intact. If the panic comes from the \
+         service, correct it first; then try again"
+    )]
+    Panicked {
+        /// The message of the panic, at most [`PANIC_TEXT_MAX`](crate::protocol::PANIC_TEXT_MAX) bytes.
+        why: String,
+    },
+    /// A restore applies all stored updates, and the service panicked on one of them.
+    #[error("{0}. Nothing was changed. Correct the service, and try again")]
+    ServiceFailed(ServicePanic),
 }
-
-impl std::error::Error for EncodeError {}

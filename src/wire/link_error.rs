@@ -1,7 +1,6 @@
 //! The reasons why a replica has no contact with a peer. `host/contacts.rs` detects them.
 
 use crate::{
-    net::SealError,
     protocol::{ReplicaId, ServiceTypes},
     wire::DecodeError,
 };
@@ -51,16 +50,6 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Returns the reason for lost contact that follows from a datagram with an invalid seal.
-    pub(crate) fn of_seal(error: SealError) -> Option<Self> {
-        match error {
-            SealError::UnknownKey => Some(Self::UnknownKey),
-            SealError::Forged => Some(Self::OtherKey),
-            SealError::Plain => Some(Self::Unsealed),
-            _ => None,
-        }
-    }
-
     /// Returns the reason for lost contact that follows from a datagram with invalid content.
     pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
         match error {
@@ -143,13 +132,14 @@ pub struct LostPeer {
     /// Seconds since its last answer, or since the start of this replica if it has never answered.
     pub seconds: u32,
     /// The reason.
-    pub obstacle: LinkError,
+    #[serde(rename = "obstacle")]
+    pub link_error: LinkError,
 }
 
 /// `no contact with rm2 for 12 s: ..`.
 impl fmt::Display for LostPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, seconds, obstacle } = self;
-        write!(f, "no contact with {peer:?} for {seconds} s: {obstacle}")
+        let Self { peer, seconds, link_error } = self;
+        write!(f, "no contact with {peer:?} for {seconds} s: {link_error}")
     }
 }

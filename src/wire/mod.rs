@@ -2,6 +2,7 @@
 
 mod cluster_id;
 mod conflict;
+mod instance;
 mod link_error;
 mod notification;
 mod poll;
@@ -10,15 +11,18 @@ mod readiness;
 pub(crate) mod signature;
 mod token;
 
+pub(crate) use chunks::{IncomingTransfer, OutgoingTransfer, TransferId};
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub(crate) use codec::{Reader, Writer};
 pub use conflict::{Conflict, Rejection};
 pub(crate) use earlier::{Earlier, Recover};
 pub(crate) use evidence::Evidence;
+pub use instance::{INSTANCE_ID_BYTES, InstanceId};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
 pub(crate) use notification::PROGRESS_EVERY_MIN;
-pub use notification::{Notification, NotificationKind, SeenUpdate, Since};
-pub(crate) use pieces::{Given, Name, Pieces};
+pub use notification::{
+    Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
+};
 pub(crate) use poll::{Cursor, PollError, PollResult};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
@@ -29,6 +33,7 @@ pub(crate) use token::Claim;
 pub use token::{SessionError, SessionFile, SessionToken};
 pub(crate) use transfers::{Progress, Transfers};
 
+pub(crate) mod chunks;
 pub(crate) mod codec;
 pub(crate) mod compact;
 pub(crate) mod comparison;
@@ -39,7 +44,6 @@ mod evidence;
 pub(crate) mod long;
 mod packet;
 pub(crate) mod payload;
-pub(crate) mod pieces;
 mod schema;
 pub(crate) mod sequencing;
 mod settings;
@@ -52,22 +56,22 @@ pub(crate) mod transfers;
 pub(crate) mod versions;
 
 pub use crate::protocol::ServiceTypes;
+pub use chunks::{
+    CHUNK_ATTEMPTS_MAX, CHUNK_BYTES, CHUNK_RETRY_INTERVAL, CHUNK_RETRY_INTERVAL_MAX, Chunk,
+    ChunkRequest, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES, TRANSFER_IDLE_TIMEOUT,
+};
 pub use codec::COUNT_MAX;
 pub use comparison::{NoDigest, ValueReport};
 pub(crate) use datagram::Unreadable;
-pub use error::{DecodeError, EncodeError};
+pub use error::{DecodeError, EncodeError, StateError};
 pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use packet::{
     Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, LAGS_MAX, Packet, PeerReport, Promises,
-    Proposal,
+    RestoreOffer,
 };
 pub(crate) use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
-pub use pieces::{
-    COPY_ASK_EVERY_MAX, COPY_ASK_INTERVAL, COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_KEEP,
-    COPY_PART_BYTES, COPY_TRIES_MAX, CopyPart, Wanted,
-};
 pub use schema::Schema;
 pub use settings::{Codec, DATAGRAM_BYTES_MAX};
-pub use status::{DATA_PROBLEM_BYTES_MAX, PanicReport, Status};
+pub use status::{DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, Status};
 pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};
 pub use versions::{SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};

@@ -1,7 +1,10 @@
 //! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
 //! replica. `host/subscribers.rs` decides what a subscriber gets.
 
-use crate::wire::Position;
+use crate::{
+    encoding::DataError,
+    wire::{POLL_QUERY_BYTES_MAX, Position, SessionError},
+};
 use crate::{
     protocol::{RequestId, Service},
     wire::SessionToken,
@@ -67,4 +70,26 @@ pub struct SeenUpdate<S: Service> {
     pub id: RequestId,
     /// The operation.
     pub op: Arc<S::Op>,
+}
+
+/// Maximum number of subscribers in the process of a replica.
+pub const SUBSCRIBERS_MAX: usize = 20_000;
+
+/// The reason why a subscription did not begin.
+#[derive(Debug, thiserror::Error)]
+pub enum SubscribeError {
+    /// The token or position cannot be used in this cluster.
+    #[error(transparent)]
+    Token(SessionError),
+    /// There are [`SUBSCRIBERS_MAX`] subscribers already.
+    #[error(
+        "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
+    )]
+    TooMany,
+    /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
+    #[error("the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes")]
+    QueryTooLarge,
+    /// The query cannot be encoded and decoded again.
+    #[error("the query cannot be encoded: {0}")]
+    Encoding(DataError),
 }

@@ -5,7 +5,7 @@ use crate::{
         Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Service,
         ServiceTypes, Timestamp, View,
     },
-    wire::{CopyPart, Poll, Rejection, Status, Transfer, ValueReport, Wanted},
+    wire::{Chunk, ChunkRequest, Poll, Rejection, Status, Transfer, ValueReport},
 };
 use derive_where::derive_where;
 use std::net::SocketAddr;
@@ -97,21 +97,21 @@ pub enum Packet<S: Service> {
     },
     /// The reply to a request for a digest, after the `round` of this request.
     ValueReport(u32, ValueReport),
-    /// A replica has started, and asks which of its updates the peer knows.
-    Joining {
+    /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the link.
+    Heartbeat {
         /// The updates that the sender has.
         replica_ts: Timestamp,
     },
     /// A replacement replica asks for pieces of a copy of the whole replica.
-    CopyRequest(Wanted),
+    SnapshotRequest(ChunkRequest),
     /// A piece of a copy.
-    CopyPart(CopyPart),
-    /// A client asks for pieces of a backup. A request for no pieces frees the image.
-    BackupRequest(Wanted),
+    SnapshotChunk(Chunk),
+    /// A client asks for pieces of a backup. A request for no pieces frees the snapshot.
+    BackupRequest(ChunkRequest),
     /// A piece of a backup.
-    BackupPart(CopyPart),
+    BackupChunk(Chunk),
     /// A replica of a restored cluster proposes the number after which updates are counted.
-    Restored(Proposal),
+    Restored(RestoreOffer),
     /// The receiver was replaced and must stop.
     Replaced,
     /// The receiver is not accepted as the replica that it claims to be.
@@ -122,7 +122,7 @@ pub enum Packet<S: Service> {
         other: Option<SocketAddr>,
     },
     /// The state that the receiver must have, according to its peer.
-    Known(PeerReport),
+    HeartbeatReply(PeerReport),
 }
 
 /// The knowledge of a peer, with which a replica checks that it has not lost state.
@@ -153,7 +153,7 @@ pub struct Promises {
 
 /// After which number a replica of a restored cluster wants to count updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Proposal {
+pub struct RestoreOffer {
     /// The identifier of the backup, or zero if the replica was never restored.
     pub backup: u64,
     /// The number after which updates are counted.

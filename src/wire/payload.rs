@@ -3,8 +3,8 @@
 use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Sender, Service},
     wire::{
-        COPY_BYTES_MAX, COPY_PART_BYTES, Codec, CopyPart, DATAGRAM_BYTES_MAX, DecodeError,
-        Direction, MESSAGE_BYTES_MAX, Packet, PeerReport, Poll, Proposal, Reader, Transfer,
+        CHUNK_BYTES, Chunk, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, MESSAGE_BYTES_MAX,
+        Packet, PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX, Transfer,
         TransferOffer, Writer, compact, comparison, sequencing,
         status_payload::{read_status, write_status},
     },
@@ -23,15 +23,15 @@ const KIND_TRANSFER_TO_CLIENT: u8 = 8;
 const KIND_ANSWER_TOO_LARGE: u8 = 9;
 const KIND_STATUS_REQUEST: u8 = 10;
 const KIND_STATUS: u8 = 11;
-const KIND_JOINING: u8 = 12;
-const KIND_KNOWN: u8 = 13;
-const KIND_COPY_REQUEST: u8 = 14;
-const KIND_COPY_PART: u8 = 15;
+const KIND_HEARTBEAT: u8 = 12;
+const KIND_HEARTBEAT_REPLY: u8 = 13;
+const KIND_SNAPSHOT_REQUEST: u8 = 14;
+const KIND_SNAPSHOT_CHUNK: u8 = 15;
 const KIND_REPLACED: u8 = 16;
 const KIND_REJECTED: u8 = 17;
 const KIND_RESTORED: u8 = 18;
 const KIND_BACKUP_REQUEST: u8 = 19;
-const KIND_BACKUP_PART: u8 = 20;
+const KIND_BACKUP_CHUNK: u8 = 20;
 const KIND_SEQUENCING: u8 = 21;
 const KIND_DECIDED: u8 = 22;
 const KIND_TRANSFER_TO_REPLICA: u8 = 23;
@@ -43,12 +43,14 @@ const KIND_LAST: u8 = KIND_DECLINED;
 
 pub(crate) fn direction(kind: u8) -> Option<Direction> {
     match kind {
-        KIND_GOSSIP | KIND_PULL | KIND_SEQUENCING | KIND_JOINING | KIND_KNOWN => {
+        KIND_GOSSIP | KIND_PULL | KIND_SEQUENCING | KIND_HEARTBEAT | KIND_HEARTBEAT_REPLY => {
             Some(Direction::BetweenReplicas)
         }
-        KIND_COPY_REQUEST | KIND_COPY_PART | KIND_REPLACED | KIND_REJECTED | KIND_RESTORED => {
-            Some(Direction::BetweenReplicas)
-        }
+        KIND_SNAPSHOT_REQUEST
+        | KIND_SNAPSHOT_CHUNK
+        | KIND_REPLACED
+        | KIND_REJECTED
+        | KIND_RESTORED => Some(Direction::BetweenReplicas),
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
         }
@@ -62,7 +64,7 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
 /// Returns whether datagrams of this kind carry the secret of the cluster. Pieces have no room for it.
 pub(super) fn has_secret(kind: u8) -> bool {
     direction(kind) == Some(Direction::ToClient)
-        && !matches!(kind, KIND_TRANSFER_TO_CLIENT | KIND_BACKUP_PART)
+        && !matches!(kind, KIND_TRANSFER_TO_CLIENT | KIND_BACKUP_CHUNK)
 }
 
 pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
@@ -88,12 +90,12 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Poll(_) => KIND_POLL,
         Packet::PollReply { .. } => KIND_POLL_REPLY,
         Packet::Status(..) | Packet::ValueReport(..) => KIND_STATUS,
-        Packet::Joining { .. } => KIND_JOINING,
-        Packet::Known { .. } => KIND_KNOWN,
-        Packet::CopyRequest(_) => KIND_COPY_REQUEST,
-        Packet::CopyPart(_) => KIND_COPY_PART,
+        Packet::Heartbeat { .. } => KIND_HEARTBEAT,
+        Packet::HeartbeatReply { .. } => KIND_HEARTBEAT_REPLY,
+        Packet::SnapshotRequest(_) => KIND_SNAPSHOT_REQUEST,
+        Packet::SnapshotChunk(_) => KIND_SNAPSHOT_CHUNK,
         Packet::BackupRequest(_) => KIND_BACKUP_REQUEST,
-        Packet::BackupPart(_) => KIND_BACKUP_PART,
+        Packet::BackupChunk(_) => KIND_BACKUP_CHUNK,
         Packet::Restored(_) => KIND_RESTORED,
         Packet::Replaced => KIND_REPLACED,
         Packet::Rejected { .. } => KIND_REJECTED,
@@ -114,12 +116,12 @@ pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Status(..) => "status",
         Packet::ValueRequest { .. } => "value request",
         Packet::ValueReport(..) => "value report",
-        Packet::Joining { .. } => "recovering",
-        Packet::Known { .. } => "known",
-        Packet::CopyRequest(_) => "copy request",
-        Packet::CopyPart(_) => "copy part",
+        Packet::Heartbeat { .. } => "recovering",
+        Packet::HeartbeatReply { .. } => "known",
+        Packet::SnapshotRequest(_) => "copy request",
+        Packet::SnapshotChunk(_) => "copy part",
         Packet::BackupRequest(_) => "backup request",
-        Packet::BackupPart(_) => "backup part",
+        Packet::BackupChunk(_) => "backup part",
         Packet::Restored(_) => "restored",
         Packet::Replaced => "replaced",
         Packet::Rejected { .. } => "rejected",
@@ -217,29 +219,38 @@ pub(crate) fn read<S: Service>(
             let result = reader.remainder().to_vec();
             return Ok(Packet::PollReply { id, result });
         }
-        (KIND_JOINING, Sender::Replica(_)) => {
-            return Ok(Packet::Joining { replica_ts: reader.timestamp()? });
+        (KIND_HEARTBEAT, Sender::Replica(_)) => {
+            return Ok(Packet::Heartbeat { replica_ts: reader.timestamp()? });
         }
-        (KIND_KNOWN, Sender::Replica(_)) => {
+        (KIND_HEARTBEAT_REPLY, Sender::Replica(_)) => {
             let replica_ts = reader.timestamp()?;
             let digests = (0..reader.count()?).map(|_| reader.take()).collect::<Result<_, _>>()?;
             let (promises, secret) = reader.take()?;
-            return Ok(Packet::Known(PeerReport { replica_ts, digests, promises, secret }));
+            return Ok(Packet::HeartbeatReply(PeerReport {
+                replica_ts,
+                digests,
+                promises,
+                secret,
+            }));
         }
-        (KIND_COPY_REQUEST, Sender::Replica(_)) => {
-            return Ok(Packet::CopyRequest(reader.take()?));
+        (KIND_SNAPSHOT_REQUEST, Sender::Replica(_)) => {
+            return Ok(Packet::SnapshotRequest(reader.take()?));
         }
-        (KIND_COPY_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::CopyPart),
+        (KIND_SNAPSHOT_CHUNK, Sender::Replica(_)) => {
+            return read_chunk(reader).map(Packet::SnapshotChunk);
+        }
         (KIND_BACKUP_REQUEST, Sender::FrontEnd(_)) => {
             return Ok(Packet::BackupRequest(reader.take()?));
         }
-        (KIND_BACKUP_PART, Sender::Replica(_)) => return read_copy(reader).map(Packet::BackupPart),
+        (KIND_BACKUP_CHUNK, Sender::Replica(_)) => {
+            return read_chunk(reader).map(Packet::BackupChunk);
+        }
         (KIND_RESTORED, Sender::Replica(_)) => {
             let backup = reader.take()?;
             let start = reader.count()?;
             let agreed = reader.take()?;
             let asks = reader.take()?;
-            return Ok(Packet::Restored(Proposal { backup, start, agreed, asks }));
+            return Ok(Packet::Restored(RestoreOffer { backup, start, agreed, asks }));
         }
         (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
         (KIND_REJECTED, Sender::Replica(_)) => {
@@ -314,15 +325,15 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::Status(round, status) => write_status(out.put(round), status),
         Packet::ValueRequest { round, at } => comparison::write_request(out, *round, at.as_ref()),
         Packet::ValueReport(round, report) => comparison::write_report(out, *round, report),
-        Packet::Joining { replica_ts } => out.timestamp(replica_ts),
-        Packet::Known(PeerReport { replica_ts, digests, promises, secret }) => {
+        Packet::Heartbeat { replica_ts } => out.timestamp(replica_ts),
+        Packet::HeartbeatReply(PeerReport { replica_ts, digests, promises, secret }) => {
             out.timestamp(replica_ts).put(digests).put(promises).put(secret)
         }
-        Packet::CopyRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
-        Packet::Restored(Proposal { backup, start, agreed, asks }) => {
+        Packet::SnapshotRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
+        Packet::Restored(RestoreOffer { backup, start, agreed, asks }) => {
             out.put(backup).put(start).put(agreed).put(asks)
         }
-        Packet::CopyPart(part) | Packet::BackupPart(part) => write_copy(out, part),
+        Packet::SnapshotChunk(part) | Packet::BackupChunk(part) => write_chunk(out, part),
         Packet::Replaced => out,
         Packet::Rejected { why, other } => out.put(why).put(other),
     };
@@ -337,31 +348,31 @@ fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a 
     compact::write_records(out, log)
 }
 
-fn write_copy<'a>(out: &'a mut Writer, part: &CopyPart) -> &'a mut Writer {
-    let CopyPart { digest, total, offset, bytes } = part;
+fn write_chunk<'a>(out: &'a mut Writer, part: &Chunk) -> &'a mut Writer {
+    let Chunk { digest, total, offset, bytes } = part;
     out.raw(digest).put(total).put(offset).put(&(bytes.len() as u64)).raw(bytes)
 }
 
-fn read_copy(reader: &mut Reader<'_>) -> Result<CopyPart, DecodeError> {
+fn read_chunk(reader: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     let digest = reader.array()?;
     let total = reader.count()?;
     let offset = reader.count()?;
     let length = reader.count()?;
     let bytes = reader.remainder();
-    if length != bytes.len() as u64 || bytes.len() > COPY_PART_BYTES {
+    if length != bytes.len() as u64 || bytes.len() > CHUNK_BYTES {
         return Err(DecodeError::Malformed);
     }
-    if total > COPY_BYTES_MAX || offset + length > total {
+    if total > SNAPSHOT_BYTES_MAX || offset + length > total {
         return Err(DecodeError::Count);
     }
-    Ok(CopyPart { digest, total, offset, bytes: bytes.to_vec() })
+    Ok(Chunk { digest, total, offset, bytes: bytes.to_vec() })
 }
 
 fn write_transfer<'a>(out: &'a mut Writer, transfer: &Transfer) -> &'a mut Writer {
     match transfer {
         Transfer::Offer(offer) => out.put(&0u8).put(offer),
         Transfer::Request(wanted) => out.put(&1u8).put(wanted),
-        Transfer::Piece(piece) => write_copy(out.put(&2u8), piece),
+        Transfer::Piece(piece) => write_chunk(out.put(&2u8), piece),
         Transfer::End(digest) => out.put(&3u8).raw(digest),
     }
 }
@@ -378,7 +389,7 @@ fn read_transfer(reader: &mut Reader<'_>) -> Result<Transfer, DecodeError> {
                 .ok_or(DecodeError::Count)
         }
         1 => reader.take().map(Transfer::Request),
-        2 => read_copy(reader).map(Transfer::Piece),
+        2 => read_chunk(reader).map(Transfer::Piece),
         3 => reader.array().map(Transfer::End),
         _ => Err(DecodeError::Malformed),
     }

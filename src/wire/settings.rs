@@ -1,9 +1,8 @@
 //! The settings with which a party encodes datagrams. `datagram.rs` has the encoding itself.
 
 use crate::{
-    host::InstanceId,
     protocol::{ClusterSecret, Membership},
-    wire::ClusterId,
+    wire::{ClusterId, InstanceId},
 };
 
 /// The longest datagram that is sent or accepted: fits every path without fragmentation.
@@ -25,7 +24,7 @@ pub struct Codec {
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
     /// The sender's data directory and process, at the end of datagrams between replicas.
-    pub(crate) mark: InstanceId,
+    pub(crate) instance: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
     /// The random identity of the cluster, which a client adds to requests with dependencies.

@@ -2,7 +2,6 @@
 
 use crate::{
     protocol::{RecordKey, ReplicaId, ServicePanic, Timestamp},
-    storage::DurabilityLevel,
     wire::{Conflict, LostPeer, Readiness},
 };
 use serde::{Deserialize, Serialize};
@@ -71,8 +70,31 @@ pub struct Status {
 
 impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
-    pub fn condition(&self) -> Readiness {
+    pub fn readiness(&self) -> Readiness {
         Readiness::of(self.recovering, self.full, self.log_full)
+    }
+}
+
+/// A durability level without its interval, as the configuration names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DurabilityLevel {
+    /// An acknowledged update is synced.
+    #[default]
+    Fsync,
+    /// An acknowledged update is synced within an interval.
+    Interval,
+    /// The operating system chooses when to write an update to disk.
+    Os,
+}
+
+impl fmt::Display for DurabilityLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fsync => "fsync",
+            Self::Interval => "interval",
+            Self::Os => "os",
+        })
     }
 }
 

@@ -21,8 +21,8 @@ pub(crate) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut 
     out.put(&status.service_version).put(&status.log_full);
     out.put(&(u8::from(status.was_full) | u8::from(status.leads) << 1));
     out.put(&status.lost.len());
-    for LostPeer { peer, seconds, obstacle } in &status.lost {
-        out.put(&peer.0).put(seconds).put(obstacle);
+    for LostPeer { peer, seconds, link_error } in &status.lost {
+        out.put(&peer.0).put(seconds).put(link_error);
     }
     out.put(&status.conflicts.len());
     for (peer, conflict) in &status.conflicts {
@@ -88,8 +88,8 @@ fn read_lost(reader: &mut Reader<'_>) -> Result<Vec<LostPeer>, DecodeError> {
     let lost = |reader: &mut Reader<'_>| {
         let peer = ReplicaId(reader.take()?);
         let seconds = reader.take()?;
-        let obstacle = reader.take()?;
-        Ok(LostPeer { peer, seconds, obstacle })
+        let link_error = reader.take()?;
+        Ok(LostPeer { peer, seconds, link_error })
     };
     (0..count).map(|_| lost(reader)).collect()
 }

@@ -1,8 +1,8 @@
 //! Tests of encoded sizes, and of transfers over a network that loses and repeats pieces.
 
 use super::{
+    chunks::{IncomingTransfer, OutgoingTransfer},
     codec::{Writer, record_bytes, update_bytes},
-    pieces::{Given, Pieces},
     transfers::{Progress, Transfers},
     *,
 };
@@ -23,8 +23,8 @@ fn image(length: usize) -> Vec<u8> {
 /// Transfers an image. The `n`-th piece that is sent arrives `arrivals(n)` times. Returns the duration and
 /// the number of sent pieces.
 fn fetch(length: usize, arrivals: fn(usize) -> usize) -> (Duration, usize) {
-    let mut given = Given::new(image(length), START);
-    let mut pieces = Pieces::default();
+    let mut given = OutgoingTransfer::new(image(length), START);
+    let mut pieces = IncomingTransfer::default();
     let mut flying = VecDeque::new();
     let mut now = START;
     let mut sent = 0;
@@ -48,28 +48,28 @@ fn fetch(length: usize, arrivals: fn(usize) -> usize) -> (Duration, usize) {
 
 #[test]
 fn image_arrives_although_pieces_are_lost_and_repeated() {
-    for length in [1, COPY_PART_BYTES, 64 * COPY_PART_BYTES, 300_001] {
+    for length in [1, CHUNK_BYTES, 64 * CHUNK_BYTES, 300_001] {
         fetch(length, |n| n % 3);
     }
 }
 
 #[test]
 fn window_grows_without_loss() {
-    assert_eq!(fetch(1_000 * COPY_PART_BYTES, |_| 1), (TRIP * 7, 1_000));
+    assert_eq!(fetch(1_000 * CHUNK_BYTES, |_| 1), (TRIP * 7, 1_000));
 }
 
 #[test]
 fn only_lost_pieces_are_sent_again() {
-    let (_, sent) = fetch(200 * COPY_PART_BYTES, |n| usize::from(![3, 5, 150].contains(&n)));
+    let (_, sent) = fetch(200 * CHUNK_BYTES, |n| usize::from(![3, 5, 150].contains(&n)));
 
     assert_eq!(sent, 203);
 }
 
 #[test]
 fn loss_narrows_the_window() {
-    let mut pieces = Pieces::of([1; COPY_DIGEST_BYTES], 1 << 20);
+    let mut pieces = IncomingTransfer::of([1; TRANSFER_ID_BYTES], 1 << 20);
 
-    let requests = [0, 1, 2].map(|n| pieces.ask(COPY_ASK_EVERY_MAX * n).unwrap());
+    let requests = [0, 1, 2].map(|n| pieces.ask(CHUNK_RETRY_INTERVAL_MAX * n).unwrap());
 
     assert_eq!(requests.map(|wanted| wanted.mask.count_ones()), [40, 20, 16]);
 }
@@ -104,7 +104,7 @@ fn greedy_client_leaves_room_for_other_transfers() {
         let mut transfers = Transfers::default();
         let mut is_taken = |number: u8, ip, port: u8| {
             let address = std::net::SocketAddr::from(([10, 0, 0, ip], port.into()));
-            let digest = [number; COPY_DIGEST_BYTES];
+            let digest = [number; TRANSFER_ID_BYTES];
             let offer =
                 TransferOffer { digest, total: 1 << 20, topic: Topic::Other, is_eager: false };
             let from = (Sender::FrontEnd(ClientId(number.into())), address);
@@ -121,14 +121,15 @@ fn greedy_client_leaves_room_for_other_transfers() {
 fn abandoned_offers_hold_limited_room_for_limited_time() {
     let mut transfers = Transfers::default();
     let mut is_taken = |(n, now)| {
-        let digest = [n; COPY_DIGEST_BYTES];
+        let digest = [n; TRANSFER_ID_BYTES];
         let total = TRANSFERS_BYTES_MAX / 2;
         let offer = TransferOffer { digest, total, topic: Topic::Gossip, is_eager: false };
         transfers.take(now, PEER, Transfer::Offer(offer)) != Progress::NoRoom
     };
 
-    let taken = [(1, START), (2, START), (3, START), (3, COPY_KEEP / 2)].map(&mut is_taken);
-    transfers.poll(COPY_KEEP * 2);
+    let taken =
+        [(1, START), (2, START), (3, START), (3, TRANSFER_IDLE_TIMEOUT / 2)].map(&mut is_taken);
+    transfers.poll(TRANSFER_IDLE_TIMEOUT * 2);
 
     assert_eq!(taken, [true, true, false, true]);
     assert!(transfers.is_idle());

@@ -1,4 +1,4 @@
-//! Carries messages that are longer than a datagram. `pieces.rs` decides which pieces to request, and when.
+//! Carries messages that are longer than a datagram. `chunks.rs` decides which pieces to request, and when.
 //!
 //! The sender keeps the message and sends an offer in its place. The receiver requests the pieces, and then
 //! handles the message like a datagram. To the protocol, a transfer is a slow datagram, and a failed transfer
@@ -9,7 +9,10 @@
 
 use crate::{
     protocol::Sender,
-    wire::{COPY_DIGEST_BYTES, COPY_KEEP, CopyPart, Given, Name, Pieces, Wanted},
+    wire::{
+        Chunk, ChunkRequest, IncomingTransfer, OutgoingTransfer, TRANSFER_ID_BYTES,
+        TRANSFER_IDLE_TIMEOUT, TransferId,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
@@ -36,18 +39,18 @@ pub enum Transfer {
     /// The sender has a message for the receiver.
     Offer(TransferOffer),
     /// The receiver requests pieces.
-    Request(Wanted),
+    Request(ChunkRequest),
     /// A piece of the message.
-    Piece(CopyPart),
+    Piece(Chunk),
     /// One side has completed or abandoned the message with this digest, so the other side can free it.
-    End([u8; COPY_DIGEST_BYTES]),
+    End([u8; TRANSFER_ID_BYTES]),
 }
 
 /// The announcement of a long message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TransferOffer {
     /// The digest of the message.
-    pub digest: [u8; COPY_DIGEST_BYTES],
+    pub digest: [u8; TRANSFER_ID_BYTES],
     /// The length of the message, in bytes.
     pub total: u64,
     /// The purpose of the message.
@@ -84,8 +87,8 @@ pub(crate) enum Progress {
 /// The long messages that a process sends and receives.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    outgoing: Table<Given>,
-    incoming: Table<Pieces>,
+    outgoing: Table<OutgoingTransfer>,
+    incoming: Table<IncomingTransfer>,
     outbox: Vec<(Sender, Transfer)>,
 }
 
@@ -107,7 +110,7 @@ impl From<(Sender, SocketAddr)> for Remote {
 }
 
 /// Transfers by the other side and the digest of the message.
-type Table<T> = BTreeMap<(Sender, Name), Entry<T>>;
+type Table<T> = BTreeMap<(Sender, TransferId), Entry<T>>;
 
 #[derive(Debug)]
 struct Entry<T> {
@@ -131,7 +134,8 @@ impl Transfers {
         let Remote(to, address) = to.into();
         let total = message.len() as u64;
         let same = self.outgoing.values().find(|entry| entry.content.holds(&message));
-        let mut content = same.map_or_else(|| Given::new(message, now), |e| e.content.clone());
+        let mut content =
+            same.map_or_else(|| OutgoingTransfer::new(message, now), |e| e.content.clone());
         let digest = content.name();
         if let Some(entry) = self.outgoing.get_mut(&(to, digest)) {
             entry.active_at = now;
@@ -145,7 +149,7 @@ impl Transfers {
         // This saves a round trip. A replica has many senders, so it must request every piece itself.
         let is_eager = matches!(to, Sender::FrontEnd(_));
         self.outbox.push((to, Transfer::Offer(TransferOffer { is_eager, ..offer })));
-        if is_eager && let Some(first) = Pieces::of(digest, total).ask(now) {
+        if is_eager && let Some(first) = IncomingTransfer::of(digest, total).ask(now) {
             let pieces = content.answer(now, first).into_iter();
             self.outbox.extend(pieces.map(|piece| (to, Transfer::Piece(piece))));
         }
@@ -191,8 +195,8 @@ impl Transfers {
 
     /// Returns the datagrams to send now, and frees the transfers whose other side is silent.
     pub fn poll(&mut self, now: Duration) -> Vec<(Sender, Transfer)> {
-        self.outgoing.retain(|_, entry| now < entry.active_at + COPY_KEEP);
-        self.incoming.retain(|_, entry| now < entry.active_at + COPY_KEEP);
+        self.outgoing.retain(|_, entry| now < entry.active_at + TRANSFER_IDLE_TIMEOUT);
+        self.incoming.retain(|_, entry| now < entry.active_at + TRANSFER_IDLE_TIMEOUT);
         let active = self.incoming.values().filter(|entry| !entry.is_stalled(now)).count();
         for ((from, _), entry) in &mut self.incoming {
             entry.content.limit_window((SHARED_WINDOW / active.max(1)).max(SHARE_MIN));
@@ -220,7 +224,7 @@ impl Transfers {
         if !make_room(&mut self.incoming, now, address, offer.total) {
             return Progress::NoRoom;
         }
-        let mut content = Pieces::of(offer.digest, offer.total);
+        let mut content = IncomingTransfer::of(offer.digest, offer.total);
         if offer.is_eager {
             content.expect_first(now);
         }
@@ -229,7 +233,7 @@ impl Transfers {
         Progress::Advanced(offer.topic)
     }
 
-    fn on_request(&mut self, now: Duration, from: Sender, wanted: Wanted) -> Progress {
+    fn on_request(&mut self, now: Duration, from: Sender, wanted: ChunkRequest) -> Progress {
         let Some(entry) = self.outgoing.get_mut(&(from, wanted.digest)) else {
             self.outbox.push((from, Transfer::End(wanted.digest)));
             return Progress::None;
@@ -241,7 +245,7 @@ impl Transfers {
         Progress::Advanced(entry.offer.topic)
     }
 
-    fn on_piece(&mut self, now: Duration, from: Sender, piece: &CopyPart) -> Progress {
+    fn on_piece(&mut self, now: Duration, from: Sender, piece: &Chunk) -> Progress {
         let key = (from, piece.digest);
         let Some(entry) = self.incoming.get_mut(&key) else { return Progress::None };
         if !entry.content.add(now, piece) {

@@ -4,9 +4,8 @@
 //! service's version, from which a program of a near version infers the whole number.
 
 use crate::{
-    host::InstanceId,
     protocol::{Membership, Service, ServiceTypes},
-    wire::{ClusterId, Codec, VALUE_BYTES_DEFAULT},
+    wire::{ClusterId, Codec, InstanceId, VALUE_BYTES_DEFAULT},
 };
 
 /// The version of the wire format. Datagrams of other versions are dropped and counted.
@@ -22,7 +21,7 @@ impl Codec {
     /// Reads and writes the datagrams of a cluster.
     pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
         let records_max = usize::MAX;
-        let mark = InstanceId { directory: 0, run: 0 };
+        let instance = InstanceId { directory: 0, process: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
         Self {
             cluster,
@@ -31,7 +30,7 @@ impl Codec {
             service_version: None,
             types: 0,
             records_max,
-            mark,
+            instance,
             secret: None,
             identity: None,
         }

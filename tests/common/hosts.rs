@@ -7,7 +7,7 @@ use chinwag::{
         ClientId, ClusterSecret, Membership, Message, ReplicaManager, Sender, Serial, Update,
     },
     services::Counter,
-    storage::{Durability, MemoryStorage, Storage},
+    storage::{MemoryStorage, Storage},
     wire::{ClusterId, Codec, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
@@ -26,12 +26,11 @@ pub fn address(id: u16) -> SocketAddr {
 
 pub fn config(id: u16, membership: Membership) -> HostConfig {
     HostConfig {
-        node: ReplicaManager::new(ReplicaId(id), membership),
-        codec: codec(membership),
         gossip_interval: GOSSIP_INTERVAL,
-        grace: Duration::ZERO,
-        durability: Durability::Fsync,
-        ack_replicas: 1,
+        ..HostConfig::without_handshake(
+            ReplicaManager::new(ReplicaId(id), membership),
+            codec(membership),
+        )
     }
 }
 
@@ -51,8 +50,9 @@ pub fn open<S: Service, D: Storage>(
 
 /// Returns the storage of an empty replica that has the secret of its cluster, which verifies tokens.
 pub fn founded<S: Service>(membership: Membership) -> MemoryStorage {
-    let mut first = open::<S, _>(config(0, membership), MemoryStorage::default(), Duration::ZERO);
-    first.propose_secret(ClusterSecret::new([7; 24]));
+    let proposed_secret = Some(ClusterSecret::new([7; 24]));
+    let config = HostConfig { proposed_secret, ..config(0, membership) };
+    let mut first = open::<S, _>(config, MemoryStorage::default(), Duration::ZERO);
     first.commit(Duration::ZERO).unwrap();
     first.into_storage()
 }

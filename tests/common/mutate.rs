@@ -9,11 +9,10 @@ use chinwag::{
         Update,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-    storage::DurabilityLevel,
     wire::{
-        COPY_DIGEST_BYTES, ClusterId, Codec, Conflict, CopyPart, Direction, LinkError, LostPeer,
-        NoDigest, Packet, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport,
-        Wanted,
+        Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction, DurabilityLevel, LinkError,
+        LostPeer, NoDigest, Packet, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, Topic,
+        Transfer, TransferOffer, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -62,14 +61,14 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
-    let digest = [3; COPY_DIGEST_BYTES];
+    let digest = [3; TRANSFER_ID_BYTES];
     let bytes = vec![7; 40];
-    let copy = CopyPart { digest, total: 1_000, offset: 900, bytes };
-    let wanted = Wanted { digest, first: 900, mask: 0b1101 };
+    let copy = Chunk { digest, total: 1_000, offset: 900, bytes };
+    let wanted = ChunkRequest { digest, first: 900, mask: 0b1101 };
     let offer =
         TransferOffer { digest, total: 1 << 20, topic: Topic::Request(300), is_eager: false };
     let between = |transfer| Packet::Transfer(Direction::BetweenReplicas, transfer);
-    let proposal = Proposal { backup: 1 << 60, start: 1 << 51, agreed: false, asks: true };
+    let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false, asks: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { why: Rejection::SecondProcess, other };
     let message = Packet::Message;
@@ -97,12 +96,12 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("status", replica, Packet::Status(7, status(&ts))),
         ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
         ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),
-        ("recovering", replica, Packet::Joining { replica_ts: ts.clone() }),
-        ("known", replica, Packet::Known(report(ts, 7))),
-        ("copy-request", replica, Packet::CopyRequest(wanted)),
-        ("copy-part", replica, Packet::CopyPart(copy.clone())),
+        ("recovering", replica, Packet::Heartbeat { replica_ts: ts.clone() }),
+        ("known", replica, Packet::HeartbeatReply(report(ts, 7))),
+        ("copy-request", replica, Packet::SnapshotRequest(wanted)),
+        ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
-        ("backup-part", replica, Packet::BackupPart(copy)),
+        ("backup-part", replica, Packet::BackupChunk(copy)),
         ("restored", replica, Packet::Restored(proposal)),
         ("replaced", replica, Packet::Replaced),
         ("rejected", replica, rejected),
@@ -163,7 +162,7 @@ fn status(ts: &Timestamp) -> Status {
         data_problem: None,
         panic: None,
         service_version: 2,
-        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, obstacle: LinkError::Silent }],
+        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, link_error: LinkError::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
     }
 }

@@ -7,11 +7,11 @@ use chinwag::{
         Refusal, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-    storage::DurabilityLevel,
     wire::{
-        COPY_BYTES_MAX, COPY_DIGEST_BYTES, COPY_PART_BYTES, COUNT_MAX, ClusterId, Codec, Conflict,
-        CopyPart, Direction, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerReport, Poll,
-        Promises, Proposal, Rejection, Status, Topic, Transfer, TransferOffer, ValueReport, Wanted,
+        CHUNK_BYTES, COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction,
+        DurabilityLevel, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerReport, Poll,
+        Promises, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status, TRANSFER_ID_BYTES, Topic,
+        Transfer, TransferOffer, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -136,7 +136,7 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
 
 fn lost_peer(seconds: u32) -> LostPeer {
     let address = ([2, 0, 0, 1, 0, 0, 0, seconds as u16], 7_400).into();
-    LostPeer { peer: ReplicaId(300), seconds, obstacle: LinkError::OtherAddress(address) }
+    LostPeer { peer: ReplicaId(300), seconds, link_error: LinkError::OtherAddress(address) }
 }
 
 pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
@@ -213,10 +213,10 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         },
     );
     let start = prop_oneof![
-        timestamp().prop_map(|replica_ts| Packet::Joining { replica_ts }),
+        timestamp().prop_map(|replica_ts| Packet::Heartbeat { replica_ts }),
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
-            Packet::Known(PeerReport {
+            Packet::HeartbeatReply(PeerReport {
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
                 promises: Promises { barrier: number, ..Promises::default() },
@@ -225,13 +225,13 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         }),
     ];
     let copy = prop_oneof![
-        wanted().prop_map(Packet::CopyRequest),
+        wanted().prop_map(Packet::SnapshotRequest),
         transfer().prop_map(|sent| Packet::Transfer(Direction::BetweenReplicas, sent)),
-        copy_part().prop_map(Packet::CopyPart),
-        copy_part().prop_map(Packet::BackupPart),
+        copy_part().prop_map(Packet::SnapshotChunk),
+        copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
         (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
-            Packet::Restored(Proposal { backup, start, agreed, asks })
+            Packet::Restored(RestoreOffer { backup, start, agreed, asks })
         }),
         (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, why)| {
             let digest = Err(NoDigest::Failed(why));
@@ -247,8 +247,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         .boxed()
 }
 
-fn wanted() -> impl Strategy<Value = Wanted> {
-    any::<([u8; COPY_DIGEST_BYTES], u32, u64)>().prop_map(|(digest, first, mask)| Wanted {
+fn wanted() -> impl Strategy<Value = ChunkRequest> {
+    any::<([u8; TRANSFER_ID_BYTES], u32, u64)>().prop_map(|(digest, first, mask)| ChunkRequest {
         digest,
         first,
         mask,
@@ -256,7 +256,7 @@ fn wanted() -> impl Strategy<Value = Wanted> {
 }
 
 fn transfer() -> BoxedStrategy<Transfer> {
-    let offer = (any::<([u8; COPY_DIGEST_BYTES], bool)>(), 1_201..2_000_000u64).prop_map(
+    let offer = (any::<([u8; TRANSFER_ID_BYTES], bool)>(), 1_201..2_000_000u64).prop_map(
         |((digest, is_eager), total)| {
             Transfer::Offer(TransferOffer { digest, total, topic: Topic::Vote, is_eager })
         },
@@ -265,12 +265,12 @@ fn transfer() -> BoxedStrategy<Transfer> {
         .boxed()
 }
 
-pub fn copy_part() -> impl Strategy<Value = CopyPart> {
-    let bytes = vec(any::<u8>(), 0..COPY_PART_BYTES);
-    (any::<[u8; COPY_DIGEST_BYTES]>(), 0..COPY_BYTES_MAX / 2, 0..COPY_BYTES_MAX / 4, bytes)
+pub fn copy_part() -> impl Strategy<Value = Chunk> {
+    let bytes = vec(any::<u8>(), 0..CHUNK_BYTES);
+    (any::<[u8; TRANSFER_ID_BYTES]>(), 0..SNAPSHOT_BYTES_MAX / 2, 0..SNAPSHOT_BYTES_MAX / 4, bytes)
         .prop_map(|(digest, offset, beyond, bytes)| {
             let total = offset + bytes.len() as u64 + beyond;
-            CopyPart { digest, total, offset, bytes }
+            Chunk { digest, total, offset, bytes }
         })
 }
 

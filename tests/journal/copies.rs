@@ -17,8 +17,9 @@ fn copies(between: impl Fn(&mut FileStorage)) -> Vec<(tempfile::TempDir, Vec<Vec
             fs::copy(live.path().join(name), copy.path().join(name)).unwrap();
             between(&mut storage);
         }
-        let (_, Saved { image, batches, .. }) = open(copy.path()).expect("a copy can be restored");
-        (copy, image.into_iter().chain(batches).collect())
+        let (_, Saved { snapshot, batches, .. }) =
+            open(copy.path()).expect("a copy can be restored");
+        (copy, snapshot.into_iter().chain(batches).collect())
     };
     orders.into_iter().map(copy).collect()
 }
@@ -43,25 +44,25 @@ fn damaged_checkpoint_is_repaired_from_its_second_copy() {
     storage.append(b"two").unwrap();
     storage.sync().unwrap();
     drop(storage);
-    let [journal, image] = ["journal", "image"].map(|name| directory.path().join(name));
+    let [journal, snapshot] = ["journal", "image"].map(|name| directory.path().join(name));
     let whole = fs::read(&journal).unwrap();
-    let spare = fs::read(&image).unwrap();
+    let spare = fs::read(&snapshot).unwrap();
 
     for at in HEADER..spare.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x10;
         fs::write(&journal, &damaged).unwrap();
         let (_, saved) = open(directory.path()).unwrap();
-        assert_eq!(saved.image.as_deref(), Some(b"image".as_slice()), "byte {at}");
+        assert_eq!(saved.snapshot.as_deref(), Some(b"image".as_slice()), "byte {at}");
         assert_eq!(saved.batches, [b"two"], "byte {at}");
         assert_eq!(fs::read(&journal).unwrap(), whole, "byte {at} is not repaired");
 
         fs::write(&journal, &damaged).unwrap();
         for bad in [&damaged[..spare.len()], &spare[..at], &[]] {
-            fs::write(&image, bad).unwrap();
+            fs::write(&snapshot, bad).unwrap();
             assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { .. })));
         }
-        fs::write(&image, &spare).unwrap();
+        fs::write(&snapshot, &spare).unwrap();
     }
 }
 
@@ -74,5 +75,5 @@ fn damaged_second_copy_of_the_checkpoint_does_not_matter() {
 
     fs::write(directory.path().join("image"), b"damaged").unwrap();
 
-    assert_eq!(open(directory.path()).unwrap().1.image.as_deref(), Some(b"image".as_slice()));
+    assert_eq!(open(directory.path()).unwrap().1.snapshot.as_deref(), Some(b"image".as_slice()));
 }

@@ -121,7 +121,7 @@ impl WithService for Take<'_> {
 fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
-    let ready = found.filter(|(_, status)| status.condition() != Readiness::Recovering);
+    let ready = found.filter(|(_, status)| status.readiness() != Readiness::Recovering);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
         .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))
@@ -129,7 +129,7 @@ fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
 
 fn failed(error: &BackupError) -> Failure {
     let code = match error {
-        BackupError::Silent(_) | BackupError::Host(_) => 1,
+        BackupError::Silent(_) | BackupError::State(_) => 1,
         _ => 2,
     };
     Failure::new(code, error)
@@ -163,12 +163,12 @@ impl WithService for Restore<'_> {
         let Self { args, configs } = self;
         let backup = read::<S>(&args.backup)?;
         for config in &configs {
-            backup.is_of(config).map_err(|error| failed(&error))?;
+            backup.check_service(&config.service).map_err(|error| failed(&error))?;
         }
         backup.replica::<S>().map_err(|error| failed(&error))?;
         let start = restore_start();
         for config in &configs {
-            backup.restore::<S>(config, start).map_err(|error| failed(&error))?;
+            config.restore::<S>(&backup, start).map_err(|error| failed(&error))?;
             let replica = config.replica.as_ref().expect("it was just looked at");
             let id = ReplicaId(replica.id);
             let path = replica.data_dir.display();

@@ -39,7 +39,7 @@ struct Member {
     /// The last reply. `None` if the replica did not answer.
     report: Option<ValueReport>,
     /// Why the replica cannot be compared, however long the comparison waits.
-    obstacle: Option<String>,
+    link_error: Option<String>,
     was_rate_limited: bool,
     is_reordered: bool,
 }
@@ -50,7 +50,7 @@ impl Comparison {
         let member = |class| Member {
             class,
             report: None,
-            obstacle: None,
+            link_error: None,
             was_rate_limited: false,
             is_reordered: false,
         };
@@ -87,12 +87,13 @@ impl Comparison {
             match member.report.as_ref().map(|report| &report.digest) {
                 None | Some(Ok(_) | Err(NoDigest::OtherTimestamp)) => {}
                 Some(Err(NoDigest::RateLimited)) => member.was_rate_limited = true,
-                Some(Err(NoDigest::Starting)) => member.obstacle = Some("still starting".into()),
+                Some(Err(NoDigest::Starting)) => member.link_error = Some("still starting".into()),
                 Some(Err(NoDigest::OptedOut)) => {
-                    member.obstacle = Some("the service opts out in `Service::comparable`".into());
+                    member.link_error =
+                        Some("the service opts out in `Service::comparable`".into());
                 }
                 Some(Err(NoDigest::Failed(why))) => {
-                    member.obstacle = Some(format!("the digest failed: {why}"));
+                    member.link_error = Some(format!("the digest failed: {why}"));
                 }
             }
         }
@@ -185,7 +186,7 @@ impl Comparison {
     /// Returns the types and the value timestamp of a candidate.
     fn state(&self, id: ReplicaId) -> Option<(ServiceTypes, &Timestamp)> {
         let member = &self.replicas[&id];
-        let report = member.report.as_ref().filter(|_| member.obstacle.is_none())?;
+        let report = member.report.as_ref().filter(|_| member.link_error.is_none())?;
         Some((report.types, &report.value_ts))
     }
 
@@ -208,8 +209,8 @@ impl Comparison {
         let mut others = self.candidates();
         others.retain(|other| *other != id && (compared.is_empty() || compared.contains(other)));
         let is_limited = |id: &ReplicaId| self.replicas[id].was_rate_limited;
-        let reason = if let Some(obstacle) = &member.obstacle {
-            obstacle
+        let reason = if let Some(link_error) = &member.link_error {
+            link_error
         } else if member.report.is_none() {
             "no answer"
         } else if others.is_empty() {

@@ -114,8 +114,8 @@ fn summary(found: &Inspection) -> Value {
         "replica": identity.replica.0,
         "replicas": identity.membership.replicas,
         "writable": identity.membership.writable,
-        "image": found.image.as_ref().map(|(number, image)| {
-            json!({ "number": number, "bytes": image.len() })
+        "image": found.snapshot.as_ref().map(|(number, snapshot)| {
+            json!({ "number": number, "bytes": snapshot.len() })
         }),
         "batches": found.batches.len(),
         "last_batch": found.batches.last().map(|batch| batch.sequence),
@@ -125,10 +125,10 @@ fn summary(found: &Inspection) -> Value {
 }
 
 fn words(found: &Inspection) -> String {
-    let image = match &found.image {
+    let snapshot = match &found.snapshot {
         None => "no readable checkpoint".into(),
-        Some((_, image)) if image.is_empty() => "no checkpoint yet".into(),
-        Some((number, image)) => format!("checkpoint {number} of {} bytes", image.len()),
+        Some((_, snapshot)) if snapshot.is_empty() => "no checkpoint yet".into(),
+        Some((number, snapshot)) => format!("checkpoint {number} of {} bytes", snapshot.len()),
     };
     let batches = match (found.batches.first(), found.batches.last()) {
         (Some(first), Some(last)) => {
@@ -137,5 +137,5 @@ fn words(found: &Inspection) -> String {
         _ => "no batch in the journal".into(),
     };
     let torn = found.torn_bytes;
-    format!("{}\n{image}, {batches}, {torn} bytes of a torn end", found.identity.describe())
+    format!("{}\n{snapshot}, {batches}, {torn} bytes of a torn end", found.identity.describe())
 }

@@ -290,7 +290,7 @@ let place = absent.0;
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
         let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
         // A peer that hears something of the replica knows more than one that hears nothing.
-        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.obstacle != LinkError::Silent;
+        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.link_error != LinkError::Silent;
         if let Some((by, lost)) = reports.iter().find(knows) {
             return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
         }

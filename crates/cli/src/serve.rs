@@ -1,7 +1,6 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
 use crate::{Failure, gateway, logs, read_config, reload_flag, stop_flag, with};
-use chinwag::http::Settings;
 use chinwag::{
     Config, Server, ServerError, ServerOptions,
     command::{Services, Syntax, WithService},
@@ -9,6 +8,7 @@ use chinwag::{
     host::HostError,
     storage::StorageError,
 };
+use chinwag::{http::Settings, wire::StateError};
 use clap::Args;
 use sd_notify::NotifyState;
 use std::{
@@ -174,11 +174,16 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::Version { .. } => 2,
             StorageError::Io { .. } | StorageError::FailedBefore { .. } => 4,
         },
-        HostError::Unreadable { .. }
-        | HostError::OtherVersion { .. }
-        | HostError::ChangedTypes { .. }
-        | HostError::OpaqueType(_) => 2,
-        HostError::Unwritable(_) | HostError::Panicked { .. } | HostError::ServiceFailed(_) => 4,
+        HostError::State(error) => match error {
+            StateError::TooLarge { .. } => 1,
+            StateError::Unreadable { .. }
+            | StateError::OtherVersion { .. }
+            | StateError::ChangedTypes { .. } => 2,
+            StateError::Unwritable(_)
+            | StateError::Panicked { .. }
+            | StateError::ServiceFailed(_) => 4,
+        },
+        HostError::OpaqueType(_) => 2,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,

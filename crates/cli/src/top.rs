@@ -125,7 +125,7 @@ impl Poll {
 
 fn json(config: &Config, rows: &[Row]) -> serde_json::Value {
     let replicas = rows.iter().map(|row| {
-        let state = row.status.as_ref().map_or("down", |status| status.condition().word());
+        let state = row.status.as_ref().map_or("down", |status| status.readiness().word());
         serde_json::json!({
             "replica": row.place,
             "address": config.replicas[row.place],
@@ -178,7 +178,7 @@ fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
     let rate = |rate: Option<f64>| rate.map_or("-".into(), |rate| short(rate.round() as u64));
     let start = format!(
         "{name:<5}{:<10}{:>5}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
-        status.condition().word(),
+        status.readiness().word(),
         rate(row.rates.map(|(updates, _)| updates)),
         rate(row.rates.map(|(_, queries)| queries)),
         short(status.log),
@@ -266,7 +266,7 @@ fn ends(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag::{Timestamp, storage::DurabilityLevel};
+    use chinwag::{Timestamp, wire::DurabilityLevel};
 
     fn config(replicas: usize) -> Config {
         let addresses: Vec<_> = (0..replicas).map(|i| format!("10.0.0.{i}:4001")).collect();

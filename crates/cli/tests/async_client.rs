@@ -9,7 +9,6 @@ use chinwag::{
     protocol::{ClientId, ReplicaManager},
     services::Counter,
     session::{IdempotencyKey, MissingUpdates},
-    storage::Durability,
 };
 use std::{
     cell::Cell,
@@ -58,12 +57,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 async fn serve(site: Site, id: u16, socket: UdpSocket) {
     let node = ReplicaManager::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
-        node,
-        codec: site.config.codec(),
         gossip_interval: TIMEOUT,
-        grace: Duration::ZERO,
-        durability: Durability::Fsync,
-        ack_replicas: 1,
+        ..HostConfig::without_handshake(node, site.config.codec())
     };
     let storage = hosts::founded::<Counter>(site.config.membership());
     let counters = Counters::default();

@@ -37,14 +37,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         replica,
         types: Default::default(),
     };
-    let config = HostConfig {
-        node: ReplicaManager::new(ReplicaId(0), GROUP),
-        codec: codec(),
-        gossip_interval: Duration::from_millis(100),
-        grace: Duration::ZERO,
-        durability: Default::default(),
-        ack_replicas: 1,
-    };
+    let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
     let storage = FileStorage::open(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }

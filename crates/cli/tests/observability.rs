@@ -10,7 +10,7 @@ use chinwag::{
     net::{Clock, KeyRing, KeyUse, Role, SystemClock, Transport, UdpTransport},
     protocol::{ClientId, Membership, Message, ReplicaManager, Sender, Serial, Update},
     services::Counter,
-    storage::{Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
+    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
     telemetry::{
         HEALTHY_WITHIN, Health, LOOK_INTERVAL, Metrics, Telemetry, TimedStorage, pages::Pages,
     },
@@ -67,12 +67,9 @@ impl<D: Storage> Bench<D> {
         let watch = Telemetry::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
         let config = HostConfig {
-            node: ReplicaManager::new(me, GROUP),
-            codec: codec(),
             gossip_interval: SECOND / 10,
             grace,
-            durability: Durability::Fsync,
-            ack_replicas: 1,
+            ..HostConfig::without_handshake(ReplicaManager::new(me, GROUP), codec())
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
         for peer in GROUP.members() {
@@ -260,7 +257,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
         ("chinwag_replica_state{state=\"ready\"}", -1.0),
     ];
     assert_eq!(named(&moved), expected);
-    assert_eq!(bench.health.condition().word(), "full");
+    assert_eq!(bench.health.readiness().word(), "full");
 }
 
 #[test]
@@ -284,10 +281,10 @@ fn sent_datagrams_and_bytes_are_counted() {
 fn replica_reports_whether_it_is_ready_or_hangs() {
     let mut bench = Bench::new(0, MemoryStorage::default(), SECOND / 4);
     bench.pass(10 * SECOND);
-    assert_eq!(bench.health.condition().word(), "recovering", "it remembers nothing");
+    assert_eq!(bench.health.readiness().word(), "recovering", "it remembers nothing");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::Known(chinwag::wire::PeerReport {
+        let packet = Packet::<Counter>::HeartbeatReply(chinwag::wire::PeerReport {
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
@@ -295,7 +292,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
         });
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }
-    assert_eq!(bench.health.condition().word(), "ready");
+    assert_eq!(bench.health.readiness().word(), "ready");
     let figures = bench.figures();
     assert_eq!(figures["chinwag_replica_state{state=\"recovering\"}"], 0.0);
     assert_eq!(figures["chinwag_replica_state{state=\"ready\"}"], 1.0);

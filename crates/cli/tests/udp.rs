@@ -7,8 +7,8 @@ use chinwag::{
     net,
     protocol::Membership,
     services::{Counter, OrSet, OrSetOp, Store},
-    storage::{DurabilityConfig, DurabilityLevel},
-    wire::{ClusterId, Codec, Conflict, SessionFile},
+    storage::DurabilityConfig,
+    wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionFile},
 };
 use processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
 use std::{

@@ -48,7 +48,7 @@ impl<S: Hashable> Guard<S> {
                 }
                 state
             }
-            StepInput::TurnedAway(..) => before(),
+            StepInput::Refused(..) => before(),
         })
     }
 }

@@ -49,7 +49,7 @@ fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
         }
         TraceInput::Timer(timer) => Happened::Input(Input::Timer(*timer)),
         TraceInput::GiveUp { queries } => Happened::GiveUp(queries.clone()),
-        TraceInput::TurnedAway { .. } => return None,
+        TraceInput::Refused { .. } => return None,
     };
     let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };
     let after = &step.after;

@@ -86,7 +86,7 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
     };
     let identity = config.identity::<Store>(ReplicaId(id));
     let storage = FileStorage::open(&replica.data_dir, &identity, is_first).expect("it opens");
-    let node = server::manager(config, &replica);
+    let node = chinwag::host::replica_manager(config, &replica);
     let header = TraceHeader::of(&node, config.codec().cluster, (&config.service, 1));
     let recorder = Recorder::create(&directory.join("trace"), &header).expect("it records");
     let clock = SystemClock::default();

@@ -17,8 +17,8 @@ use chinwag::{
     ReplicaId,
     host::{BATCH_INPUTS_MAX, HostError, Input},
     protocol::{ClientId, Membership, Message, Sender},
-    storage::{Durability, DurabilityLevel, StorageError},
-    wire::{Codec, Packet},
+    storage::{Durability, StorageError},
+    wire::{Codec, DurabilityLevel, Packet, StateError},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -104,8 +104,17 @@ impl<C: Checker> Cluster<C> {
         let batch = batch as u32;
         let fragment = fragment as usize;
         let replaced = plan.replaced();
-        let config =
-            ClusterConfig { membership, replaced, durability, ack_replicas, batch, fragment, slip };
+        let config = ClusterConfig {
+            membership,
+            replaced,
+            durability,
+            ack_replicas,
+            batch,
+            fragment,
+            slip,
+            missing_dependencies: Default::default(),
+            log_records_max: None,
+        };
         let checker = C::new(plan, &config);
         let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
@@ -324,11 +333,11 @@ impl<C: Checker> Cluster<C> {
         let mut handle = || {
             for (from, bytes) in &inputs {
                 if !is_ignored::<C::Service>(slip, &codec, bytes)? {
-                    host.take(time, Input::Datagram { from: *from, bytes })?;
+                    host.handle_input(time, Input::Datagram { from: *from, bytes })?;
                 }
             }
             if !matches!(slip, Some(Slip::Host(HostSlip::NoTimers))) {
-                host.take(time, Input::Tick)?;
+                host.handle_input(time, Input::Tick)?;
             }
             host.commit(time)
         };
@@ -369,7 +378,8 @@ impl<C: Checker> Cluster<C> {
     fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
         let read =
             self.config.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
-        let says = |packet: &_| matches!(packet, Packet::Joining { .. } | Packet::Known { .. });
+        let says =
+            |packet: &_| matches!(packet, Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. });
         read.is_ok_and(|(_, packet)| says(&packet))
     }
 
@@ -400,9 +410,9 @@ fn is_ignored<S: chinwag::Service>(
 ) -> Result<bool, HostError> {
     let Some(Slip::Host(slip)) = slip else { return Ok(false) };
     match (slip, codec.decode::<S>(bytes)) {
-        (HostSlip::IgnoresKnown, Ok((_, Packet::Known { .. }))) => Ok(true),
+        (HostSlip::IgnoresKnown, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
         (HostSlip::StopsAtGarbage, Err(_)) => {
-            Err(HostError::Unreadable { what: "datagram", why: "it is garbage".into() })
+            Err(StateError::Unreadable { what: "datagram", why: "it is garbage".into() }.into())
         }
         _ => Ok(false),
     }

@@ -189,8 +189,10 @@ impl<S: Service> Storage for SimStorage<S> {
         let mut saved = self.file.load()?;
         match self.slip {
             Some(StorageSlip::DropsTheLastBatch) => drop(saved.batches.pop()),
-            Some(StorageSlip::ForgetsTheImage) => saved.image = None,
-            Some(StorageSlip::ForgetsTheJournal) if saved.image.is_some() => saved.batches.clear(),
+            Some(StorageSlip::ForgetsTheImage) => saved.snapshot = None,
+            Some(StorageSlip::ForgetsTheJournal) if saved.snapshot.is_some() => {
+                saved.batches.clear()
+            }
             _ => {}
         }
         Ok(saved)
@@ -237,13 +239,13 @@ impl<S: Service> Storage for SimStorage<S> {
         }
     }
 
-    fn checkpoint(&mut self, image: &[u8]) -> Result<(), StorageError> {
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
         match self.slip {
             // The storage keeps the journal and never writes the image.
             Some(StorageSlip::SkipsCheckpoints) => Ok(()),
             _ => {
                 let before = (self.file.disk().dirty, self.file.disk().truly_dirty);
-                let done = self.file.checkpoint(image);
+                let done = self.file.checkpoint(snapshot);
                 // Without space, the storage abandons the new file, and the journal is as durable as before.
                 if let Err(StorageError::NoSpace { .. }) = done {
                     (self.file.disk().dirty, self.file.disk().truly_dirty) = before;

@@ -8,7 +8,7 @@ use crate::{
     random::Random,
     user_services,
 };
-use chinwag::storage::DurabilityLevel;
+use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::Serves;
 
 /// Duration of faults and requests in a run of few updates.

@@ -1,22 +1,24 @@
 //! A replica of a run: the deployed host, its disk, its clock, and its waiting datagrams.
 
 use crate::{
+    cluster::node_address,
     disk::{SimDisk, SimStorage, Written},
     mutations::{ClientSlip, HostSlip, Slip},
 };
 use chinwag::{
     ReplicaId, Service,
+    config::{Config, MissingDependencies, ReplicaConfig},
     host::{DropReason, Host, HostConfig, HostError, Observer},
-    protocol::{Destination, Event, Membership, Message, ReplicaManager, Sender},
-    server::{START_GRACE, replacement},
-    storage::{Durability, FileStorage, Identity, StorageError},
+    protocol::{Destination, Event, Membership, Message, Sender},
+    server::replacement,
+    storage::{Durability, DurabilityConfig, FileStorage, Identity, StorageError},
     telemetry::{Recorder, TraceHeader},
     wire::{ClusterId, Codec, Schema},
 };
 use chinwag_models::trace::MODELS_SERVICE;
 use std::{
-    cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, path::PathBuf,
-    rc::Rc, time::Duration,
+    cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, num::NonZeroU64,
+    path::PathBuf, rc::Rc, time::Duration,
 };
 
 /// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
@@ -88,6 +90,10 @@ pub struct ClusterConfig {
     pub batch: u32,
     /// The largest number of records in a datagram of gossip. If zero, as many as fit.
     pub fragment: usize,
+    /// How to handle updates with missing dependencies.
+    pub missing_dependencies: MissingDependencies,
+    /// The limit of the log, if any.
+    pub log_records_max: Option<NonZeroU64>,
     /// The seeded bug, if any.
     pub slip: Option<Slip>,
 }
@@ -121,27 +127,51 @@ impl ClusterConfig {
         Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
     }
 
-    fn manager(&self, id: ReplicaId, after: bool) -> ReplicaManager {
-        let mut node = ReplicaManager::new(id, self.membership(after));
-        node.batch = if self.ack_replicas > 1 { 1 } else { self.batch };
-        if let Some(Slip::Rules(mutant)) = self.slip {
-            node = node.with_rules(mutant.rules);
+    /// Returns the configuration file of a replica, before or after the replacement.
+    pub fn config(&self, id: ReplicaId, after: bool) -> Config {
+        let membership = self.membership(after);
+        let mut durability = DurabilityConfig {
+            level: self.durability.level(),
+            ack_replicas: self.ack_replicas,
+            ..DurabilityConfig::default()
+        };
+        if let Durability::Interval(interval) = self.durability {
+            durability.interval_ms = interval.as_millis() as u64;
         }
-        node
+        let mut replica = ReplicaConfig::new(id.0, PathBuf::new());
+        replica.gossip_batch = self.batch;
+        replica.log_records_max = self.log_records_max;
+        replica.missing_dependencies = self.missing_dependencies;
+        replica.durability = durability;
+        Config {
+            cluster: "simulated".into(),
+            service: "any".into(),
+            replicas: membership.places().map(|id| node_address(id).to_string()).collect(),
+            writable_replicas: Some(membership.writable),
+            replaced: self.replaced.filter(|_| after).map(|old| old.0).into_iter().collect(),
+            key_file: None,
+            value_bytes_max: None,
+            replica: Some(replica),
+            client: Default::default(),
+        }
     }
 
-    fn config(&self, id: ReplicaId, after: bool) -> HostConfig {
-        let node = self.manager(id, after);
-        let alone = self.membership.replicas == 1;
-        let careless = matches!(self.slip, Some(Slip::Host(HostSlip::NoGrace)));
-        HostConfig {
-            node,
-            codec: self.codec(after),
-            gossip_interval: Duration::from_millis(100),
-            grace: if alone || careless { Duration::ZERO } else { START_GRACE },
-            durability: self.durability,
-            ack_replicas: self.ack_replicas,
+    /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
+    /// is unique, so it serves as the random numbers of the process.
+    fn host_config(&self, id: ReplicaId, after: bool, now: u64) -> HostConfig {
+        let mut secret = [1; 24];
+        secret[..8].copy_from_slice(&(!now).to_le_bytes());
+        let mut config =
+            HostConfig::new(&self.config(id, after), (now ^ (now >> 16)) as u16, secret);
+        if self.fragment > 0 {
+            config.codec = config.codec.cutting(self.fragment);
         }
+        match self.slip {
+            Some(Slip::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),
+            Some(Slip::Host(HostSlip::NoGrace)) => config.grace = Duration::ZERO,
+            _ => {}
+        }
+        config
     }
 }
 
@@ -265,22 +295,14 @@ impl<S: Service> Node<S> {
             service: PhantomData,
         };
         let watch = MessageObserver(Rc::clone(&self.messages));
-        let config = cluster.config(self.id, self.is_reconfigured);
+        let config = cluster.host_config(self.id, self.is_reconfigured, now);
         let membership = config.node.membership;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         for peer in membership.members() {
             host.set_peer(peer, address(peer));
         }
-        // The time of the start is unique, so it identifies the process.
-        host.identify((now ^ (now >> 16)) as u16);
-        let mut random = [1; 24];
-        random[..8].copy_from_slice(&(!now).to_le_bytes());
-        host.propose_secret(chinwag::protocol::ClusterSecret::new(random));
-        if self.is_reconfigured {
-            host.set_earlier(vec![cluster.codec(false)]);
-        }
-        self.awaits_copy = host.has_no_copy();
+        self.awaits_copy = host.awaits_data();
         self.host = Some(host);
         Ok(())
     }
@@ -298,7 +320,7 @@ impl<S: Service> Node<S> {
         if !is_earlier {
             return Ok(disk);
         }
-        let node = cluster.manager(self.id, false);
+        let node = cluster.host_config(self.id, false, 0).node;
         let next = cluster.identity(self.id, true);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         replacement::record_in::<S, _>(storage, &node, &next)
@@ -306,7 +328,7 @@ impl<S: Service> Node<S> {
 
     /// Returns whether the new replica has received the copy for which it waited.
     pub fn got_copy(&self) -> bool {
-        self.awaits_copy && self.host.as_ref().is_some_and(|host| !host.has_no_copy())
+        self.awaits_copy && self.host.as_ref().is_some_and(|host| !host.awaits_data())
     }
 
     fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {

@@ -4,7 +4,7 @@
 mod text;
 
 use crate::fault::{Fault, Kind};
-use chinwag::{ReplicaId, storage::DurabilityLevel};
+use chinwag::{ReplicaId, wire::DurabilityLevel};
 use chinwag_models::model::Serves;
 
 /// The largest number of lines in the text of a plan.

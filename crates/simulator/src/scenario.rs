@@ -55,12 +55,8 @@ impl Follower for &mut Followers {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
         let cluster = cluster_config(node);
         let config = HostConfig {
-            node: node.clone(),
-            codec: cluster.codec(false),
             gossip_interval: GOSSIP_INTERVAL,
-            grace: Duration::ZERO,
-            durability: cluster.durability,
-            ack_replicas: cluster.ack_replicas,
+            ..HostConfig::without_handshake(node.clone(), cluster.codec(false))
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -199,5 +195,7 @@ fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
         batch,
         fragment: 0,
         slip: None,
+        missing_dependencies: Default::default(),
+        log_records_max: None,
     }
 }

@@ -65,7 +65,7 @@ pub fn step<B: Beside>(
         Input::Message(from, message) => arrive(hosts, now, id, *from, message)?,
         Input::Timer(timer @ (Timer::Gossip { .. } | Timer::Order)) => {
             let host = hosts.host(id);
-            host.expire(now, *timer).map_err(told("a timer"))?;
+            host.fire_timer(now, *timer).map_err(told("a timer"))?;
             host.commit(now).map_err(told("the journal"))?
         }
         Input::Timer(Timer::Retry { .. }) | Input::Request(_) => Output::default(),
@@ -138,7 +138,7 @@ pub fn lost<B: Beside>(
     let Input::Message(from, message) = input else { return Err("only gossip tells that".into()) };
     let (bytes, from) = carried(hosts, id, *from, message)?;
     let input = HostInput::Datagram { from, bytes: &bytes };
-    match hosts.host(id).take(now, input) {
+    match hosts.host(id).handle_input(now, input) {
         Err(HostError::StateLost { .. }) => Ok(()),
         other => Err(format!("the host of {id:?} should have stopped, but returned {other:?}")),
     }
@@ -153,7 +153,8 @@ fn arrive<B: Beside>(
 ) -> Result<Output, String> {
     let (bytes, from) = carried(hosts, id, from, message)?;
     let host = hosts.host(id);
-    host.take(now, HostInput::Datagram { from, bytes: &bytes }).map_err(told("a datagram"))?;
+    host.handle_input(now, HostInput::Datagram { from, bytes: &bytes })
+        .map_err(told("a datagram"))?;
     host.commit(now).map_err(told("the journal"))
 }
 
@@ -186,7 +187,7 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
         let (from, message) = match decoded {
             (from, Packet::Message(message)) => (from, message),
             // The questions after a start are lost, because gossip contains the same information here.
-            (_, Packet::Joining { .. }) => continue,
+            (_, Packet::Heartbeat { .. }) => continue,
             other => return Err(format!("{id:?} sent an unexpected message: {other:?}")),
         };
         if from != Sender::Replica(id) {

@@ -48,13 +48,9 @@ struct Member {
 impl Follower for &mut Live {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
         let config = HostConfig {
-            node: node.clone(),
-            // All hosts run in this program, so their versions are equal.
-            codec: Codec::new(ClusterId(1), node.membership),
             gossip_interval: GOSSIP_INTERVAL,
-            grace: Duration::ZERO,
             durability: Durability::default(),
-            ack_replicas: 1,
+            ..HostConfig::without_handshake(node.clone(), Codec::new(ClusterId(1), node.membership))
         };
         let members = usize::from(node.membership.replicas);
         while self.doors.len() < members + CLIENTS_MAX {

@@ -222,7 +222,7 @@ fn action<S: Service>(input: &TraceInput<S>) -> String {
         }
         TraceInput::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
         TraceInput::Timer(timer) => format!("handles the timer {timer:?}"),
-        TraceInput::TurnedAway { message, .. } => format!("has no room for {}", words(message)),
+        TraceInput::Refused { message, .. } => format!("refuses {}", words(message)),
         TraceInput::GiveUp { queries } => format!("gives up on {}", words(queries)),
     }
 }

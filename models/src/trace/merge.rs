@@ -223,7 +223,7 @@ impl<'a, S: Service> Merge<'a, S> {
 
     /// Checks that one identifier has one content, and counts messages from peers.
     fn note_input(&mut self, node: usize, step: &TraceStep<Witnessed<S>>) -> Result<(), Objection> {
-        let (TraceInput::Message { from, message } | TraceInput::TurnedAway { from, message }) =
+        let (TraceInput::Message { from, message } | TraceInput::Refused { from, message, .. }) =
             &step.input
         else {
             return Ok(());

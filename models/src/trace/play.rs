@@ -5,8 +5,8 @@ use super::{Difference, sound, witnessed::Witnessed};
 use chinwag::{
     Service,
     protocol::{
-        Change, Destination, Effects, Input, ManagerState, Message, Refusal, Replica,
-        ReplicaManager, Sender, Timer,
+        Change, Destination, Effects, Input, ManagerState, Message, Replica, ReplicaManager,
+        Sender, Timer, Update,
     },
     telemetry::{Digest, TraceInput, TraceState, TraceStep},
     wire::Codec,
@@ -153,14 +153,16 @@ impl<S: Service> Player<S> {
             TraceInput::Timer(timer) => {
                 return Err(Objection::new(format!("it has no timer {timer:?}")));
             }
-            TraceInput::TurnedAway { message: Message::Update(update), .. } => {
-                let id = update.id;
-                let reason = Refusal::DiskFull;
-                let refused = Message::Refused { id, reason };
+            TraceInput::Refused {
+                message: Message::Update(Update { id, .. }) | Message::Query { id, .. },
+                reason,
+                ..
+            } => {
+                let refused = Message::Refused { id: *id, reason: *reason };
                 fx.sends.push((Destination::FrontEnd(id.front_end), refused));
             }
-            TraceInput::TurnedAway { .. } => {
-                return Err(Objection::new("only updates are refused with a reply"));
+            TraceInput::Refused { .. } => {
+                return Err(Objection::new("only requests are refused with a reply"));
             }
             TraceInput::GiveUp { queries } => {
                 let gone = queries.iter().all(|id| state.give_up(*id));

@@ -116,7 +116,7 @@ impl Shadow {
                 let message = self.translate(message);
                 manager.step(local, Input::Message(*from, message)).0
             }
-            TraceInput::TurnedAway { .. } => return,
+            TraceInput::Refused { .. } => return,
             TraceInput::GiveUp { queries } => {
                 let mut next = local.clone();
                 for id in queries {

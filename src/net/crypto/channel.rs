@@ -169,8 +169,8 @@ impl<T: Transport> Transport for Channel<T> {
                 }
                 Err(why) => {
                     // Anyone can send datagrams, so only known addresses are remembered.
-                    let obstacle = LinkError::of_seal(why).filter(|_| sealer.sends_to(from));
-                    self.obstacles.extend(obstacle.map(|obstacle| (from, obstacle)));
+                    let link_error = link_error_of(why).filter(|_| sealer.sends_to(from));
+                    self.obstacles.extend(link_error.map(|link_error| (from, link_error)));
                     self.count(why);
                 }
             }
@@ -179,7 +179,7 @@ impl<T: Transport> Transport for Channel<T> {
         Ok(None)
     }
 
-    fn obstacle(&mut self) -> Option<(SocketAddr, LinkError)> {
+    fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
         self.obstacles.pop_first()
     }
 
@@ -189,5 +189,15 @@ impl<T: Transport> Transport for Channel<T> {
 
     fn refused(&self) -> u64 {
         self.dropped.values().sum()
+    }
+}
+
+/// Returns the reason for lost contact that follows from a datagram with an invalid seal.
+fn link_error_of(error: SealError) -> Option<LinkError> {
+    match error {
+        SealError::UnknownKey => Some(LinkError::UnknownKey),
+        SealError::Forged => Some(LinkError::OtherKey),
+        SealError::Plain => Some(LinkError::Unsealed),
+        _ => None,
     }
 }

@@ -9,7 +9,7 @@ use chinwag::{
     server,
     services::Store,
     session::{ClientSetup, RequestPolicy},
-    storage::{Durability, FileStorage, Identity},
+    storage::{FileStorage, Identity},
     wire::{ClusterId, Codec},
 };
 use std::{
@@ -92,13 +92,8 @@ impl Cluster {
         let mut node = ReplicaManager::new(replica, membership);
         node.batch = gossip.batch;
         let config = HostConfig {
-            node,
-            codec: self.codec,
             gossip_interval: gossip.every,
-            // The directory was made a moment ago: nothing can have been lost.
-            grace: Duration::ZERO,
-            durability: Durability::Fsync,
-            ack_replicas: 1,
+            ..HostConfig::without_handshake(node, self.codec)
         };
         let name = "bench".into();
         let service = "kv".into();

@@ -46,7 +46,7 @@ impl<C: Checker> Cluster<C> {
     pub fn compare_values(&mut self) {
         let checked = self.nodes.iter().filter(|node| node.suspect.is_none() && !node.awaits_copy);
         let hosts =
-            checked.filter_map(|node| node.host.as_ref()).filter(|host| !host.has_no_copy());
+            checked.filter_map(|node| node.host.as_ref()).filter(|host| !host.awaits_data());
         let replicas = hosts.map(|host| &host.state().replica);
         let digests: Vec<_> = replicas
             .map(|replica| {

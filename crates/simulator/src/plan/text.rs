@@ -9,7 +9,7 @@ use crate::{
     },
     user_services,
 };
-use chinwag::storage::DurabilityLevel;
+use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::Serves;
 use std::fmt;
 

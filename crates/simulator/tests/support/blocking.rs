@@ -2,11 +2,11 @@
 
 use chinwag::{
     Client, ReplicaId, Route, Service,
+    config::MissingDependencies,
     net::{Clock, Transport},
     protocol::{Message, Sender, Update},
     session::{ClientSetup, RequestPolicy},
-    storage::DurabilityLevel,
-    wire::{Packet, Transfer},
+    wire::{DurabilityLevel, Packet, Transfer},
 };
 use chinwag_models::model::Serves;
 use chinwag_simulator::{
@@ -95,6 +95,16 @@ impl<S: Service> Shared<S> {
 
     pub fn restart(&self, replica: u16) {
         self.restart_on(replica, Some(self.disk(replica)));
+    }
+
+    /// Restarts all replicas with this setting, and waits until they know each other.
+    pub fn restart_with(&self, missing_dependencies: MissingDependencies) {
+        self.0.borrow_mut().cluster.config.missing_dependencies = missing_dependencies;
+        let membership = self.0.borrow().cluster.config.membership;
+        for replica in membership.members() {
+            self.restart(replica.0);
+        }
+        self.pass(Duration::from_secs(1));
     }
 
     pub fn has_stopped(&self, replica: u16) -> bool {

@@ -13,13 +13,13 @@ use std::{
 };
 
 /// Bytes of the digest that names an image.
-pub const COPY_DIGEST_BYTES: usize = 16;
+pub const TRANSFER_ID_BYTES: usize = 16;
 
 /// Maximum size of an image, in bytes. The receiver must have this memory.
-pub const COPY_BYTES_MAX: u64 = 1 << 32;
+pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 32;
 
 /// Size of a piece, in bytes. It fits into a datagram with all headers.
-pub const COPY_PART_BYTES: usize = DATAGRAM_BYTES_MAX - 200;
+pub const CHUNK_BYTES: usize = DATAGRAM_BYTES_MAX - 200;
 
 /// Pieces in flight at the start of a transfer, after many losses, and at most.
 const WINDOW_FIRST: usize = 40;
@@ -30,32 +30,32 @@ const WINDOW_MAX: usize = 256;
 const GROWTH_ONE_IN: u64 = 16;
 
 /// How long to wait for a piece before requesting it again, until the round-trip time is known.
-pub const COPY_ASK_INTERVAL: Duration = Duration::from_millis(100);
+pub const CHUNK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The shortest wait for a piece. It allows for a sender that writes to its disk.
-const ASK_EVERY_MIN: Duration = Duration::from_millis(20);
+const CHUNK_RETRY_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The longest wait for a piece. The wait doubles while no piece arrives in time.
-pub const COPY_ASK_EVERY_MAX: Duration = Duration::from_secs(1);
+pub const CHUNK_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Requests without an answer after which a sender counts as gone.
-pub const COPY_TRIES_MAX: u32 = 20;
+pub const CHUNK_ATTEMPTS_MAX: u32 = 20;
 
 /// How long a sender keeps an image that nobody asks for.
-pub const COPY_KEEP: Duration = Duration::from_secs(10);
+pub const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) type Name = [u8; COPY_DIGEST_BYTES];
+pub(crate) type TransferId = [u8; TRANSFER_ID_BYTES];
 
 /// The digest with which a receiver requests an image that it does not know yet.
-pub(crate) const ANY: Name = [0; COPY_DIGEST_BYTES];
+pub(crate) const ANY: TransferId = [0; TRANSFER_ID_BYTES];
 
-const PART: u64 = COPY_PART_BYTES as u64;
+const PART: u64 = CHUNK_BYTES as u64;
 
 /// A piece of a copy of a replica, or of a long message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct CopyPart {
+pub struct Chunk {
     /// The digest of the image.
-    pub digest: [u8; COPY_DIGEST_BYTES],
+    pub digest: [u8; TRANSFER_ID_BYTES],
     /// The size of the image, in bytes.
     pub total: u64,
     /// Where the piece begins.
@@ -64,17 +64,17 @@ pub struct CopyPart {
     pub bytes: Vec<u8>,
 }
 
-fn name(image: &[u8]) -> Name {
+fn name(image: &[u8]) -> TransferId {
     let mut name = ANY;
-    name.copy_from_slice(&Sha256::digest(image)[..COPY_DIGEST_BYTES]);
+    name.copy_from_slice(&Sha256::digest(image)[..TRANSFER_ID_BYTES]);
     name
 }
 
 /// A request for up to 64 pieces of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Wanted {
+pub struct ChunkRequest {
     /// The digest of the image; zeros if the receiver does not know it yet.
-    pub digest: [u8; COPY_DIGEST_BYTES],
+    pub digest: [u8; TRANSFER_ID_BYTES],
     /// The number of a piece, from zero.
     pub first: u32,
     /// Bit `n` requests the piece `first + n`.
@@ -83,8 +83,8 @@ pub struct Wanted {
 
 /// The received part of an image. Its memory grows only with the pieces that arrive.
 #[derive(Debug)]
-pub(crate) struct Pieces {
-    name: Name,
+pub(crate) struct IncomingTransfer {
+    name: TransferId,
     total: u64,
     /// The received bytes before the first gap.
     bytes: Vec<u8>,
@@ -116,15 +116,15 @@ struct Asked {
 }
 
 /// Requests the first piece of any image, which tells the name and the length.
-impl Default for Pieces {
+impl Default for IncomingTransfer {
     fn default() -> Self {
         Self::of(ANY, 1)
     }
 }
 
-impl Pieces {
+impl IncomingTransfer {
     /// Begins to receive the image with this name and length.
-    pub fn of(name: Name, total: u64) -> Self {
+    pub fn of(name: TransferId, total: u64) -> Self {
         Self {
             name,
             total,
@@ -137,7 +137,7 @@ impl Pieces {
             halved_at: None,
             round_trip: None,
             is_measured: false,
-            wait: COPY_ASK_INTERVAL,
+            wait: CHUNK_RETRY_INTERVAL,
             tries: 0,
         }
     }
@@ -162,7 +162,7 @@ impl Pieces {
     }
 
     /// Returns the next request, until none is due.
-    pub fn ask(&mut self, now: Duration) -> Option<Wanted> {
+    pub fn ask(&mut self, now: Duration) -> Option<ChunkRequest> {
         self.find_losses(now);
         let first = self.needed().filter(|_| self.may_ask())?;
         let mut mask = 0;
@@ -175,12 +175,12 @@ impl Pieces {
             mask |= 1 << (piece - first);
         }
         let first = u32::try_from(first).expect("an image has at most `COPY_BYTES_MAX` bytes");
-        Some(Wanted { digest: self.name, first, mask })
+        Some(ChunkRequest { digest: self.name, first, mask })
     }
 
     /// Returns whether the sender has left too many requests unanswered.
     pub fn is_hopeless(&self) -> bool {
-        self.tries > COPY_TRIES_MAX
+        self.tries > CHUNK_ATTEMPTS_MAX
     }
 
     /// How many bytes have arrived without a gap.
@@ -189,7 +189,7 @@ impl Pieces {
     }
 
     /// Handles a piece of the sender's present image. Returns the image when it is complete and genuine.
-    pub fn take(&mut self, now: Duration, part: &CopyPart) -> Option<Vec<u8>> {
+    pub fn take(&mut self, now: Duration, part: &Chunk) -> Option<Vec<u8>> {
         if self.name == ANY {
             self.name = part.digest;
             self.total = part.total;
@@ -202,7 +202,7 @@ impl Pieces {
     }
 
     /// Keeps a piece, if it was requested and is still missing. Returns whether it was kept.
-    pub fn add(&mut self, now: Duration, part: &CopyPart) -> bool {
+    pub fn add(&mut self, now: Duration, part: &Chunk) -> bool {
         let piece = part.offset / PART;
         let length = PART.min(self.total.saturating_sub(part.offset));
         let fits = part.offset.is_multiple_of(PART) && part.bytes.len() as u64 == length;
@@ -255,7 +255,7 @@ impl Pieces {
             self.halved_at = Some(now);
             self.tries = self.tries + 1;
             if !std::mem::take(&mut self.is_measured) {
-                self.wait = (self.wait * 2).min(COPY_ASK_EVERY_MAX);
+                self.wait = (self.wait * 2).min(CHUNK_RETRY_INTERVAL_MAX);
             }
         }
     }
@@ -264,25 +264,25 @@ impl Pieces {
         let smoothed = self.round_trip.map_or(took, |before| (before * 7 + took) / 8);
         self.round_trip = Some(smoothed);
         self.is_measured = true;
-        self.wait = (smoothed * 2 + ASK_EVERY_MIN).min(COPY_ASK_EVERY_MAX);
+        self.wait = (smoothed * 2 + CHUNK_RETRY_INTERVAL_MIN).min(CHUNK_RETRY_INTERVAL_MAX);
     }
 }
 
 /// An image that is being sent. Clones share its bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Given {
-    name: Name,
+pub(crate) struct OutgoingTransfer {
+    name: TransferId,
     image: Arc<Vec<u8>>,
     asked: Duration,
 }
 
-impl Given {
+impl OutgoingTransfer {
     pub fn new(mut image: Vec<u8>, now: Duration) -> Self {
         image.shrink_to_fit();
         Self { name: name(&image), image: Arc::new(image), asked: now }
     }
 
-    pub fn name(&self) -> Name {
+    pub fn name(&self) -> TransferId {
         self.name
     }
 
@@ -291,19 +291,19 @@ impl Given {
     }
 
     pub fn is_kept(&self, now: Duration) -> bool {
-        now < self.asked + COPY_KEEP
+        now < self.asked + TRANSFER_IDLE_TIMEOUT
     }
 
     /// Returns the requested pieces, or the first piece if the request names another image.
-    pub fn answer(&mut self, now: Duration, wanted: Wanted) -> Vec<CopyPart> {
+    pub fn answer(&mut self, now: Duration, wanted: ChunkRequest) -> Vec<Chunk> {
         self.asked = now;
         let digest = self.name;
         let total = self.image.len() as u64;
         let (first, mask) =
             if wanted.digest == digest { (wanted.first, wanted.mask) } else { (0, 1) };
         let part = |piece: u64| {
-            let bytes = self.image.chunks(COPY_PART_BYTES).nth(piece.try_into().ok()?)?.to_vec();
-            Some(CopyPart { digest, total, offset: piece * PART, bytes })
+            let bytes = self.image.chunks(CHUNK_BYTES).nth(piece.try_into().ok()?)?.to_vec();
+            Some(Chunk { digest, total, offset: piece * PART, bytes })
         };
         let bits = (0..u64::from(u64::BITS)).filter(|bit| mask >> bit & 1 == 1);
         bits.filter_map(|bit| part(u64::from(first) + bit)).collect()

@@ -1,5 +1,5 @@
 //! Running digests of each origin's records, which show that one number was given to two updates.
-//! `divergence.rs` draws the consequences.
+//! `host/peers/history.rs` draws the consequences.
 //!
 //! Counts cannot show this: an old copy of a data directory has the right count again after it has accepted
 //! as many updates as it forgot. The digest up to a record is the sum of the hashes of this record and all
@@ -19,7 +19,7 @@ use std::{
 
 /// The digest up to each record in the log, and up to the last discarded record of each origin.
 #[derive(Debug, Default)]
-pub(super) struct Digests(BTreeMap<ReplicaId, Run>);
+pub(crate) struct Digests(BTreeMap<ReplicaId, Run>);
 
 /// The digests up to consecutive records of one origin.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Digests {
 
 /// Returns the records whose digests accompany gossip: for each origin, the last one that the gossip carries,
 /// and the last one that it confirms.
-pub(super) fn claims<S: Service>(gossip: &Gossip<S>) -> impl Iterator<Item = RecordKey> + '_ {
+pub(crate) fn claims<S: Service>(gossip: &Gossip<S>) -> impl Iterator<Item = RecordKey> + '_ {
     let origins = gossip.log.chunk_by(|one, next| one.origin == next.origin);
     let carried = origins.filter_map(<[_]>::last).map(|record| record.key());
     let confirmed = gossip.ts.entries().map(|(origin, seq)| RecordKey { origin, seq });
