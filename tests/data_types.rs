@@ -1,6 +1,6 @@
 //! The types of `chinwag::services::data` behave like the standard collections, also if one update makes many changes.
 
-use crate::hosts::request;
+use crate::common::hosts::request;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     protocol::ClientId,

@@ -4,6 +4,7 @@
 use crate::journal::identity;
 use chinwag::storage::{Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError};
 use proptest::prelude::*;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 /// An operation of the storage.
 #[derive(Clone, Copy, Debug)]
@@ -125,17 +126,6 @@ fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), count + 1, "{what}: cannot continue");
 }
 
-/// A random number generator with the same numbers in each run.
-struct Draw(u64);
-
-impl Draw {
-    fn bit(&mut self) -> bool {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        self.0 >> 63 == 1
-    }
-}
-
 /// Returns all disks that power loss may leave or, if there are too many, a sample of them. The flag tells
 /// whether the list is complete.
 fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
@@ -143,10 +133,10 @@ fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
     let all = choices <= CHOICES_MAX;
     let left = (0..1u64 << choices.min(CHOICES_MAX)).map(|mask| {
         let mut at = 0;
-        let mut draw = Draw(mask);
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(mask);
         disk.lose_power(PIECE, || {
             at += 1;
-            if all { mask >> (at - 1) & 1 == 1 } else { draw.bit() }
+            if all { mask >> (at - 1) & 1 == 1 } else { rng.random() }
         })
     });
     (left.collect(), all)
@@ -178,19 +168,19 @@ fn power_loss_keeps_synced_data_and_invents_nothing() {
 fn power_loss_while_recovering_from_power_loss_changes_nothing() {
     let mut whole = FaultyDisk::default();
     run(&mut whole, &SCRIPT);
-    let mut draw = Draw(1);
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut judged = 0;
     for first in 1..=whole.steps() {
         let mut disk = failing(FaultyDisk::default(), first);
         let progress = run(&mut disk, &SCRIPT);
-        let left = disk.lose_power(PIECE, || draw.bit());
+        let left = disk.lose_power(PIECE, || rng.random());
         let mut sound = left.clone();
         let _ = reopen(&mut sound);
         for second in 1..=sound.steps() {
             let mut disk = failing(left.clone(), second);
             assert!(reopen(&mut disk).is_err(), "the disk works without power");
             for _ in 0..8 {
-                let mut left = disk.lose_power(PIECE, || draw.bit());
+                let mut left = disk.lose_power(PIECE, || rng.random());
                 judge(&mut left, progress, &format!("steps {first}, {second}"));
                 judged += 1;
             }
@@ -213,8 +203,8 @@ proptest! {
     ) {
         let mut disk = failing(FaultyDisk::default(), fails_at);
         let progress = run(&mut disk, &calls);
-        let mut draw = Draw(seed);
-        let mut left = disk.lose_power(1, || draw.bit());
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut left = disk.lose_power(1, || rng.random());
         judge(&mut left, progress, "any script");
     }
 }

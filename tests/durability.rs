@@ -1,11 +1,9 @@
 //! The meaning of an acknowledgement at each durability level, and full and failing disks.
 
-#[path = "durability/socket.rs"]
 mod socket;
-#[path = "durability/space.rs"]
 mod space;
 
-use crate::hosts::{self, MS, address, open, request};
+use crate::common::hosts::{self, MS, address, open, request};
 use chinwag::{
     ReplicaId, Timestamp,
     host::{Counters, Host, HostConfig, HostError, Input, Output},

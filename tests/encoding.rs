@@ -1,6 +1,6 @@
 //! Ordinary serde types in a service, changes of these types, and data that cannot be stored.
 
-use crate::hosts::{self, address};
+use crate::common::hosts::{self, address};
 use chinwag::{
     AppliedUpdate, Client, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since,
     Timestamp,

@@ -4,9 +4,7 @@
 //!
 //! Each invariant can also fail: the same check finds a violation if one rule is replaced.
 
-#[path = "inductive/invariants.rs"]
 mod invariants;
-#[path = "inductive/sample.rs"]
 mod sample;
 
 use chinwag::protocol::{ClientId, Input, Rules, rules::STANDARD};

@@ -1,6 +1,6 @@
 //! Storage: acknowledged data survives power loss, and damaged data is detected.
 
-use crate::hosts::{self, address};
+use crate::common::hosts::{self, address};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     host::{Counters, Host, HostError, Input},
@@ -13,7 +13,6 @@ use chinwag::{
 };
 use std::{fs, io, path::Path, time::Duration};
 
-#[path = "journal/copies.rs"]
 mod copies;
 
 const HEADER: usize = 36;

@@ -1,19 +1,19 @@
 //! Tests of the library in one process. They start no other processes and take hardly any real time.
 
 mod common;
-#[path = "common/hosts.rs"]
-mod hosts;
 
+mod async_client;
+mod byzantine;
 mod conversions;
 mod corpus;
 mod data_types;
 mod disk;
 mod durability;
+mod embedded;
 mod encoding;
 mod faults;
 mod inductive;
 mod journal;
-mod lies;
 mod migration;
 mod pacing;
 mod panics;
@@ -21,9 +21,9 @@ mod polls;
 mod protocol;
 mod scenarios;
 mod schedules;
-mod seed;
 mod services;
 mod simulated_service;
+mod statements;
 mod tidy;
 mod timestamps;
 mod value_digests;

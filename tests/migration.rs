@@ -204,7 +204,7 @@ fn interrupted_migration_is_repeated() {
 #[test]
 fn earlier_version_with_other_types_is_refused() {
     let plain = config(Path::new("unused")).codec();
-    let id = crate::hosts::request(1);
+    let id = crate::common::hosts::request(1);
     let op = variants_sorted::Op::Check(7);
     let update = Update::<variants_sorted::List> {
         id,

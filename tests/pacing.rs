@@ -1,6 +1,8 @@
 //! Pacing: when a host repeats records for its peers, and which records it omits because they are in flight.
 
-use crate::hosts::{self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request};
+use crate::common::hosts::{
+    self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request,
+};
 use chinwag::{
     ReplicaId,
     host::{Input, Output, PULL_INTERVAL, PULLS_MAX, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL},

@@ -1,6 +1,6 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
 
-use crate::hosts::{self, GOSSIP_INTERVAL, MS, address};
+use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address};
 use chinwag::{
     AppliedUpdate, Client, ClientError, Order, ReplicaId, RequestId, Route, Service, Since,
     Timestamp,

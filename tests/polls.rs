@@ -1,6 +1,6 @@
 //! A host in memory serves the polls of subscribers in other processes.
 
-use crate::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
+use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
 use chinwag::{
     Notification, NotificationKind, Service,
     command::AsJson,

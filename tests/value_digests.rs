@@ -1,6 +1,6 @@
 //! The digests of values, and their cost for a replica. `comparison.rs` tests `doctor` with running replicas.
 
-use crate::hosts;
+use crate::common::hosts;
 use chinwag::{
     AppliedUpdate, Datum, Service, Timestamp,
     encoding::{DEPTH_MAX, Likeness, ValueDigest},

@@ -1,6 +1,6 @@
 //! Encoding and decoding are inverse, and no datagram from the network can do harm.
 
-use crate::hosts;
+use crate::common::hosts;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
@@ -17,8 +17,7 @@ use proptest::{collection::vec, prelude::*};
 use sha2::{Digest, Sha256};
 use std::{sync::Arc, time::Duration};
 
-#[path = "common/packets.rs"]
-mod packets;
+use crate::common::packets;
 use packets::{GROUP, codec, packet};
 
 fn datagram() -> impl Strategy<Value = Vec<u8>> {

@@ -7,11 +7,13 @@
 
 mod cluster;
 mod ghost;
-mod slips;
+pub mod hosts;
+pub mod packets;
+mod seeded_bug;
 mod transcript;
 
 pub use cluster::{Client, Cluster, Manager, Packet, Texts};
-pub use slips::rules;
+pub use seeded_bug::rules;
 pub use transcript::{Transcript, entries};
 
 use chinwag::{ReplicaId, Timestamp, protocol::Membership};

@@ -1,6 +1,6 @@
 //! The proposals of a leader, step by step.
 
-use crate::hosts::{codec, request};
+use crate::common::hosts::{codec, request};
 use chinwag::{
     ReplicaId, RequestId, Service,
     protocol::{

@@ -1,12 +1,12 @@
 //! The output and the files of `chinwag bench`. The tests do not judge the measurements, because these depend
 //! on the machine.
 
+use crate::common::processes::chinwag;
 use serde_json::Value;
-use std::process::{Command, Output};
+use std::process::Output;
 
 fn bench(words: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-    command.arg("bench").args(words).env_remove("CHINWAG_CONFIG").output().unwrap()
+    chinwag().arg("bench").args(words).output().unwrap()
 }
 
 #[test]

@@ -1,60 +1,48 @@
 //! Commands, messages and exit codes of the program, for people and for scripts.
 
-use chinwag::{Config, net::free_addresses, services::Counter, wire::Packet};
+use crate::common::processes::{Cluster, Process};
+use chinwag::{
+    Config, Service,
+    services::{BulletinBoard, Counter, OrSet, Store},
+    wire::Packet,
+};
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::{BufRead, BufReader, Write},
+    io::Write,
     net::{SocketAddr, UdpSocket},
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Output, Stdio},
     thread,
 };
 
 /// A cluster of one replica, with its files.
-struct One {
-    directory: tempfile::TempDir,
-    replica: Option<Child>,
-}
+struct One(Cluster);
 
 impl One {
     /// Writes the configuration without starting the replica.
-    fn absent(service: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let address = free_addresses(1).unwrap()[0];
-        let text = format!(
-            "cluster = 'cli'\nservice = '{service}'\nreplicas = ['{address}']\n\
-             [replica]\nid = 0\ndata_dir = 'rm0'\n"
-        );
-        fs::write(directory.path().join("one.toml"), text).unwrap();
-        Self { directory, replica: None }
+    fn absent<S: Service>() -> Self {
+        let cluster = Cluster::of::<S>(1);
+        cluster.configure(|_| {});
+        Self(cluster)
     }
 
-    fn serving(service: &str) -> Self {
-        let mut one = Self::absent(service);
-        let mut command = one.command(&["serve", "--init"]);
-        one.replica = Some(command.stderr(Stdio::null()).spawn().unwrap());
-        let up = (0..20).any(|_| one.run(&["status", "--timeout-ms", "1000"]).status.success());
-        assert!(up, "it does not answer");
-        one
-    }
-
-    fn stop(&mut self) {
-        if let Some(replica) = &mut self.replica {
-            let _ = replica.kill();
-            let _ = replica.wait();
-        }
+    fn serving<S: Service>() -> Self {
+        Self(Cluster::start::<S>(1, 0))
     }
 
     /// Returns a configuration for a path to the counter's replica that loses every update.
     fn behind_loss_of_updates(&self) -> String {
-        let config = Config::read(&self.config()).unwrap();
+        let config = Config::read(&self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
         let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
         let path = self.path("lossy.toml");
         let address = relay.local_addr().unwrap();
-        fs::write(&path, format!("cluster = 'cli'\nservice = 'counter'\nreplicas = ['{address}']"))
-            .unwrap();
+        fs::write(
+            &path,
+            format!("cluster = 'test'\nservice = 'counter'\nreplicas = ['{address}']"),
+        )
+        .unwrap();
         thread::spawn(move || {
             let mut buffer = [0; 2_000];
             let mut client = replica;
@@ -73,41 +61,21 @@ impl One {
         path
     }
 
-    fn config(&self) -> PathBuf {
-        self.directory.path().join("one.toml")
-    }
-
     fn path(&self, name: &str) -> String {
-        self.directory.path().join(name).to_str().unwrap().to_owned()
-    }
-
-    fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-        command.args(words).env("CHINWAG_CONFIG", self.config());
-        command
-    }
-
-    fn run(&self, words: &[&str]) -> Output {
-        self.command(words).output().unwrap()
+        self.0.file(name).to_str().unwrap().to_owned()
     }
 
     /// Runs a command. Returns its exit code, its output and its errors.
     fn says(&self, words: &[&str]) -> (i32, String, String) {
-        let Output { status, stdout, stderr } = self.run(words);
+        let Output { status, stdout, stderr } = self.0.call(words);
         let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_string();
         (status.code().unwrap(), text(stdout), text(stderr))
     }
 }
 
-impl Drop for One {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
 #[test]
 fn options_may_follow_words_and_numbers_may_be_negative() {
-    let one = One::serving("counter");
+    let one = One::serving::<Counter>();
 
     let (code, _, said) = one.says(&["update", "add", "-5", "--timeout-ms", "5000"]);
     assert_eq!((code, said.as_str()), (0, ""));
@@ -116,7 +84,7 @@ fn options_may_follow_words_and_numbers_may_be_negative() {
 
 #[test]
 fn number_out_of_range_is_rejected_with_the_limits() {
-    let one = One::absent("counter");
+    let one = One::absent::<Counter>();
 
     let (code, _, said) = one.says(&["update", "add", "9223372036854775808"]);
 
@@ -128,7 +96,7 @@ fn number_out_of_range_is_rejected_with_the_limits() {
 
 #[test]
 fn absent_key_differs_from_an_empty_value() {
-    let one = One::serving("kv");
+    let one = One::serving::<Store>();
     assert_eq!(one.says(&["update", "put", "empty", ""]).0, 0);
 
     let nothing = "chinwag: no value found";
@@ -138,7 +106,7 @@ fn absent_key_differs_from_an_empty_value() {
 
 #[test]
 fn update_without_session_replaces_the_value() {
-    let kv = One::serving("kv");
+    let kv = One::serving::<Store>();
     for value in ["open", "closed"] {
         assert_eq!(kv.says(&["update", "put", "door", value]).0, 0);
     }
@@ -146,7 +114,7 @@ fn update_without_session_replaces_the_value() {
     assert_eq!(kv.says(&["update", "delete", "door"]).0, 0);
     assert_eq!(kv.says(&["query", "keys"]).1, "");
 
-    let set = One::serving("set");
+    let set = One::serving::<OrSet>();
     assert_eq!(set.says(&["update", "add", "milk"]).0, 0);
     assert_eq!(set.says(&["update", "remove", "milk"]).0, 0);
     assert_eq!(set.says(&["query", "elements"]).1, "");
@@ -154,9 +122,9 @@ fn update_without_session_replaces_the_value() {
 
 #[test]
 fn dash_stands_for_standard_input() {
-    let one = One::serving("kv");
+    let one = One::serving::<Store>();
     let text = "open\nwide".repeat(20_000);
-    let mut put = one.command(&["update", "put", "door", "-"]);
+    let mut put = one.0.command(&["update", "put", "door", "-"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     put.stdin.take().unwrap().write_all(format!("{text}\n").as_bytes()).unwrap();
     assert!(put.wait().unwrap().success());
@@ -166,10 +134,10 @@ fn dash_stands_for_standard_input() {
 
 #[test]
 fn parallel_calls_with_one_session_wait_for_each_other() {
-    let one = One::serving("counter");
+    let one = One::serving::<Counter>();
     let session = one.path("ann");
     let add = || {
-        one.command(&["update", "add", "1", "--session", &session]).stdout(Stdio::null()).spawn()
+        one.0.command(&["update", "add", "1", "--session", &session]).stdout(Stdio::null()).spawn()
     };
     let calls: Vec<_> = (0..10).map(|_| add().unwrap()).collect();
     for mut call in calls {
@@ -181,8 +149,8 @@ fn parallel_calls_with_one_session_wait_for_each_other() {
 
 #[test]
 fn reply_to_an_unknown_post_is_reported() {
-    let one = One::serving("board");
-    let session = one.directory.path().join("ann");
+    let one = One::serving::<BulletinBoard>();
+    let session = one.0.file("ann");
     let session = session.to_str().unwrap();
     assert_eq!(one.says(&["update", "--session", session, "post", "Lost: my dog"]).0, 0);
     let (_, shown, _) = one.says(&["query", "--session", session]);
@@ -201,7 +169,7 @@ fn reply_to_an_unknown_post_is_reported() {
 
 #[test]
 fn exit_code_distinguishes_failure_from_unknown_outcome() {
-    let mut one = One::serving("counter");
+    let mut one = One::serving::<Counter>();
     let session = one.path("ann");
     assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
     let lossy = one.behind_loss_of_updates();
@@ -209,7 +177,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let again = ["update", "add", "1", "--timeout-ms", "3000", "--session", &session];
     let (code, _, said) = one.says(&[&again[..], &["--config", &lossy]].concat());
     assert_eq!(code, 3, "an update without a reply may or may not take effect: {said}");
-    one.stop();
+    one.0.kill(0);
     let (code, _, said) =
         one.says(&["update", "add", "1", "--timeout-ms", "100", "--session", &session]);
     assert_eq!(code, 1, "no replica has verified the session, so no update was sent: {said}");
@@ -229,11 +197,11 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
 
 #[test]
 fn name_without_address_is_named_at_once() {
-    let one = One::absent("kv");
+    let one = One::absent::<Store>();
     // No resolver sends a label of this length to a name server.
     let name = format!("{}.invalid:7400", "x".repeat(64));
     let text = format!("cluster = 'cli'\nservice = 'kv'\nreplicas = ['{name}']\n");
-    fs::write(one.config(), text).unwrap();
+    fs::write(one.0.path(0), text).unwrap();
 
     for words in [vec!["update", "put", "k", "v"], vec!["query", "keys"]] {
         let (code, _, said) = one.says(&words);
@@ -243,30 +211,30 @@ fn name_without_address_is_named_at_once() {
 
 #[test]
 fn doctor_names_an_unreachable_replica_and_a_remedy() {
-    let sick = One::absent("kv");
+    let sick = One::absent::<Store>();
     let (code, found, said) = sick.says(&["doctor", "--timeout-ms", "50"]);
     assert_eq!((code, said.as_str()), (1, "chinwag: 1 problem"));
     assert!(found.contains("does not answer") && found.contains("chinwag serve"), "{found}");
 
-    let (code, found, said) = One::serving("kv").says(&["doctor"]);
+    let (code, found, said) = One::serving::<Store>().says(&["doctor"]);
     assert_eq!((code, said.as_str()), (0, ""));
     assert!(found.contains("is healthy"), "{found}");
 }
 
 #[test]
 fn program_prints_completions_and_manual_pages() {
-    let one = One::absent("kv");
+    let one = One::absent::<Store>();
     for shell in ["bash", "zsh", "fish"] {
         let (code, script, _) = one.says(&["completions", shell]);
         assert!(code == 0 && script.contains("doctor"), "{shell}");
     }
 
-    let pages = one.directory.path().to_str().unwrap();
+    let pages = one.0.directory.path().to_str().unwrap();
     assert_eq!(one.says(&["man", pages]).0, 0);
-    let page = fs::read_to_string(one.directory.path().join("chinwag.1")).unwrap();
+    let page = fs::read_to_string(one.0.file("chinwag.1")).unwrap();
     assert!(page.contains("Exit codes:"), "{page}");
     for page in ["update", "cluster", "keygen", "keys-add", "bench-update", "verify", "top"] {
-        let path = one.directory.path().join(format!("chinwag-{page}.1"));
+        let path = one.0.file(&format!("chinwag-{page}.1"));
         let page = fs::read_to_string(path).unwrap();
         assert!(page.contains("\\-\\-json"), "{page}");
     }
@@ -289,7 +257,7 @@ fn fields(object: &Value) -> Vec<&str> {
 /// `docs/client.md` lists the fields.
 #[test]
 fn every_command_prints_its_result_as_json() {
-    let mut one = One::serving("kv");
+    let mut one = One::serving::<Store>();
     let put = ["update", "put", "k", "v", "--json"];
     let updated = objects(&one, &put).remove(0);
     assert_eq!(fields(&updated), ["id", "position", "remark", "token", "ts"]);
@@ -318,8 +286,8 @@ fn every_command_prints_its_result_as_json() {
         assert!(fields(&objects(&one, &load)[0]).contains(&"per_second"));
     }
 
-    one.stop();
-    let data = one.directory.path().join("rm0");
+    one.0.kill(0);
+    let data = one.0.file("rm0");
     let verified = objects(&one, &["verify", data.to_str().unwrap(), "--json"]);
     assert_eq!(verified.iter().map(fields).collect::<Vec<_>>(), [["directory"], ["replica"]]);
     let dumped = objects(&one, &["dump", data.to_str().unwrap(), "--json"]);
@@ -332,8 +300,8 @@ fn every_command_prints_its_result_as_json() {
 
 #[test]
 fn keys_are_printed_as_json_without_secrets() {
-    let one = One::absent("kv");
-    let file = |name| one.directory.path().join(name).to_str().unwrap().to_owned();
+    let one = One::absent::<Store>();
+    let file = |name| one.0.file(name).to_str().unwrap().to_owned();
     let ring = file("ring");
     let clients = file("clients");
     let key = |id: u16, used_by: &str, primary: bool| json!({ "id": id, "use": used_by, "primary": primary });
@@ -357,19 +325,16 @@ fn keys_are_printed_as_json_without_secrets() {
 
 /// Runs `chinwag cluster` in this directory, calls `meanwhile`, and stops the cluster.
 fn with_cluster(one: &One, dir: &str, meanwhile: impl FnOnce(&Value)) {
-    let mut cluster = one.command(&["cluster", "--replicas", "2", "--json", "--dir", dir]);
-    let mut cluster = cluster.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(cluster.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    meanwhile(&serde_json::from_str(&line).unwrap());
-    assert!(Command::new("kill").arg(cluster.id().to_string()).status().unwrap().success());
-    assert!(cluster.wait().unwrap().success());
+    let mut command = one.0.command(&["cluster", "--replicas", "2", "--json", "--dir", dir]);
+    let (cluster, started) = Process::spawn_json(&mut command);
+    meanwhile(&started);
+    assert!(cluster.terminate().success());
 }
 
 #[test]
 fn cluster_prints_its_addresses_as_json() {
-    let one = One::absent("kv");
-    with_cluster(&one, one.directory.path().join("c").to_str().unwrap(), |started| {
+    let one = One::absent::<Store>();
+    with_cluster(&one, one.0.file("c").to_str().unwrap(), |started| {
         assert_eq!(fields(started), ["config", "replicas"]);
         assert!(PathBuf::from(started["config"].as_str().unwrap()).exists());
         let replicas = started["replicas"].as_array().unwrap();
@@ -380,11 +345,11 @@ fn cluster_prints_its_addresses_as_json() {
 
 #[test]
 fn sessions_of_a_deleted_cluster_are_refused() {
-    let one = One::absent("kv");
-    let dir = one.directory.path().join("demo");
+    let one = One::absent::<Store>();
+    let dir = one.0.file("demo");
     let demo = dir.to_str().unwrap();
     let config = dir.join("cluster.toml");
-    let [inside, outside] = [dir.join("ann"), one.directory.path().join("ann")];
+    let [inside, outside] = [dir.join("ann"), one.0.file("ann")];
     let put = |session: &PathBuf| {
         let files = ["--config", config.to_str().unwrap(), "--session", session.to_str().unwrap()];
         one.says(&[&["update"], &files[..], &["put", "door", "open"]].concat())
@@ -405,7 +370,7 @@ fn sessions_of_a_deleted_cluster_are_refused() {
 
 #[test]
 fn help_lists_only_the_commands_requests_and_options() {
-    let one = One::absent("kv");
+    let one = One::absent::<Store>();
     let texts = ["put KEY TEXT", "deposit NUMBER", "get KEY", "--fresh", "--prefix", "--limit"];
 
     let listed = |command| {
@@ -420,7 +385,7 @@ fn help_lists_only_the_commands_requests_and_options() {
 
 #[test]
 fn copies_of_a_session_file_lose_no_update() {
-    let one = One::serving("kv");
+    let one = One::serving::<Store>();
     let add = |file| one.says(&["update", "--session", &one.path(file), "add", "visits", "1"]).0;
     assert_eq!(add("first"), 0);
     fs::copy(one.path("first"), one.path("copy")).unwrap();

@@ -1,6 +1,6 @@
 //! `doctor` compares the values of running replicas of a service that can make the usual mistakes.
 
-use crate::processes::{self, chinwag, wait_until};
+use crate::common::processes::{self, chinwag, wait_until};
 use chinwag::{
     AppliedUpdate, MigrateFrom, ReplicaId, Route, Server, Service, Timestamp, client, net,
     protocol::Migrations, services::Store,
@@ -143,14 +143,7 @@ impl Site {
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
         let config = chinwag::Config::read(&self.config(id)).unwrap();
-        let name = (client::random_client_id().unwrap(), 0);
-        let client = client::connect::<Stock<1>>(
-            &config,
-            name,
-            config.membership().zero(),
-            processes::TIMEOUT,
-        );
-        let mut client = client.unwrap();
+        let mut client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
         wait_until("the replica is ready", || {
             client
                 .status(ReplicaId(id), Duration::from_secs(1))

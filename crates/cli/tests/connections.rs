@@ -1,11 +1,10 @@
 //! Connections to the HTTP API of a replica process that can open few files.
 
-use serde_json::Value;
+use crate::common::processes::{PROGRAM, Process, TIMEOUT};
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
-    process::{Command, Stdio},
-    time::Duration,
+    process::Command,
 };
 
 #[test]
@@ -13,13 +12,11 @@ fn idle_connections_leave_descriptors_for_checkpoints() {
     let directory = tempfile::tempdir().unwrap();
     let script = r#"ulimit -n 100; exec "$0" cluster --replicas 1 --json --dir "$1""#;
     let mut command = Command::new("sh");
-    command.args(["-c", script, env!("CARGO_BIN_EXE_chinwag")]).arg(directory.path());
-    let mut cluster = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let started = BufReader::new(cluster.stdout.take().unwrap()).lines().next();
-    let started: Value = started.unwrap().unwrap().parse().unwrap();
+    command.args(["-c", script, PROGRAM]).arg(directory.path());
+    let (_cluster, started) = Process::spawn_json(&mut command);
     let address = started["replicas"][0]["api"].as_str().unwrap().split('/').nth(2).unwrap();
     let writer = TcpStream::connect(address).unwrap();
-    writer.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    writer.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut lines = BufReader::new(&writer).lines().map_while(Result::ok);
     let mut put = |bytes| {
         let head = format!("PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: {bytes}");
@@ -31,7 +28,5 @@ fn idle_connections_leave_descriptors_for_checkpoints() {
     let _idle: Vec<_> = (0..110).map(|_| TcpStream::connect(address).unwrap()).collect();
     let stored = (0..20).take_while(|_| put(chinwag::host::CHECKPOINT_BYTES_MIN / 16)).count();
 
-    cluster.kill().unwrap();
-    cluster.wait().unwrap();
     assert_eq!((first, stored), (true, 20));
 }

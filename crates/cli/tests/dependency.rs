@@ -1,11 +1,7 @@
 //! A session that depends on an update of a lost replica, with real processes.
 
-use crate::processes;
-use chinwag::{
-    ClientError, ReplicaId, Route, services::Counter, session::MissingUpdates,
-    storage::DurabilityConfig,
-};
-use processes::{Cluster, TIMEOUT, chinwag};
+use crate::common::processes::{Cluster, TIMEOUT, chinwag};
+use chinwag::{ClientError, ReplicaId, Route, services::Counter, session::MissingUpdates};
 use std::{
     process::Output,
     time::{Duration, Instant},
@@ -26,7 +22,8 @@ fn call(cluster: &Cluster, words: &[&str]) -> Output {
 
 #[test]
 fn query_reports_updates_lost_with_a_replica() {
-    let mut cluster = Cluster::start_with::<Counter>(3, 0, DurabilityConfig::default(), NEVER_MS);
+    let mut cluster = Cluster::of::<Counter>(3)
+        .launch::<Counter>(|replica| replica.gossip_interval_ms = NEVER_MS);
     let mut dependent = cluster.client::<Counter>(WAIT);
     dependent.set_route(Route::Only(ReplicaId(0)));
     let before = cluster.client::<Counter>(TIMEOUT).token();

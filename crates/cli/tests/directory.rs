@@ -1,5 +1,6 @@
 //! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
 
+use crate::common::processes;
 use chinwag::{
     ReplicaId, RequestId,
     host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
@@ -72,7 +73,7 @@ fn directory() -> tempfile::TempDir {
 }
 
 fn chinwag(words: &[&str], directory: &Path) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+    let mut command = processes::chinwag();
     let Output { status, stdout, stderr } = command.args(words).arg(directory).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (status.code().unwrap(), text(stdout), text(stderr))

@@ -5,29 +5,26 @@
 //! the model. `docs/faults.md` lists the faults.
 #![cfg(target_os = "linux")]
 
-#[path = "failures/chance.rs"]
-pub mod chance;
-#[path = "failures/cluster.rs"]
 pub mod cluster;
-#[path = "failures/load.rs"]
 mod load;
-#[path = "failures/namespaces.rs"]
 mod namespaces;
-#[path = "failures/proxy.rs"]
 pub mod proxy;
-#[path = "failures/system.rs"]
+pub mod seeds;
 mod system;
 
-use chance::{Chance, seed};
+use crate::common::processes::wait_until;
 use chinwag::{
     ClientError, ReplicaId, RequestId, Route,
     protocol::{ClientId, Message, Refusal, Sender, Serial},
     services::{OrSet, OrSetOp},
     wire::Packet,
 };
-use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may, wait_until};
+use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may};
 use load::{Event, Progress, Sessions, under_load, verdict};
-use proxy::{End, Weather};
+use proxy::{End, LinkFaults};
+use rand::RngExt;
+use rustix::process::Signal;
+use seeds::{rng_of, seed};
 use std::{
     collections::BTreeSet,
     fs,
@@ -60,23 +57,23 @@ fn is_minority(end: End) -> bool {
 
 #[test]
 fn acknowledged_updates_survive_kill_9() {
-    let mut chance = Chance::of([seed(), 9]);
+    let mut rng = rng_of([seed(), 9]);
     let (_, cluster) = survives(false, |cluster, progress| {
         for _ in 0..8 {
-            thread::sleep(chance.between(10, 200) as u32 * MS);
-            let first = chance.between(0, 2) as u16;
+            thread::sleep(rng.random_range(10..=200) * MS);
+            let first = rng.random_range(0..=2);
             // Kills one replica, two, or all.
-            let victims = (0..chance.between(1, 3) as u16).map(|i| (first + i) % REPLICAS);
+            let victims = (0..rng.random_range(1..=3)).map(|i| (first + i) % REPLICAS);
             let victims: Vec<_> = victims.collect();
             for id in victims.iter() {
                 cluster.kill(*id);
             }
-            thread::sleep(chance.between(0, 100) as u32 * MS);
+            thread::sleep(rng.random_range(0..=100) * MS);
             for id in victims {
                 cluster.run(id, false);
                 // Sometimes the replica is killed again while it recovers.
-                while chance.permille(400) {
-                    thread::sleep(chance.between(0, 20) as u32 * MS);
+                while rng.random_bool(0.4) {
+                    thread::sleep(rng.random_range(0..=20) * MS);
                     cluster.kill(id);
                     cluster.run(id, false);
                 }
@@ -90,9 +87,9 @@ fn acknowledged_updates_survive_kill_9() {
 
 /// Cuts the links between the two sides that `cut` selects.
 fn part(cluster: &Cluster, cut: impl Fn(End, End) -> bool) {
-    cluster.network.set(|from, to| Weather {
+    cluster.network.set(|from, to| LinkFaults {
         cut: is_minority(from) != is_minority(to) && cut(from, to),
-        ..Weather::default()
+        ..LinkFaults::default()
     });
 }
 
@@ -163,20 +160,20 @@ fn one_way_link_preserves_consistency() {
 fn paused_replica_resumes_without_a_message_storm() {
     let (_, cluster) = survives(false, |cluster, progress| {
         for id in 0..REPLICAS {
-            cluster.signal(id, "-STOP");
+            cluster.signal(id, Signal::STOP);
             // This is longer than a client waits for a replica, and fifty times the gossip interval.
             thread::sleep(1_000 * MS);
             progress.wait(&ALL, 10);
-            cluster.signal(id, "-CONT");
+            cluster.signal(id, Signal::CONT);
             progress.wait(&ALL, 5);
         }
     });
     // When all records are acknowledged, a pause of a hundred gossip intervals causes hardly any messages.
     let sent = || cluster.network.counts(|from, _| from == End::Replica(0)).passed;
-    cluster.signal(0, "-STOP");
+    cluster.signal(0, Signal::STOP);
     thread::sleep(2_000 * MS);
     let before = sent();
-    cluster.signal(0, "-CONT");
+    cluster.signal(0, Signal::CONT);
     cluster.wait_until_quiet();
     thread::sleep(200 * MS);
     let after = sent() - before;
@@ -188,7 +185,7 @@ fn paused_replica_resumes_without_a_message_storm() {
 fn unreliable_network_loses_and_repeats_no_update() {
     let (_, cluster) = survives(true, |cluster, progress| {
         let storm =
-            Weather { lost: 300, twice: 300, late: 100, delay_ms: 40, ..Weather::default() };
+            LinkFaults { lost: 300, twice: 300, late: 100, delay_ms: 40, ..LinkFaults::default() };
         cluster.network.set(|_, _| storm);
         progress.wait(&ALL, 15);
         let counts = cluster.network.counts(|_, _| true);
@@ -217,12 +214,14 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
                     End::Client(number) => 10 + number as u64,
                 };
                 let numbers = [seed, round, place(from), place(to)];
-                let cut = apart(from, to) || Chance::of(numbers).permille(300);
-                Weather { cut, delay_ms: 10, ..Weather::default() }
+                let cut = apart(from, to) || rng_of(numbers).random_bool(0.3);
+                LinkFaults { cut, delay_ms: 10, ..LinkFaults::default() }
             });
             thread::sleep(40 * MS);
         }
-        cluster.network.set(|from, to| Weather { cut: apart(from, to), ..Weather::default() });
+        cluster
+            .network
+            .set(|from, to| LinkFaults { cut: apart(from, to), ..LinkFaults::default() });
         let held = |id| cluster.status(id).unwrap().replica_ts;
         let made = held(0).get(ReplicaId(0));
         wait_until("news crosses the bridge", || held(1).get(ReplicaId(0)) >= made);

@@ -1,52 +1,43 @@
 //! The live view of real processes, over HTTP. `scripts/browser.sh` tests the page itself.
 
+use crate::common::processes::{Process, TIMEOUT, chinwag, text, wait_until};
 use chinwag::net;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::TcpStream,
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-/// The time limit for every expected event. After it, the test fails.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// A cluster of `chinwag cluster --watch`, which ends when this value is dropped.
 struct Watched {
-    child: Child,
+    process: Process,
     started: Value,
-    /// A replica that the test has restarted.
-    again: Option<Child>,
     directory: tempfile::TempDir,
 }
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        for i in 0..self.started["replicas"].as_array().map_or(0, Vec::len) {
-            self.signal(i, "CONT");
+        // A paused replica would not notice the end of its parent.
+        for i in 0..3 {
+            self.signal(i, Signal::CONT);
         }
-        for child in [Some(&mut self.child), self.again.as_mut()].into_iter().flatten() {
-            let _ = Command::new("kill").arg(child.id().to_string()).status();
-            let _ = child.wait();
-        }
+        self.process.signal(Signal::TERM);
+        wait_until("the cluster ends", || self.process.status().is_some());
     }
 }
 
 impl Watched {
     fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
         let words = ["cluster", "--replicas", "3", "--watch", "--json", "--dir"];
-        command.args(words).arg(directory.path());
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        Self { child, started: serde_json::from_str(&line).unwrap(), again: None, directory }
+        let (process, started) = Process::spawn_json(chinwag().args(words).arg(directory.path()));
+        Self { process, started, directory }
     }
 
     /// Returns the address of the page.
@@ -59,22 +50,20 @@ impl Watched {
         self.directory.path().join(name)
     }
 
-    fn signal(&self, replica: usize, signal: &str) {
-        let pid = self.started["replicas"][replica]["pid"].to_string();
-        let mut kill = Command::new("kill");
+    fn signal(&self, replica: usize, signal: Signal) {
+        let pid = self.started["replicas"][replica]["pid"].as_i64().unwrap();
         // This fails if the process has ended already.
-        let _ = kill.args(["-s", signal, &pid]).stderr(Stdio::null()).status();
+        let _ = kill_process(Pid::from_raw(pid as i32).unwrap(), signal);
     }
 
-    fn start_again(&mut self, replica: usize) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-        command.arg("serve").arg("--config").arg(self.file(&format!("rm{replica}.toml")));
-        self.again = Some(command.stderr(Stdio::null()).spawn().unwrap());
+    fn start_again(&self, replica: usize) -> Process {
+        let config = self.file(&format!("rm{replica}.toml"));
+        Process::spawn(chinwag().args(["serve", "--config"]).arg(config).stderr(Stdio::null()))
     }
 
     /// Returns a command in the session of Ann.
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+        let mut command = chinwag();
         command.args(&words[..1]).arg("--config").arg(self.file("cluster.toml"));
         command.arg("--session").arg(self.file("ann")).args(&words[1..]);
         command
@@ -124,13 +113,9 @@ fn gossip<'a>(all: &'a Value, replica: usize, peer: &str) -> &'a Value {
     rows.and_then(|rows| rows.iter().find(|row| row["peer"] == peer)).unwrap_or(&Value::Null)
 }
 
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).trim().to_string()
-}
-
 #[test]
 fn live_page_shows_gossip_lag_and_blocked_queries() {
-    let mut cluster = Watched::start();
+    let cluster = Watched::start();
     cluster.put("0", "secret-one");
     let all = cluster.until("all hold the update, and know it of each other", |all| {
         (0..3).all(|i| {
@@ -157,7 +142,7 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
     }
 
     // Ann writes to rm0 while rm1 is down, so the others know that rm1 lacks the update.
-    cluster.signal(1, "KILL");
+    cluster.signal(1, Signal::KILL);
     cluster.put("0", "secret-two");
     cluster.put("0", "secret-three");
     let all = cluster.until("rm1 is silent and lacks two updates", |all| {
@@ -174,9 +159,9 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
 
     // Now rm1 is running and the others are paused. Ann's query is blocked at rm1, because only the others
     // have its dependency.
-    cluster.signal(0, "STOP");
-    cluster.signal(2, "STOP");
-    cluster.start_again(1);
+    cluster.signal(0, Signal::STOP);
+    cluster.signal(2, Signal::STOP);
+    let _restarted = cluster.start_again(1);
     let query = ["query", "--timeout-ms", "60000", "--replica", "1", "get", "secret-key"];
     let query = cluster.command(&query).stdout(Stdio::piped()).spawn().unwrap();
     let all = cluster.until("rm1 holds back a query", |all| state(all, 1)["held_queries"] == 1);
@@ -184,8 +169,8 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
     assert_eq!((&held["prev"], &held["waits_for"]), (&json!([3, 0, 0]), &json!("rm0:3")));
     assert!(held["held_ms"].is_u64(), "{held}");
 
-    cluster.signal(0, "CONT");
-    cluster.signal(2, "CONT");
+    cluster.signal(0, Signal::CONT);
+    cluster.signal(2, Signal::CONT);
     assert_eq!(text(&query.wait_with_output().unwrap()), "secret-three");
     cluster.until("nothing is held back", |all| state(all, 1)["held_queries"] == 0);
 }
@@ -194,11 +179,11 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
 fn live_page_shows_the_new_replica_after_a_replacement() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));
-    cluster.signal(0, "KILL");
+    cluster.signal(0, Signal::KILL);
     cluster.until("rm0 is silent", |all| all["replicas"][0]["why"] == "does not answer");
 
     let by = net::free_addresses(1).unwrap()[0].to_string();
-    let mut replace = Command::new(env!("CARGO_BIN_EXE_chinwag"));
+    let mut replace = chinwag();
     replace.current_dir(cluster.directory.path()).args(["replace", "0", "--with", &by]);
     replace.args(["--new-config", "rm3.toml", "rm1.toml", "rm2.toml", "cluster.toml"]);
     assert!(replace.output().unwrap().status.success());

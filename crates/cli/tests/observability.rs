@@ -1,6 +1,6 @@
 //! Metrics count the right events, the pages show them, and idle HTTP connections are closed.
 
-use crate::openmetrics;
+use crate::common::openmetrics;
 use chinwag::{
     Config, ReplicaId, RequestId, Timestamp, config,
     host::{Host, HostConfig, Input},

@@ -1,96 +1,64 @@
 //! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
 
-use crate::openmetrics;
-use chinwag::{
-    Config, client,
-    command::Syntax,
-    config::{ClientConfig, ReplicaConfig},
-    net,
-    protocol::ClientId,
-    services::Store,
-};
+use crate::common::openmetrics;
+use crate::common::processes::{Cluster, PROGRAM, Process, TIMEOUT, chinwag, wait_until};
+use chinwag::{command::Syntax, config::ReplicaConfig, net, services::Store};
+use rustix::process::Signal;
 use std::{
     fs,
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::{fs::PermissionsExt, net::UnixDatagram},
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
-
-/// The time limit for every expected event. After it, the test fails.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time limit for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
 /// and one sync. The rest is for a machine under load.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn chinwag() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-    command.stdin(Stdio::null()).env_remove("RUST_LOG").env_remove("CHINWAG_CONFIG");
-    command
-}
-
-/// The files of three replicas that have not started yet.
+/// Three replicas that serve their pages and write their logs to files.
 struct Site {
-    directory: tempfile::TempDir,
-    config: Config,
+    cluster: Cluster,
     http: Vec<SocketAddr>,
-    children: Vec<Child>,
 }
 
 impl Site {
-    fn new() -> Self {
-        Self::with("")
+    /// Writes the files without starting the replicas. `adjust` changes the settings of each replica.
+    fn with(adjust: impl Fn(&mut ReplicaConfig)) -> Self {
+        let http = net::free_addresses(3).unwrap();
+        let cluster = Cluster::of::<Store>(3);
+        cluster.configure(|replica| {
+            replica.http_listen = Some(http[usize::from(replica.id)].to_string());
+            adjust(replica);
+        });
+        Self { cluster, http }
     }
 
-    /// Adds these settings to the configuration of each replica.
-    fn with(settings: &str) -> Self {
-        let http = net::free_addresses(3).unwrap();
-        let addresses = net::free_addresses(3).unwrap();
-        let config = Config {
-            cluster: "test".into(),
-            service: "kv".into(),
-            replicas: addresses.iter().map(|address| address.to_string()).collect(),
-            replaced: Vec::new(),
-            value_bytes_max: None,
-            writable_replicas: None,
-            key_file: None,
-            replica: None,
-            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
-        };
-        let directory = tempfile::tempdir().unwrap();
-        for (id, http) in (0..).zip(&http) {
-            let text = format!("id = {id}\ndata_dir = 'rm{id}'\nhttp = '{http}'\n{settings}");
-            let replica: ReplicaConfig = toml::from_str(&text).unwrap();
-            let config = Config { replica: Some(replica), ..config.clone() };
-            let path = directory.path().join(format!("rm{id}.toml"));
-            fs::write(path, toml::to_string(&config).unwrap()).unwrap();
+    fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    /// Starts all replicas, and waits until they are ready.
+    fn ready(mut self) -> Self {
+        for id in 0..3 {
+            self.start(id, |_| {});
         }
-        Self { directory, config, http, children: Vec::new() }
+        for id in 0..3 {
+            self.wait_for_page(id, "/readyz", "200");
+        }
+        self
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.cluster.file(name)
     }
 
-    fn start(&mut self, id: u16, with: impl FnOnce(&mut Command)) {
-        let mut command = chinwag();
-        let config = self.path(&format!("rm{id}.toml"));
+    fn start(&mut self, id: u16, adjust: impl FnOnce(&mut Command)) {
         let log = fs::File::create(self.path(&format!("rm{id}.log"))).unwrap();
-        command.args(["serve", "--init", "--config"]).arg(config).stderr(log);
-        with(&mut command);
-        self.children.push(command.spawn().unwrap());
+        self.cluster.run_with(id, |command| adjust(command.arg("--init").stderr(log)));
     }
 
     fn page(&self, id: usize, path: &str) -> Option<(String, String)> {
@@ -105,32 +73,6 @@ impl Site {
     fn wait_for_page(&self, id: usize, path: &str, code: &str) {
         wait_until(path, || self.page(id, path).is_some_and(|(found, _)| found == code));
     }
-
-    fn run(&self, words: &[&str]) -> Output {
-        let (command, rest) = words.split_first().unwrap();
-        let mut run = chinwag();
-        run.arg(command).arg("--config").arg(self.path("rm0.toml")).args(rest).output().unwrap()
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-fn terminate(child: &mut Child) -> (Option<i32>, Duration) {
-    let start = Instant::now();
-    assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
-    let mut ended = None;
-    wait_until("a process that was asked to ends", || {
-        ended = child.try_wait().unwrap();
-        ended.is_some()
-    });
-    (ended.unwrap().code(), start.elapsed())
 }
 
 #[test]
@@ -160,11 +102,9 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     }
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
-    let seen = site.config.membership().zero();
-    let mut client =
-        client::connect::<Store>(&site.config, (ClientId(1), 0), seen, TIMEOUT).unwrap();
+    let mut client = site.cluster.client::<Store>(TIMEOUT);
     client.set_route(chinwag::Route::Only(chinwag::ReplicaId(0)));
-    let secret = site.run(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
+    let secret = site.cluster.call(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();
     assert_eq!(openmetrics::read(&text)["chinwag_updates_total"], 1.0);
@@ -177,7 +117,9 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
         let (_, text) = site.page(0, "/metrics").unwrap();
         openmetrics::read(&text)["chinwag_updates_total"] > 50.0
     });
-    let (code, took) = terminate(&mut site.children[0]);
+    let signalled = Instant::now();
+    let code = site.cluster.terminate(0).code();
+    let took = signalled.elapsed();
     assert!(code == Some(0) && took < STOPS_WITHIN, "{code:?} after {took:?}");
     println!("stopped {took:?} after SIGTERM");
     wait_for("STOPPING=1");
@@ -195,18 +137,12 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
 
 #[test]
 fn top_shows_which_replicas_are_running() {
-    let mut site = Site::new();
-    for id in 0..3 {
-        site.start(id, |_| {});
-    }
-    for id in 0..3 {
-        site.wait_for_page(id, "/readyz", "200");
-    }
-    let all = site.run(&["top", "--once", "--interval-ms", "200"]);
+    let mut site = Site::new().ready();
+    let all = site.cluster.call(&["top", "--once", "--interval-ms", "200"]);
     assert_eq!(all.status.code(), Some(0), "{all:?}");
-    terminate(&mut site.children[2]);
+    site.cluster.terminate(2);
 
-    let some = site.run(&["top", "--once", "--interval-ms", "200"]);
+    let some = site.cluster.call(&["top", "--once", "--interval-ms", "200"]);
     let table = String::from_utf8(some.stdout).unwrap();
     assert_eq!(some.status.code(), Some(1), "{table}");
     assert!(table.contains("2 of 3 replicas answer"), "{table}");
@@ -215,26 +151,20 @@ fn top_shows_which_replicas_are_running() {
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
     assert!(table.lines().count() <= 24, "{table}");
 
-    let json = site.run(&["top", "--json", "--interval-ms", "200"]);
+    let json = site.cluster.call(&["top", "--json", "--interval-ms", "200"]);
     let value: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(value["replicas"][1]["state"], "ready");
     assert_eq!(value["replicas"][1]["status"]["lag"], serde_json::json!([0, 0, 0]));
     assert_eq!(value["replicas"][2]["state"], "down");
-    let live = site.run(&["top"]);
+    let live = site.cluster.call(&["top"]);
     assert_eq!(live.status.code(), Some(2), "there is no terminal: {live:?}");
 }
 
 #[test]
 fn replica_reports_an_unreachable_peer_and_stays_ready() {
-    let mut site = Site::new();
-    for id in 0..3 {
-        site.start(id, |_| {});
-    }
-    for id in 0..3 {
-        site.wait_for_page(id, "/readyz", "200");
-    }
+    let mut site = Site::new().ready();
     assert_eq!(site.page(0, "/readyz").unwrap().1, "ready\n");
-    terminate(&mut site.children[2]);
+    site.cluster.terminate(2);
 
     wait_until("rm0 reports rm2", || {
         let (code, text) = site.page(0, "/readyz").unwrap();
@@ -249,20 +179,14 @@ fn replica_reports_an_unreachable_peer_and_stays_ready() {
         let log = fs::read_to_string(site.path("rm0.log")).unwrap();
         log.contains("no contact with rm2 for ") && log.contains(" s: nothing arrives from it")
     });
-    let status = site.run(&["status", "--timeout-ms", "300"]);
+    let status = site.cluster.call(&["status", "--timeout-ms", "300"]);
     let said = String::from_utf8(status.stdout).unwrap();
     assert!(said.contains("no contact with rm2"), "{said}");
 }
 
 #[test]
 fn commands_tolerate_a_closed_pipe() {
-    let mut site = Site::new();
-    for id in 0..3 {
-        site.start(id, |_| {});
-    }
-    for id in 0..3 {
-        site.wait_for_page(id, "/readyz", "200");
-    }
+    let mut site = Site::new().ready();
     let config = site.path("rm0.toml").to_str().unwrap().to_string();
     let session = site.path("session").to_str().unwrap().to_string();
     let data = site.path("rm2").to_str().unwrap().to_string();
@@ -273,7 +197,7 @@ fn commands_tolerate_a_closed_pipe() {
     };
     let update = with_config(&format!("update --session {session} put a b"));
     let query = with_config(&format!("query --session {session} get a"));
-    terminate(&mut site.children[2]);
+    site.cluster.terminate(2);
     let commands = [
         (update, 0),
         (query, 0),
@@ -313,23 +237,17 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
 
 #[test]
 fn operator_is_told_which_absent_replica_fills_the_log() {
-    let mut site = Site::with("log_records_max = 30");
-    for id in 0..3 {
-        site.start(id, |_| ());
-    }
-    for id in 0..3 {
-        site.wait_for_page(id, "/readyz", "200");
-    }
-    let _ = site.children[2].kill();
+    let mut site = Site::with(|replica| replica.log_records_max = 30.try_into().ok()).ready();
+    site.cluster.kill(2);
 
     let mut said = String::new();
     wait_until("an update is refused", || {
-        let update = site.run(&["update", "put", "a", "1"]);
+        let update = site.cluster.call(&["update", "put", "a", "1"]);
         said = String::from_utf8(update.stderr).unwrap();
         update.status.code() == Some(1)
     });
-    let doctor = String::from_utf8(site.run(&["doctor"]).stdout).unwrap();
-    let status = String::from_utf8(site.run(&["status"]).stdout).unwrap();
+    let doctor = String::from_utf8(site.cluster.call(&["doctor"]).stdout).unwrap();
+    let status = String::from_utf8(site.cluster.call(&["status"]).stdout).unwrap();
     let log = fs::read_to_string(site.path("rm0.log")).unwrap();
 
     assert!(said.contains("refused, without effect: its log is full"), "{said}");
@@ -360,15 +278,14 @@ fn replica_continues_with_an_unwritable_log() {
         site.wait_for_page(id, "/readyz", "200");
     }
 
-    for child in &site.children {
-        let pid = child.id().to_string();
-        assert!(Command::new("kill").args(["-HUP", &pid]).status().unwrap().success());
+    for id in 0..3 {
+        site.cluster.process(id).signal(Signal::HUP);
     }
 
-    let put = site.run(&["update", "--keys", ring.to_str().unwrap(), "put", "a", "b"]);
+    let put = site.cluster.call(&["update", "--keys", ring.to_str().unwrap(), "put", "a", "b"]);
     assert!(put.status.success(), "{put:?}");
-    for child in &mut site.children {
-        assert_eq!(terminate(child).0, Some(0));
+    for id in 0..3 {
+        assert_eq!(site.cluster.terminate(id).code(), Some(0));
     }
 }
 
@@ -418,20 +335,17 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
 
 /// Starts `chinwag cluster` in the directory `c`. Returns the process, and its output when all replicas have
 /// started.
-fn cluster_in(directory: &std::path::Path) -> (Child, serde_json::Value) {
+fn cluster_in(directory: &std::path::Path) -> (Process, serde_json::Value) {
     let mut command = Command::new("sh");
-    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_chinwag")]);
+    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", PROGRAM]);
     command.args(["cluster", "--json", "--record", "trace", "--dir", "c"]).current_dir(directory);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    (child, serde_json::from_str(&line).unwrap())
+    Process::spawn_json(&mut command)
 }
 
 #[test]
 fn replicas_of_a_killed_cluster_stop() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut cluster, started) = cluster_in(directory.path());
+    let (cluster, started) = cluster_in(directory.path());
     let pages: Vec<SocketAddr> = started["replicas"]
         .as_array()
         .unwrap()
@@ -441,8 +355,7 @@ fn replicas_of_a_killed_cluster_stop() {
     let serves = |page: &SocketAddr| TcpStream::connect(page).is_ok();
     wait_until("all serve", || pages.iter().all(serves));
 
-    cluster.kill().unwrap();
-    cluster.wait().unwrap();
+    drop(cluster);
 
     wait_until("none serves", || !pages.iter().any(serves));
 }
@@ -450,14 +363,14 @@ fn replicas_of_a_killed_cluster_stop() {
 #[test]
 fn files_are_private_with_any_umask() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut cluster, _) = cluster_in(directory.path());
+    let (cluster, _) = cluster_in(directory.path());
     let mut update = Command::new("sh");
     update
         .args(["-c", "umask 0; exec \"$0\" update --session ann --config c/cluster.toml put a b"]);
-    update.arg(env!("CARGO_BIN_EXE_chinwag")).current_dir(directory.path());
+    update.arg(PROGRAM).current_dir(directory.path());
     let updated = update.output().unwrap();
     assert!(updated.status.success(), "{updated:?}");
-    assert_eq!(terminate(&mut cluster).0, Some(0));
+    assert_eq!(cluster.terminate().code(), Some(0));
 
     let mut found = Vec::new();
     let mut left = vec![directory.path().to_path_buf()];

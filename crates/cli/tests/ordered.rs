@@ -1,6 +1,6 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
-use crate::processes::{Cluster, TIMEOUT, text, wait_until};
+use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, Route, Server, Service,
     client::{self, UdpClient},

@@ -1,19 +1,20 @@
 //! SIGHUP changes the key ring of every process that serves the HTTP API.
 
-use crate::processes::{TIMEOUT, chinwag, wait_until};
+use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
 use chinwag::net::{KeyRing, KeyUse};
+use rustix::process::Signal;
 use std::{
     fs,
     io::{Read, Write},
     net::TcpStream,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Stdio,
 };
 use tempfile::NamedTempFile;
 
 /// A process that serves the API, with its log.
 struct Server {
-    process: Child,
+    process: Process,
     log: NamedTempFile,
 }
 
@@ -26,7 +27,7 @@ impl Server {
             .current_dir(directory)
             .stdout(Stdio::null())
             .stderr(log.reopen().unwrap());
-        let server = Self { process: command.spawn().unwrap(), log };
+        let server = Self { process: Process::spawn(&mut command), log };
         server.logged("/v1");
         server
     }
@@ -39,7 +40,7 @@ impl Server {
     }
 
     fn reload(&self, outcome: &str) {
-        Command::new("kill").args(["-HUP", &self.process.id().to_string()]).status().unwrap();
+        self.process.signal(Signal::HUP);
         self.logged(outcome);
     }
 
@@ -50,13 +51,6 @@ impl Server {
         stream.write_all(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         let mut status = [0; 12];
         stream.read_exact(&mut status).is_ok() && status.ends_with(b"200")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -1,15 +1,13 @@
 //! Real processes: a replica loses its data directory, and a new replica replaces it.
 
-use crate::processes;
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag::{
     Config, ReplicaId, Route, net,
     services::{OrSet, OrSetOp},
 };
 
-#[path = "replace/restoring.rs"]
 mod restoring;
 
-use processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
 use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Output,
     time::Duration,
@@ -44,9 +42,8 @@ fn elements(cluster: &Cluster, session: &str, file: &str, at: &str) -> BTreeSet<
     text(&run(cluster, &words)).lines().map(String::from).collect()
 }
 
-/// Adds the new replica to the test's list of processes, and updates the configuration of the clients.
+/// Adds the new replica to the configuration of the clients.
 fn take_in(cluster: &mut Cluster) {
-    cluster.children.push(None);
     let config = Config::read(&cluster.path(NEWCOMER)).unwrap();
     cluster.config = Config { replica: None, ..config };
 }
@@ -243,9 +240,7 @@ fn replaced(cluster: &mut Cluster) -> String {
 }
 
 fn restart(cluster: &mut Cluster, id: u16) {
-    let pid = cluster.children[usize::from(id)].as_ref().unwrap().id().to_string();
-    assert!(std::process::Command::new("kill").arg(pid).status().unwrap().success());
-    assert_eq!(cluster.exit(id).code(), Some(0));
+    assert_eq!(cluster.terminate(id).code(), Some(0));
     cluster.run(id, false);
 }
 

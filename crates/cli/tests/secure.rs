@@ -1,200 +1,118 @@
 //! Replica processes with keys: they reject other processes that have wrong keys or none.
 
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, wait_until};
 use chinwag::AsyncClient;
 use chinwag::{
     Config, ReplicaId,
     client::{self, UdpClient},
-    config::{ClientConfig, ReplicaConfig},
     net::{self, KeyRing, KeyUse},
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
     wire::Status,
 };
+use rustix::process::Signal;
 use std::{
     fs,
-    net::{Ipv6Addr, SocketAddr, UdpSocket},
+    net::{Ipv6Addr, UdpSocket},
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::Output,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Three replica processes with one key ring in a file.
-struct Cluster {
-    directory: tempfile::TempDir,
-    config: Config,
-    children: Vec<Child>,
+/// Runs `chinwag WORDS RING MORE`.
+fn keys(cluster: &Cluster, words: &[&str], more: &[&str]) -> Output {
+    chinwag().args(words).arg(cluster.file("ring")).args(more).output().unwrap()
 }
 
-impl Cluster {
-    fn start() -> Self {
-        Self::start_at(&net::free_addresses(3).unwrap())
-    }
-
-    fn start_at(addresses: &[SocketAddr]) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let config = Config {
-            cluster: "test".into(),
-            service: "counter".into(),
-            replicas: addresses.iter().map(|address| address.to_string()).collect(),
-            replaced: Vec::new(),
-            value_bytes_max: None,
-            writable_replicas: None,
-            key_file: Some(directory.path().join("ring")),
-            replica: None,
-            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
-        };
-        let mut cluster = Self { directory, config, children: Vec::new() };
-        assert!(cluster.keys(&["keygen"], &[]).status.success());
-        for id in 0..3 {
-            let replica = ReplicaConfig {
-                id,
-                data_dir: format!("rm{id}").into(),
-                listen: None,
-                http_listen: None,
-                api: None,
-                api_tokens: None,
-                api_certificate: None,
-                api_private_key: None,
-                record: None,
-                gossip_interval_ms: 20,
-                gossip_batch: 0,
-                log_records_max: None,
-                missing_dependencies: Default::default(),
-                durability: Default::default(),
-            };
-            let config = Config { replica: Some(replica), ..cluster.config.clone() };
-            let path = cluster.directory.path().join(format!("rm{id}.toml"));
-            fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
-            let mut command = chinwag();
-            command.arg("serve").arg("--config").arg(path).arg("--init").stderr(Stdio::null());
-            cluster.children.push(command.spawn().unwrap());
-        }
-        for id in 0..3 {
-            wait_until(|| cluster.status(id).is_some());
-        }
-        cluster
-    }
-
-    fn ring(&self) -> PathBuf {
-        self.directory.path().join("ring")
-    }
-
-    /// Runs `chinwag WORDS RING MORE`.
-    fn keys(&self, words: &[&str], more: &[&str]) -> Output {
-        chinwag().args(words).arg(self.ring()).args(more).output().unwrap()
-    }
-
-    fn client_with(&self, keys: Option<PathBuf>, patience: Duration) -> UdpClient<Counter> {
-        let config = Config { key_file: keys, ..self.config.clone() };
-        let name = (client::random_client_id().unwrap(), 0);
-        client::connect(&config, name, config.membership().zero(), patience).unwrap()
-    }
-
-    fn status(&self, id: u16) -> Option<Status> {
-        let mut client = self.client_with(Some(self.ring()), TIMEOUT);
-        client.status(ReplicaId(id), Duration::from_millis(500))
-    }
-
-    fn reload(&self) {
-        for child in &self.children {
-            let id = child.id().to_string();
-            assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
-        }
-        // Each replica checks for the signal at least twenty times a second, but does not report it.
-        thread::sleep(Duration::from_millis(500));
-    }
+fn client_with(
+    cluster: &Cluster,
+    key_file: Option<PathBuf>,
+    timeout: Duration,
+) -> UdpClient<Counter> {
+    connect(&Config { key_file, ..cluster.config.clone() }, timeout)
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+fn status(cluster: &Cluster, id: u16) -> Status {
+    cluster.client::<Counter>(TIMEOUT).status(ReplicaId(id), TIMEOUT).unwrap()
 }
 
-fn chinwag() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-    command.env_remove("CHINWAG_KEYS").env_remove("CHINWAG_CONFIG");
-    command
-}
-
-fn wait_until(mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}");
-        thread::sleep(Duration::from_millis(5));
+fn reload(cluster: &Cluster) {
+    for id in cluster.ids() {
+        cluster.process(id).signal(Signal::HUP);
     }
+    // Each replica checks for the signal at least twenty times a second, but does not report it.
+    thread::sleep(Duration::from_millis(500));
 }
 
 #[test]
 fn clients_need_a_key_and_keys_rotate_under_load() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_sealed::<Counter>(3);
     let for_clients = cluster.directory.path().join("clients");
     let file = for_clients.to_str().unwrap();
-    assert!(cluster.keys(&["keys", "for-clients"], &[file]).status.success());
+    assert!(keys(&cluster, &["keys", "for-clients"], &[file]).status.success());
     assert!(KeyRing::read(&for_clients).unwrap().primary(KeyUse::Peer).is_none());
-    let mut client = cluster.client_with(Some(for_clients.clone()), TIMEOUT);
+    let mut client = client_with(&cluster, Some(for_clients.clone()), TIMEOUT);
     client.update(1).unwrap();
     assert_eq!(client.query(()).unwrap(), 1);
 
-    let before = cluster.status(0).unwrap().dropped;
-    let mut stranger = cluster.client_with(None, Duration::from_millis(300));
+    let before = status(&cluster, 0).dropped;
+    let mut stranger = client_with(&cluster, None, Duration::from_millis(300));
     stranger.update(100).unwrap_err();
-    assert!(cluster.status(0).unwrap().dropped > before || cluster.status(1).unwrap().dropped > 0);
+    assert!(status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0);
 
     // There are three rounds. Clients that started before the last one have both keys.
     for words in [["add", "peer"], ["add", "client"]] {
-        assert!(cluster.keys(&["keys", words[0]], &[words[1]]).status.success());
+        assert!(keys(&cluster, &["keys", words[0]], &[words[1]]).status.success());
     }
-    cluster.reload();
-    let mut early = cluster.client_with(Some(cluster.ring()), TIMEOUT);
+    reload(&cluster);
+    let mut early = cluster.client::<Counter>(TIMEOUT);
     early.update(1).unwrap();
     for id in ["3", "4"] {
-        assert!(cluster.keys(&["keys", "activate"], &[id]).status.success());
+        assert!(keys(&cluster, &["keys", "activate"], &[id]).status.success());
     }
-    cluster.reload();
+    reload(&cluster);
     early.update(1).unwrap();
     client.update(1).unwrap();
     for id in ["1", "2"] {
-        assert!(cluster.keys(&["keys", "remove"], &[id]).status.success());
+        assert!(keys(&cluster, &["keys", "remove"], &[id]).status.success());
     }
-    cluster.reload();
-    let mut late = cluster.client_with(Some(cluster.ring()), TIMEOUT);
+    reload(&cluster);
+    let mut late = cluster.client::<Counter>(TIMEOUT);
     late.update(1).unwrap();
     client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
 
     let whole = |id| {
-        cluster.status(id).is_some_and(|s| s.value_ts.entries().map(|(_, n)| n).sum::<u64>() == 5)
+        cluster
+            .status::<Counter>(id)
+            .is_some_and(|s| s.value_ts.entries().map(|(_, n)| n).sum::<u64>() == 5)
     };
     for id in 0..3 {
-        wait_until(|| whole(id));
+        wait_until("all updates are applied", || whole(id));
     }
     assert_eq!(late.query(()).unwrap(), 5);
 }
 
 #[test]
 fn revoking_a_name_excludes_only_that_client() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_sealed::<Counter>(3);
     let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
         let file = cluster.directory.path().join(name);
-        assert!(cluster.keys(&["keys", "issue"], &[name, file.to_str().unwrap()]).status.success());
-        cluster.client_with(Some(file), TIMEOUT)
+        assert!(
+            keys(&cluster, &["keys", "issue"], &[name, file.to_str().unwrap()]).status.success()
+        );
+        client_with(&cluster, Some(file), TIMEOUT)
     });
-    cluster.reload();
+    reload(&cluster);
     alice.update(1).unwrap();
 
-    let revoked = cluster.keys(&["keys", "revoke"], &["alice"]);
-    cluster.reload();
+    let revoked = keys(&cluster, &["keys", "revoke"], &["alice"]);
+    reload(&cluster);
 
     assert_eq!(revoked.stdout, b"key 3 (client alice, from key 2, revoked)\n");
     alice.set_timeout(Duration::from_millis(500));
-    wait_until(|| alice.query(()).is_err());
+    wait_until("alice is excluded", || alice.query(()).is_err());
     bob.merge_token(&alice.token()).unwrap();
     bob.update(2).unwrap();
     assert_eq!(bob.query(()).unwrap(), 3);
@@ -203,19 +121,16 @@ fn revoking_a_name_excludes_only_that_client() {
 /// The operator forgot the key ring of rm2 in a rotation.
 #[test]
 fn doctor_names_a_peer_with_an_unknown_key() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_sealed::<Counter>(3);
     for words in [["keys", "add", "peer"], ["keys", "activate", "3"], ["keys", "remove", "1"]] {
-        assert!(cluster.keys(&words[..2], &words[2..]).status.success());
+        assert!(keys(&cluster, &words[..2], &words[2..]).status.success());
     }
-    for child in &cluster.children[..2] {
-        let id = child.id().to_string();
-        assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
+    for id in 0..2 {
+        cluster.process(id).signal(Signal::HUP);
     }
 
     let doctor = || {
-        let mut doctor = chinwag();
-        doctor.arg("doctor").arg("--config").arg(cluster.directory.path().join("rm0.toml"));
-        let output = doctor.output().unwrap();
+        let output = cluster.call(&["doctor"]);
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
     let expected = [("rm0", "rm2"), ("rm1", "rm2"), ("rm2", "rm0"), ("rm2", "rm1")];
@@ -223,7 +138,7 @@ fn doctor_names_a_peer_with_an_unknown_key() {
         let start = format!("{by}: no contact with {peer} for ");
         said.lines().any(|line| line.starts_with(&start) && line.contains("key ring"))
     };
-    wait_until(|| {
+    wait_until("doctor names all pairs", || {
         let (code, said) = doctor();
         code == Some(1) && expected.into_iter().all(|pair| is_said(&said, pair))
     });
@@ -296,8 +211,8 @@ fn private_key_ring_is_accepted() {
 
     // After a change of the ring, the service can still read it.
     fs::set_permissions(&ring, fs::Permissions::from_mode(0o600)).unwrap();
-    let membership = if is_roots { Some(12_345) } else { None };
-    std::os::unix::fs::chown(&ring, None, membership).unwrap();
+    let group = if is_roots { Some(12_345) } else { None };
+    std::os::unix::fs::chown(&ring, None, group).unwrap();
     fs::set_permissions(&ring, fs::Permissions::from_mode(if is_roots { 0o640 } else { 0o600 }))
         .unwrap();
     let access = || fs::metadata(&ring).map(|ring| (ring.uid(), ring.gid(), ring.mode())).unwrap();
@@ -315,22 +230,22 @@ fn session_moves_between_blocking_and_async_clients() {
     }
     let ports = net::free_addresses(3).unwrap();
     let addresses: Vec<_> = ports.iter().map(|a| (Ipv6Addr::LOCALHOST, a.port()).into()).collect();
-    let cluster = Cluster::start_at(&addresses);
+    let cluster = Cluster::new(config::<Counter>(&addresses)).with_keys().launch::<Counter>(|_| {});
     let config = &cluster.config;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let awaited = |config: &Config, patience| {
+    let awaited = |config: &Config, timeout| {
         let name = (client::random_client_id().unwrap(), 0);
         let zero = config.membership().zero();
-        runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, patience)).unwrap()
+        runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, timeout)).unwrap()
     };
 
-    let mut blocks = cluster.client_with(Some(cluster.ring()), TIMEOUT);
+    let mut blocks = cluster.client::<Counter>(TIMEOUT);
     blocks.update(1).unwrap();
     let mut client = awaited(config, TIMEOUT);
     client.merge_token(&blocks.token()).unwrap();
     runtime.block_on(client.update(2)).unwrap();
     assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
-    let mut later = cluster.client_with(Some(cluster.ring()), TIMEOUT);
+    let mut later = cluster.client::<Counter>(TIMEOUT);
     later.merge_token(&client.token()).unwrap();
     assert_eq!(later.query(()).unwrap(), 3);
 
@@ -342,7 +257,7 @@ fn session_moves_between_blocking_and_async_clients() {
 
 #[test]
 fn large_value_reaches_encrypted_peers_and_survives_crashes() {
-    let mut cluster = crate::processes::Cluster::start_sealed::<Store>(2);
+    let mut cluster = Cluster::start_sealed::<Store>(2);
     let value = "v".repeat(100_000);
 
     let put = StoreOp::Put { key: "large".into(), value: value.clone() };

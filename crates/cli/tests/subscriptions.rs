@@ -4,15 +4,14 @@
 mod load;
 mod remote;
 
+use crate::common::processes::{Cluster, TIMEOUT};
 use chinwag::{
     Notification, NotificationKind, Server, Service, Since,
     client::{self, UdpClient},
     host::{Subscription, Subscriptions},
-    net,
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use std::{
-    fs,
     path::PathBuf,
     sync::{
         Arc,
@@ -22,42 +21,31 @@ use std::{
     time::Duration,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Replicas in threads of this process.
 struct Site {
-    directory: tempfile::TempDir,
+    files: Cluster,
     running: Vec<(Arc<AtomicBool>, JoinHandle<()>)>,
 }
 
 impl Site {
     fn of<S: Service>(replicas: u16) -> (Self, Vec<Subscriptions<S>>) {
-        let directory = tempfile::tempdir().unwrap();
-        let addresses = net::free_addresses(replicas).unwrap();
-        let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-        for id in 0..replicas {
-            let text = format!(
-                "cluster = 'test'\nservice = '{}'\nreplicas = {addresses:?}\n\
-                 [replica]\nid = {id}\ndata_dir = 'rm{id}'",
-                S::name()
-            );
-            fs::write(directory.path().join(format!("rm{id}.toml")), text).unwrap();
-        }
-        let mut site = Self { directory, running: Vec::new() };
-        let desks =
+        let files = Cluster::of::<S>(replicas);
+        files.configure(|_| {});
+        let mut site = Self { files, running: Vec::new() };
+        let handles =
             (0..replicas).map(|id| site.run(Server::create(site.path(id)).unwrap())).collect();
-        (site, desks)
+        (site, handles)
     }
 
     fn path(&self, id: u16) -> PathBuf {
-        self.directory.path().join(format!("rm{id}.toml"))
+        self.files.path(id)
     }
 
     fn run<S: Service>(&mut self, server: Server<S>) -> Subscriptions<S> {
         let stop = server.stop_flag();
-        let desk = server.subscriptions();
+        let subscriptions = server.subscriptions();
         self.running.push((stop, thread::spawn(|| server.run().unwrap())));
-        desk
+        subscriptions
     }
 
     fn client<S: Service>(&self) -> UdpClient<S> {
@@ -95,13 +83,13 @@ fn operations<S: Service>(subscription: &mut Subscription<S>, count: usize) -> V
 
 #[test]
 fn subscriber_gets_every_change_of_its_key_once() {
-    let (site, desks) = Site::of::<Store>(1);
+    let (site, handles) = Site::of::<Store>(1);
     let mut client = site.client::<Store>();
     let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
     client.update(put("door", "open")).unwrap();
 
     let door = StoreQuery::Get("door".into());
-    let mut doors = desks[0].subscribe(door, Since::Session(client.token())).unwrap();
+    let mut doors = handles[0].subscribe(door, Since::Session(client.token())).unwrap();
     let first = next(&mut doors);
     for value in ["shut", "open", "ajar"] {
         client.update(put("window", value)).unwrap();
@@ -116,9 +104,9 @@ fn subscriber_gets_every_change_of_its_key_once() {
 
 #[test]
 fn position_is_valid_at_every_replica() {
-    let (site, desks) = Site::of::<Counter>(3);
+    let (site, handles) = Site::of::<Counter>(3);
     let mut client = site.client::<Counter>();
-    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     let mut position = next(&mut totals).position.clone();
 
     let mut seen = Vec::new();
@@ -130,8 +118,8 @@ fn position_is_valid_at_every_replica() {
                 seen.extend(notification.updates.iter().map(|update| *update.op));
                 position = notification.position.clone();
             }
-            let desk = &desks[amount as usize / 3 % 3];
-            totals = desk.subscribe((), Since::Position(position.clone())).unwrap();
+            let subscriptions = &handles[amount as usize / 3 % 3];
+            totals = subscriptions.subscribe((), Since::Position(position.clone())).unwrap();
         }
     }
     seen.extend(operations(&mut totals, 60 - seen.len()));
@@ -141,9 +129,9 @@ fn position_is_valid_at_every_replica() {
 
 #[test]
 fn subscriber_without_room_gets_the_rest_together() {
-    let (site, desks) = Site::of::<Counter>(1);
+    let (site, handles) = Site::of::<Counter>(1);
     let mut client = site.client::<Counter>();
-    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     assert_eq!(next(&mut totals).kind, NotificationKind::Started);
 
     for amount in 0..100 {
@@ -155,12 +143,12 @@ fn subscriber_without_room_gets_the_rest_together() {
 
 #[test]
 fn old_position_gets_the_current_state() {
-    let (mut site, desks) = Site::of::<Store>(1);
+    let (mut site, handles) = Site::of::<Store>(1);
     let mut client = site.client::<Store>();
     let query = StoreQuery::Get("key".into());
     let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:01000}") };
     let position =
-        next(&mut desks[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
+        next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
     let last = chinwag::host::CHECKPOINT_BYTES_MIN / 1_000;
     for value in 0..=last {
@@ -168,8 +156,8 @@ fn old_position_gets_the_current_state() {
     }
 
     site.stop();
-    let desk = site.run(Server::<Store>::open(site.path(0)).unwrap());
-    let mut values = desk.subscribe(query, Since::Position(position)).unwrap();
+    let subscriptions = site.run(Server::<Store>::open(site.path(0)).unwrap());
+    let mut values = subscriptions.subscribe(query, Since::Position(position)).unwrap();
     let state = next(&mut values);
     client.update(put(0)).unwrap();
 
@@ -180,12 +168,12 @@ fn old_position_gets_the_current_state() {
 
 #[test]
 fn subscription_ends_with_its_replica() {
-    let (mut site, desks) = Site::of::<Counter>(1);
-    let mut totals = desks[0].subscribe((), Since::Now).unwrap();
+    let (mut site, handles) = Site::of::<Counter>(1);
+    let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     next(&mut totals);
 
     site.stop();
 
     assert_eq!(totals.wait(TIMEOUT), None);
-    assert_eq!(desks[0].subscribe((), Since::Now).unwrap().wait(TIMEOUT), None);
+    assert_eq!(handles[0].subscribe((), Since::Now).unwrap().wait(TIMEOUT), None);
 }

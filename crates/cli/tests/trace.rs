@@ -1,12 +1,11 @@
 //! The recordings of real processes are executions of the model, and altered recordings are not.
 
+use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag::{
-    Config, ReplicaId, Route, Service,
-    client::{self, UdpClient},
-    command::{ReadyMade, Syntax},
-    config::{ClientConfig, ReplicaConfig},
+    ReplicaId, Route, Service,
+    client::UdpClient,
+    command::ReadyMade,
     host::{Observer, Step, StepInput},
-    net,
     protocol::{Message, Sender, Timer},
     services::{Counter, OrSet, OrSetOp},
     telemetry::{Recorder, TraceHeader, TraceInput, TraceStep, trace_file_name},
@@ -17,138 +16,30 @@ use std::{
     collections::BTreeMap,
     fs,
     path::PathBuf,
-    process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-/// The time limit for every expected event. After it, the test fails.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+fn start<S: Service>(gossip_interval_ms: u64, records: bool) -> Cluster {
+    let mut cluster = Cluster::of::<S>(3);
+    cluster.config.client.retry_after_ms = 200;
+    cluster.launch::<S>(|replica| {
+        replica.gossip_interval_ms = gossip_interval_ms;
+        replica.record = records.then(|| "trace".into());
+    })
 }
 
-/// A cluster of processes that record their steps. They end when this value is dropped.
-struct Cluster {
-    directory: tempfile::TempDir,
-    config: Config,
-    children: Vec<Option<Child>>,
-}
-
-impl Cluster {
-    fn start<S: Syntax>(replicas: u16, gossip_interval_ms: u64, records: bool) -> Self {
-        let addresses = net::free_addresses(replicas).unwrap();
-        let config = Config {
-            cluster: "traced".into(),
-            service: S::name().into(),
-            replicas: addresses.iter().map(|address| address.to_string()).collect(),
-            replaced: Vec::new(),
-            value_bytes_max: None,
-            writable_replicas: None,
-            key_file: None,
-            replica: None,
-            client: ClientConfig { retry_after_ms: 200, ..ClientConfig::default() },
-        };
-        let directory = tempfile::tempdir().unwrap();
-        let children = (0..replicas).map(|_| None).collect();
-        let mut cluster = Self { directory, config, children };
-        for id in 0..replicas {
-            let replica = ReplicaConfig {
-                id,
-                data_dir: format!("rm{id}").into(),
-                listen: None,
-                gossip_interval_ms,
-                gossip_batch: 0,
-                log_records_max: None,
-                record: records.then(|| "trace".into()),
-                http_listen: None,
-                api: None,
-                api_tokens: None,
-                api_certificate: None,
-                api_private_key: None,
-                missing_dependencies: Default::default(),
-                durability: Default::default(),
-            };
-            let config = Config { replica: Some(replica), ..cluster.config.clone() };
-            fs::write(cluster.path(id), toml::to_string(&config).unwrap()).unwrap();
-            cluster.run(id, true);
-        }
-        for id in 0..replicas {
-            cluster.wait_for::<S>(id);
-        }
-        cluster
+/// Stops all replicas with SIGTERM as soon as their logs are empty. Returns the path of their recording.
+fn settle_and_stop<S: Service>(cluster: &mut Cluster) -> PathBuf {
+    wait_until("all hold the same, and know it", || {
+        cluster.statuses::<S>().is_some_and(|all| {
+            all.iter().all(|s| s.replica_ts == all[0].replica_ts && s.discarded == s.replica_ts)
+        })
+    });
+    for id in cluster.ids() {
+        cluster.terminate(id);
     }
-
-    fn path(&self, id: u16) -> PathBuf {
-        self.directory.path().join(format!("rm{id}.toml"))
-    }
-
-    fn run(&mut self, id: u16, init: bool) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chinwag"));
-        command.arg("serve").arg("--config").arg(self.path(id));
-        command.args(init.then_some("--init")).stderr(Stdio::null());
-        self.children[usize::from(id)] = Some(command.spawn().unwrap());
-    }
-
-    fn client<S: Service>(&self) -> UdpClient<S> {
-        let name = (client::random_client_id().unwrap(), 0);
-        client::connect(&self.config, name, self.config.membership().zero(), TIMEOUT).unwrap()
-    }
-
-    fn wait_for<S: Service>(&self, id: u16) {
-        let wait = Duration::from_millis(300);
-        wait_until("a replica is ready", || {
-            let status = self.client::<S>().status(ReplicaId(id), wait);
-            status.is_some_and(|status| !status.recovering)
-        });
-    }
-
-    fn wait_until_all_agree<S: Service>(&self) {
-        let wait = Duration::from_millis(300);
-        wait_until("all hold the same, and know it", || {
-            let members = self.config.membership().members();
-            let all: Option<Vec<_>> =
-                members.map(|id| self.client::<S>().status(id, wait)).collect();
-            let held = |s: &chinwag::wire::Status| (s.replica_ts.clone(), s.discarded.clone());
-            all.is_some_and(|all| {
-                let same = all.iter().all(|status| held(status) == held(&all[0]));
-                same && all[0].replica_ts == all[0].discarded
-            })
-        });
-    }
-
-    /// Sends SIGKILL.
-    fn kill(&mut self, id: u16) {
-        let mut child = self.children[usize::from(id)].take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
-    }
-
-    /// Stops all processes with SIGTERM, and returns their recording.
-    fn stop(mut self) -> (tempfile::TempDir, PathBuf) {
-        for child in self.children.iter_mut().filter_map(Option::as_mut) {
-            Command::new("kill").arg(child.id().to_string()).status().unwrap();
-            wait_until("it stops", || child.try_wait().unwrap().is_some());
-        }
-        self.children.clear();
-        let directory = std::mem::replace(&mut self.directory, tempfile::tempdir().unwrap());
-        let trace = directory.path().join("trace");
-        (directory, trace)
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+    cluster.file("trace")
 }
 
 fn accepted(verdict: Conformance) -> Summary {
@@ -160,8 +51,8 @@ fn accepted(verdict: Conformance) -> Summary {
 
 #[test]
 fn recording_with_kills_conforms_to_the_model() {
-    let mut cluster = Cluster::start::<OrSet>(3, 20, true);
-    let mut client = cluster.client::<OrSet>();
+    let mut cluster = start::<OrSet>(20, true);
+    let mut client = cluster.client::<OrSet>(TIMEOUT);
     for round in 0..6 {
         for number in 0..20 {
             client.update(OrSetOp::Add(format!("{round}.{number}"))).unwrap();
@@ -171,13 +62,12 @@ fn recording_with_kills_conforms_to_the_model() {
         cluster.kill(id);
         client.update(OrSetOp::Add(format!("{round}"))).unwrap();
         cluster.run(id, false);
-        cluster.wait_for::<OrSet>(id);
-        let mut reader = cluster.client::<OrSet>();
+        cluster.wait_until_ready::<OrSet>(id);
+        let mut reader = cluster.client::<OrSet>(TIMEOUT);
         reader.set_route(Route::Only(ReplicaId(id)));
         reader.query(()).unwrap();
     }
-    cluster.wait_until_all_agree::<OrSet>();
-    let (_directory, path) = cluster.stop();
+    let path = settle_and_stop::<OrSet>(&mut cluster);
 
     let summary = accepted(trace::check_directory::<ReadyMade>(&path).unwrap());
     assert_eq!(summary.missing, Vec::<String>::new());
@@ -200,8 +90,8 @@ fn recording_with_kills_conforms_to_the_model() {
 /// Records three processes, one of which is killed, with some updates and queries. The recording is short
 /// enough to try all alterations.
 fn small() -> Trace<Witnessed<OrSet>> {
-    let mut cluster = Cluster::start::<OrSet>(3, 300, true);
-    let mut client = cluster.client::<OrSet>();
+    let mut cluster = start::<OrSet>(300, true);
+    let mut client = cluster.client::<OrSet>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(OrSetOp::Add("milk".into())).unwrap();
     cluster.kill(0);
@@ -209,12 +99,11 @@ fn small() -> Trace<Witnessed<OrSet>> {
     cluster.run(0, false);
     // The replica is silent until then. Repeated messages of its peers meanwhile would make some alterations
     // harmless.
-    cluster.wait_for::<OrSet>(0);
+    cluster.wait_until_ready::<OrSet>(0);
     client.update(OrSetOp::Remove("milk".into())).unwrap();
     client.set_route(Route::Only(ReplicaId(2)));
     client.query(()).unwrap();
-    cluster.wait_until_all_agree::<OrSet>();
-    let (_directory, path) = cluster.stop();
+    let path = settle_and_stop::<OrSet>(&mut cluster);
     Trace::read(&path).unwrap()
 }
 
@@ -463,8 +352,8 @@ fn cost_of_recording() {
     let rounds = 3;
     for round in 0..2 * rounds {
         let records = round % 2 == 1;
-        let cluster = Cluster::start::<Counter>(3, 20, records);
-        let clients: Vec<_> = (0..8).map(|_| cluster.client::<Counter>()).collect();
+        let mut cluster = start::<Counter>(20, records);
+        let clients: Vec<_> = (0..8).map(|_| cluster.client::<Counter>(TIMEOUT)).collect();
         let begin = Instant::now();
         let count = |mut client: UdpClient<Counter>| {
             let mut done = 0;
@@ -479,8 +368,7 @@ fn cost_of_recording() {
             all.into_iter().map(|one| one.join().unwrap()).sum()
         });
         rates[usize::from(records)] += f64::from(total) / 3.0 / f64::from(rounds);
-        cluster.wait_until_all_agree::<Counter>();
-        let (_directory, path) = cluster.stop();
+        let path = settle_and_stop::<Counter>(&mut cluster);
         if records {
             let bytes: u64 =
                 fs::read_dir(&path).unwrap().map(|f| f.unwrap().metadata().unwrap().len()).sum();

@@ -1,6 +1,6 @@
 //! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
 
-use crate::processes;
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
 use chinwag::{
     ClientError, ReplicaId, Route, Service, SessionError,
     client::UdpClient,
@@ -10,7 +10,6 @@ use chinwag::{
     storage::DurabilityConfig,
     wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionFile},
 };
-use processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
 use std::{
     fs,
     path::Path,
@@ -26,7 +25,7 @@ const STRIDE: usize = 60;
 /// Kills and restarts one replica after the other while `acknowledged` grows.
 fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsize) {
     let count = || acknowledged.load(Ordering::SeqCst);
-    for id in 0..cluster.children.len() as u16 {
+    for id in cluster.ids() {
         let before = count();
         wait_until("the cluster takes updates", || count() >= before + STRIDE);
         cluster.kill(id);
@@ -104,12 +103,7 @@ fn under_load(
     stop: &AtomicBool,
 ) -> (Cluster, Vec<String>) {
     // Clients use only the configuration, because the processes belong to the main thread.
-    let view = Cluster {
-        directory: tempfile::tempdir().unwrap(),
-        config: cluster.config.clone(),
-        children: Vec::new(),
-    };
-    let view = &view;
+    let view = &Cluster::new(cluster.config.clone());
     let added = thread::scope(|scope| {
         let clients: Vec<_> = (0..3)
             .map(|name| scope.spawn(move || add_and_roam(view, name, acknowledged, stop)))
@@ -269,7 +263,7 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
     assert!(code == Some(1) && why.contains("another process"), "{why}");
 
     // Further signals must not kill a replica that is already shutting down.
-    let pid = cluster.children[0].as_ref().unwrap().id().to_string();
+    let pid = cluster.process(0).id().to_string();
     let signals = "kill -TERM $0; kill -TERM $0; kill -INT $0; kill -TERM $0; true";
     assert!(Command::new("sh").args(["-c", signals, &pid]).status().unwrap().success());
     assert_eq!(cluster.exit(0).code(), Some(0));

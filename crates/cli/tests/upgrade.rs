@@ -1,20 +1,19 @@
 //! The to-do list of `examples/`: its replicas are upgraded one after the other while clients write.
 
+use crate::common::processes::{Process, wait_until};
 use std::{
     collections::BTreeSet,
     fs::File,
-    path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    path::Path,
+    process::{Command, Output, Stdio},
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::{Duration, Instant},
 };
 
 const REPLICAS: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns an example program. `cargo test` builds the examples in a directory beside its tests.
 fn program(name: &str) -> Command {
@@ -24,47 +23,16 @@ fn program(name: &str) -> Command {
     Command::new(path)
 }
 
-/// A replica process, which ends when this value is dropped.
-struct Replica(Child);
-
-impl Replica {
-    fn start(name: &str, directory: &Path, id: usize) -> Self {
-        let log = File::options().create(true).append(true).open(directory.join("log")).unwrap();
-        let mut command = program(name);
-        command.arg("serve").arg("--config").arg(config(directory, id)).stderr(log);
-        Self(command.spawn().unwrap())
-    }
-
-    fn stop(mut self) {
-        let pid = self.0.id().to_string();
-        assert!(Command::new("kill").arg(pid).status().unwrap().success());
-        assert!(self.0.wait().unwrap().success());
-    }
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn config(directory: &Path, id: usize) -> PathBuf {
-    directory.join(format!("rm{id}.toml"))
+fn serve(name: &str, directory: &Path, id: usize) -> Process {
+    let log = File::options().create(true).append(true).open(directory.join("log")).unwrap();
+    let config = directory.join(format!("rm{id}.toml"));
+    Process::spawn(program(name).args(["serve", "--config"]).arg(config).stderr(log))
 }
 
 fn run(name: &str, directory: &Path, words: &[&str]) -> Output {
     let mut command = program(name);
     command.args(words).arg("--config").arg(directory.join("cluster.toml"));
     command.output().unwrap()
-}
-
-fn wait_until(what: &str, done: impl Fn() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Returns the texts that one replica shows to clients of this version.
@@ -87,13 +55,11 @@ fn rolling_upgrade_works_while_clients_write() {
     let mut cluster = program("todo_v1");
     let replicas = REPLICAS.to_string();
     cluster.args(["cluster", "--json", "--replicas", &replicas, "--dir"]).arg(&path);
-    let mut cluster =
-        Replica(cluster.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let cluster = Process::spawn(cluster.stdout(Stdio::null()).stderr(Stdio::null()));
     wait_until("the cluster is made", || is_well(&path));
-    let _ = cluster.0.stdout.take();
-    cluster.stop();
+    assert!(cluster.terminate().success());
 
-    let start = |id| Replica::start("todo_v1", &path, id);
+    let start = |id| serve("todo_v1", &path, id);
     let mut running: Vec<_> = (0..REPLICAS).map(start).map(Some).collect();
     wait_until("version 1 serves", || is_well(&path));
     let acknowledged = Mutex::new(BTreeSet::new());
@@ -121,8 +87,8 @@ fn rolling_upgrade_works_while_clients_write() {
         }
         for (id, replica) in running.iter_mut().enumerate() {
             let before = acknowledged.lock().unwrap().len();
-            replica.take().unwrap().stop();
-            *replica = Some(Replica::start("todo", &path, id));
+            assert!(replica.take().unwrap().terminate().success());
+            *replica = Some(serve("todo", &path, id));
             wait_until("clients of version 1 go on", || {
                 acknowledged.lock().unwrap().len() > before + 10
             });
@@ -148,7 +114,7 @@ fn newer_client_gets_a_version_error() {
     let path = directory.path().join("cluster");
     let mut cluster = program("todo_v1");
     cluster.args(["cluster", "--replicas", "1", "--dir"]).arg(&path);
-    let _cluster = Replica(cluster.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let _cluster = Process::spawn(cluster.stdout(Stdio::null()).stderr(Stdio::null()));
     wait_until("the cluster is made", || is_well(&path));
     let done = run("todo", &path, &["update", "{\"Add\":\"milk\"}", "--timeout-ms", "2000"]);
     let why = String::from_utf8(done.stderr).unwrap();

@@ -1,23 +1,28 @@
-//! A cluster of real processes on loopback, and functions that run the program's commands.
-
-#![allow(dead_code, reason = "each test file uses its part")]
+//! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
 use chinwag::{
     Config, ReplicaId, Route, Service,
     client::{self, UdpClient},
-    command::Syntax,
-    config::{ClientConfig, ReplicaConfig},
+    config::ReplicaConfig,
     net,
     storage::DurabilityConfig,
     wire::Status,
 };
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use std::{
+    collections::BTreeMap,
     fs,
+    io::{BufRead, BufReader},
+    net::SocketAddr,
     path::PathBuf,
     process::{Child, Command, ExitStatus, Output, Stdio},
     thread,
     time::{Duration, Instant},
 };
+
+/// The path of the program `chinwag`.
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_chinwag");
 
 /// The time limit for every expected event. After it, the test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,123 +38,183 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// A cluster of processes, which end when this value is dropped.
+/// A child process, which is killed when this value is dropped.
+pub struct Process(Child);
+
+impl Process {
+    pub fn spawn(command: &mut Command) -> Self {
+        Self(command.spawn().unwrap())
+    }
+
+    /// Starts a command that prints JSON, and waits for its first line.
+    pub fn spawn_json(command: &mut Command) -> (Self, Value) {
+        let mut process = Self::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null()));
+        let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next();
+        (process, line.expect("the command prints a line").unwrap().parse().unwrap())
+    }
+
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    /// Returns the exit status if the process has ended.
+    pub fn status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().unwrap()
+    }
+
+    /// Waits until the process ends by itself.
+    pub fn wait(mut self) -> ExitStatus {
+        wait_until("the process ends", || self.status().is_some());
+        self.status().unwrap()
+    }
+
+    /// Sends SIGTERM, and waits until the process ends.
+    pub fn terminate(self) -> ExitStatus {
+        self.signal(Signal::TERM);
+        self.wait()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Replica processes with their files. The processes end when this value is dropped.
 pub struct Cluster {
+    /// Declared first, so that the processes end before their directory is deleted.
+    processes: BTreeMap<u16, Process>,
     pub directory: tempfile::TempDir,
+    /// The configuration of the clients.
     pub config: Config,
-    pub children: Vec<Option<Child>>,
 }
 
 impl Cluster {
-    pub fn start<S: Syntax>(replicas: u16, read_only: u16) -> Self {
+    pub fn start<S: Service>(replicas: u16, read_only: u16) -> Self {
         Self::start_at::<S>(replicas, read_only, DurabilityConfig::default())
     }
 
-    pub fn start_at<S: Syntax>(
+    pub fn start_at<S: Service>(
         replicas: u16,
         read_only: u16,
         durability: DurabilityConfig,
     ) -> Self {
-        Self::start_with::<S>(replicas, read_only, durability, GOSSIP_INTERVAL_MS)
-    }
-
-    pub fn start_with<S: Syntax>(
-        replicas: u16,
-        read_only: u16,
-        durability: DurabilityConfig,
-        gossip_interval_ms: u64,
-    ) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let size = (replicas, read_only);
-        Self::start_in::<S>(directory, size, durability, gossip_interval_ms, None)
+        let mut cluster = Self::of::<S>(replicas + read_only);
+        cluster.config.writable_replicas = Some(replicas);
+        cluster.launch::<S>(|replica| replica.durability = durability)
     }
 
     /// Starts a cluster with a key ring, which is required on all networks except loopback.
-    pub fn start_sealed<S: Syntax>(replicas: u16) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let ring = directory.path().join("ring");
-        text(&chinwag().arg("keygen").arg(&ring).output().unwrap());
-        let durability = DurabilityConfig::default();
-        Self::start_in::<S>(directory, (replicas, 0), durability, GOSSIP_INTERVAL_MS, Some(ring))
+    pub fn start_sealed<S: Service>(replicas: u16) -> Self {
+        Self::of::<S>(replicas).with_keys().launch::<S>(|_| {})
     }
 
-    fn start_in<S: Syntax>(
-        directory: tempfile::TempDir,
-        (replicas, read_only): (u16, u16),
-        durability: DurabilityConfig,
-        gossip_interval_ms: u64,
-        keys: Option<PathBuf>,
-    ) -> Self {
-        let count = replicas + read_only;
-        let addresses = net::free_addresses(count).unwrap();
-        let config = Config {
-            cluster: "test".into(),
-            service: S::name().into(),
-            replicas: addresses.iter().map(|address| address.to_string()).collect(),
-            replaced: Vec::new(),
-            value_bytes_max: None,
-            writable_replicas: Some(replicas),
-            key_file: keys,
-            replica: None,
-            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
-        };
-        let children = (0..count).map(|_| None).collect();
-        let mut cluster = Self { directory, config, children };
-        cluster.write_configs(durability, gossip_interval_ms);
-        for id in 0..count {
-            cluster.run(id, true);
-        }
-        // After its first start, a replica takes updates only when all peers have answered it.
-        let is_ready = |id| cluster.status::<S>(id).is_some_and(|status| !status.recovering);
-        wait_until("all replicas are ready", || (0..count).all(is_ready));
-        cluster
+    /// Creates a cluster on free ports, without files or processes.
+    pub fn of<S: Service>(replicas: u16) -> Self {
+        Self::new(config::<S>(&net::free_addresses(replicas).unwrap()))
     }
 
-    fn write_configs(&self, durability: DurabilityConfig, gossip_interval_ms: u64) {
-        for id in 0..self.children.len() as u16 {
-            let text = format!("id = {id}\ndata_dir = 'rm{id}'");
-            let replica: ReplicaConfig = toml::from_str(&text).unwrap();
-            let replica = ReplicaConfig { durability, gossip_interval_ms, ..replica };
+    pub fn new(config: Config) -> Self {
+        Self { processes: BTreeMap::new(), directory: tempfile::tempdir().unwrap(), config }
+    }
+
+    /// Generates a key ring in the file `ring`, and adds it to the configuration.
+    pub fn with_keys(mut self) -> Self {
+        text(&chinwag().arg("keygen").arg(self.file("ring")).output().unwrap());
+        self.config.key_file = Some(self.file("ring"));
+        self
+    }
+
+    /// Writes the configuration file of each replica. `adjust` changes the default settings.
+    pub fn configure(&self, adjust: impl Fn(&mut ReplicaConfig)) {
+        for id in self.ids() {
+            let mut replica = ReplicaConfig::new(id, format!("rm{id}").into());
+            adjust(&mut replica);
             let config = Config { replica: Some(replica), ..self.config.clone() };
             fs::write(self.path(id), toml_of(&config)).unwrap();
         }
     }
 
+    /// Configures and starts all replicas, and waits until they accept updates.
+    pub fn launch<S: Service>(mut self, adjust: impl Fn(&mut ReplicaConfig)) -> Self {
+        self.configure(|replica| {
+            replica.gossip_interval_ms = GOSSIP_INTERVAL_MS;
+            adjust(replica);
+        });
+        for id in self.ids() {
+            self.run(id, true);
+        }
+        for id in self.ids() {
+            self.wait_until_ready::<S>(id);
+        }
+        self
+    }
+
+    /// Returns the numbers of the current members.
+    pub fn ids(&self) -> Vec<u16> {
+        self.config.membership().members().map(|id| id.0).collect()
+    }
+
+    /// Returns the path of a file in the cluster's directory.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Returns the path of a replica's configuration file.
     pub fn path(&self, id: u16) -> PathBuf {
-        self.directory.path().join(format!("rm{id}.toml"))
+        self.file(&format!("rm{id}.toml"))
     }
 
     pub fn run(&mut self, id: u16, init: bool) {
+        self.run_with(id, |command| {
+            command.args(init.then_some("--init"));
+        });
+    }
+
+    /// Starts a replica. `adjust` changes its command `serve`.
+    pub fn run_with(&mut self, id: u16, adjust: impl FnOnce(&mut Command)) {
         let mut command = chinwag();
-        command.arg("serve").arg("--config").arg(self.path(id));
-        command.args(init.then_some("--init")).stderr(Stdio::null());
-        self.children[usize::from(id)] = Some(command.spawn().unwrap());
+        command.arg("serve").arg("--config").arg(self.path(id)).stderr(Stdio::null());
+        adjust(&mut command);
+        self.processes.insert(id, Process::spawn(&mut command));
+    }
+
+    pub fn process(&self, id: u16) -> &Process {
+        &self.processes[&id]
+    }
+
+    /// Sends SIGKILL.
+    pub fn kill(&mut self, id: u16) {
+        drop(self.processes.remove(&id).unwrap());
+    }
+
+    /// Sends SIGTERM, and waits until the replica ends.
+    pub fn terminate(&mut self, id: u16) -> ExitStatus {
+        self.processes.remove(&id).unwrap().terminate()
+    }
+
+    /// Waits until the replica ends by itself.
+    pub fn exit(&mut self, id: u16) -> ExitStatus {
+        self.processes.remove(&id).unwrap().wait()
     }
 
     pub fn wait_for<S: Service>(&self, id: u16) {
         wait_until("a replica answers", || self.status::<S>(id).is_some());
     }
 
-    /// Sends SIGKILL.
-    pub fn kill(&mut self, id: u16) {
-        let mut child = self.children[usize::from(id)].take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+    /// After its first start, a replica takes updates only when all peers have answered it.
+    pub fn wait_until_ready<S: Service>(&self, id: u16) {
+        wait_until("a replica is ready", || self.status::<S>(id).is_some_and(|s| !s.recovering));
     }
 
-    pub fn exit(&mut self, id: u16) -> ExitStatus {
-        let child = self.children[usize::from(id)].as_mut().unwrap();
-        let mut status = None;
-        wait_until("the process ends", || {
-            status = child.try_wait().unwrap();
-            status.is_some()
-        });
-        status.unwrap()
-    }
-
-    pub fn client<S: Service>(&self, patience: Duration) -> UdpClient<S> {
-        let name = (client::random_client_id().unwrap(), 0);
-        client::connect(&self.config, name, self.config.membership().zero(), patience).unwrap()
+    pub fn client<S: Service>(&self, timeout: Duration) -> UdpClient<S> {
+        connect(&self.config, timeout)
     }
 
     pub fn status<S: Service>(&self, id: u16) -> Option<Status> {
@@ -157,17 +222,19 @@ impl Cluster {
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {
-        let ids = 0..self.children.len() as u16;
         wait_until("all replicas hold and reflect the same", || {
-            let statuses: Option<Vec<_>> = ids.clone().map(|id| self.status::<S>(id)).collect();
-            let seen: Vec<_> = statuses
-                .into_iter()
-                .flatten()
-                .map(|s| (s.replica_ts.clone(), s.value_ts, s.replica_ts == s.discarded))
-                .collect();
-            seen.len() == self.children.len()
-                && seen.iter().all(|one| *one == seen[0] && one.0 == one.1)
+            self.statuses::<S>().is_some_and(|all| {
+                let settled = |s: &Status| s.replica_ts == s.discarded;
+                let agrees =
+                    |s: &Status| s.replica_ts == all[0].replica_ts && s.value_ts == s.replica_ts;
+                all.iter().all(|s| agrees(s) && settled(s) == settled(&all[0]))
+            })
         });
+    }
+
+    /// Returns the status of each replica if all answer.
+    pub fn statuses<S: Service>(&self) -> Option<Vec<Status>> {
+        self.ids().into_iter().map(|id| self.status::<S>(id)).collect()
     }
 
     pub fn answers<S: Service>(&self, query: &S::Query) -> Vec<S::Answer> {
@@ -176,31 +243,52 @@ impl Cluster {
             client.set_route(Route::Only(ReplicaId(id)));
             client.query(query.clone()).unwrap()
         };
-        (0..self.children.len() as u16).map(ask).collect()
+        self.ids().into_iter().map(ask).collect()
+    }
+
+    /// Returns a command with the configuration of the first replica.
+    pub fn command(&self, words: &[&str]) -> Command {
+        let mut command = chinwag();
+        command.args(words).env("CHINWAG_CONFIG", self.path(0));
+        command
     }
 
     pub fn call(&self, words: &[&str]) -> Output {
-        chinwag().args(words).env("CHINWAG_CONFIG", self.path(0)).output().unwrap()
+        self.command(words).output().unwrap()
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
+/// Returns the program `chinwag`, without the settings of the developer's environment.
 pub fn chinwag() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_chinwag"))
+    let mut command = Command::new(PROGRAM);
+    command.stdin(Stdio::null());
+    for name in ["RUST_LOG", "CHINWAG_CONFIG", "CHINWAG_KEYS"] {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Returns the clients' configuration for replicas at these addresses.
+pub fn config<S: Service>(addresses: &[SocketAddr]) -> Config {
+    let replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+    let service = S::name();
+    let text = format!(
+        "cluster = 'test'\nservice = '{service}'\nreplicas = {replicas:?}\nclient.retry_after_ms = 100"
+    );
+    toml::from_str(&text).unwrap()
+}
+
+/// Starts a new session.
+pub fn connect<S: Service>(config: &Config, timeout: Duration) -> UdpClient<S> {
+    let name = (client::random_client_id().unwrap(), 0);
+    client::connect(config, name, config.membership().zero(), timeout).unwrap()
 }
 
 pub fn toml_of(config: &Config) -> String {
     toml::to_string(config).unwrap()
 }
 
+/// Returns the output of a command that must have succeeded.
 pub fn text(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout.clone()).unwrap().trim().to_string()

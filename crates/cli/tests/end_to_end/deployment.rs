@@ -3,17 +3,18 @@
 //! Datagrams between processes pass through the network of `failures/proxy.rs`. HTTP connections are direct.
 
 use crate::{
+    common::processes::{chinwag, toml_of, wait_until},
     failures::{
-        cluster::{CLIENTS, Cluster, GATEWAY, REPLICAS, wait_until},
+        cluster::{CLIENTS, Cluster, GATEWAY, REPLICAS},
         proxy::{End, Network},
     },
-    processes::{chinwag, toml_of},
 };
 use chinwag::{
     ReplicaId, Route,
     config::ReplicaConfig,
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
+use rustix::process::Signal;
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -89,14 +90,14 @@ impl Deployment {
 
     /// Suspends a server until [`Deployment::heal`].
     pub fn pause(&mut self, id: u16) {
-        self.cluster.signal(id, "-STOP");
+        self.cluster.signal(id, Signal::STOP);
         self.paused.push(id);
     }
 
     /// Ends all faults, and waits until every server listens.
     pub fn heal(&mut self) {
         for id in mem::take(&mut self.paused) {
-            self.cluster.signal(id, "-CONT");
+            self.cluster.signal(id, Signal::CONT);
         }
         for id in mem::take(&mut self.killed) {
             if id == GATEWAY {

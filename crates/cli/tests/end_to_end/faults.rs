@@ -1,10 +1,15 @@
 //! The faults of processes and of the network, and their schedule.
 
 use super::{deployment::Deployment, report::Report, workload::Round};
+use crate::common::processes::wait_until;
 use crate::failures::{
-    chance::Chance,
-    cluster::{CLIENTS, GATEWAY, REPLICAS, wait_until},
-    proxy::{Counts, End, Weather},
+    cluster::{CLIENTS, GATEWAY, REPLICAS},
+    proxy::{Counts, End, LinkFaults},
+    seeds::TestRng,
+};
+use rand::{
+    RngExt,
+    seq::{IndexedRandom, SliceRandom},
 };
 use std::{thread, time::Duration};
 
@@ -43,19 +48,19 @@ const OF_NETWORK: [Fault; 5] =
 pub fn inject_all(
     deployment: &mut Deployment,
     round: &Round,
-    chance: &mut Chance,
+    rng: &mut TestRng,
     report: &mut Report,
 ) {
     let mut schedule = [&OF_PROCESSES[..], &OF_NETWORK].concat();
-    schedule.sort_by_cached_key(|_| chance.between(0, u64::MAX));
+    schedule.shuffle(rng);
     for first in schedule {
-        let overlaps = OF_NETWORK.contains(&first) && chance.permille(250);
-        let second = overlaps.then(|| chance.pick(&OF_PROCESSES));
+        let overlaps = OF_NETWORK.contains(&first) && rng.random_bool(0.25);
+        let second = overlaps.then(|| *OF_PROCESSES.choose(rng).unwrap());
         for fault in [first].into_iter().chain(second) {
-            fault.begin(deployment, chance);
+            fault.begin(deployment, rng);
             let requests = round.requests();
             let before = deployment.network().counts(|_, _| true);
-            thread::sleep(fault.duration(chance));
+            thread::sleep(fault.duration(rng));
             wait_until(&format!("{fault:?} meets requests"), || {
                 let now = deployment.network().counts(|_, _| true);
                 round.requests() >= requests + REQUESTS_MIN && fault.had_effect(before, now)
@@ -63,41 +68,42 @@ pub fn inject_all(
             report.count_fault(fault);
         }
         deployment.heal();
-        thread::sleep(Duration::from_millis(chance.between(0, 400)));
+        thread::sleep(Duration::from_millis(rng.random_range(0..=400)));
     }
 }
 
 impl Fault {
-    fn begin(self, deployment: &mut Deployment, chance: &mut Chance) {
-        let replica = chance.between(0, (REPLICAS - 1).into()) as u16;
-        let calm = Weather::default();
-        let slow = Weather { latency_ms: LATENCY_MS, ..calm };
+    fn begin(self, deployment: &mut Deployment, rng: &mut TestRng) {
+        let replica = rng.random_range(0..REPLICAS);
+        let calm = LinkFaults::default();
+        let slow = LinkFaults { latency_ms: LATENCY_MS, ..calm };
         let network = deployment.network();
         match self {
             Self::KillReplica => deployment.kill(replica),
             Self::KillSeveral => {
-                for id in (0..=GATEWAY).filter(|id| *id == GATEWAY || chance.permille(600)) {
+                for id in (0..=GATEWAY).filter(|id| *id == GATEWAY || rng.random_bool(0.6)) {
                     deployment.kill(id);
                 }
             }
-            Self::Pause => deployment.pause(chance.between(0, GATEWAY.into()) as u16),
+            Self::Pause => deployment.pause(rng.random_range(0..=GATEWAY)),
             Self::Delay => network.set(|_, _| slow),
             Self::SlowReplies => {
                 network.set(|_, to| if matches!(to, End::Client(_)) { slow } else { calm })
             }
             Self::Partition => {
-                let clients = [(); CLIENTS].map(|()| chance.pick(&[Some(true), Some(false), None]));
+                let clients =
+                    [(); CLIENTS].map(|()| *[Some(true), Some(false), None].choose(rng).unwrap());
                 let side = |end| match end {
                     End::Replica(id) => Some(id == replica),
                     End::Client(number) => clients[number],
                 };
                 let is_cut = |from, to| side(from).zip(side(to)).is_some_and(|(a, b)| a != b);
-                network.set(|from, to| Weather { cut: is_cut(from, to), ..calm });
+                network.set(|from, to| LinkFaults { cut: is_cut(from, to), ..calm });
             }
             Self::OneWay => {
-                network.set(|from, _| Weather { cut: from == End::Replica(replica), ..calm })
+                network.set(|from, _| LinkFaults { cut: from == End::Replica(replica), ..calm })
             }
-            Self::Loss => network.set(|_, _| Weather {
+            Self::Loss => network.set(|_, _| LinkFaults {
                 lost: 200,
                 twice: 200,
                 late: 100,
@@ -107,12 +113,12 @@ impl Fault {
         }
     }
 
-    fn duration(self, chance: &mut Chance) -> Duration {
+    fn duration(self, rng: &mut TestRng) -> Duration {
         Duration::from_millis(match self {
-            Self::KillReplica | Self::KillSeveral | Self::Pause => chance.between(100, 1_200),
-            Self::Delay | Self::OneWay | Self::Loss => chance.between(1_000, 2_500),
+            Self::KillReplica | Self::KillSeveral | Self::Pause => rng.random_range(100..=1_200),
+            Self::Delay | Self::OneWay | Self::Loss => rng.random_range(1_000..=2_500),
             // A fresh read needs three replies in sequence, and a repeated update must visit both sides.
-            Self::SlowReplies | Self::Partition => chance.between(3_000, 4_000),
+            Self::SlowReplies | Self::Partition => rng.random_range(3_000..=4_000),
         })
     }
 

@@ -16,7 +16,7 @@ mod faults;
 mod report;
 mod workload;
 
-use crate::failures::chance::{Chance, seed};
+use crate::failures::seeds::{rng_of, seed};
 use deployment::Deployment;
 use report::Report;
 use std::{
@@ -44,9 +44,9 @@ fn all_clients_keep_their_guarantees_under_faults() {
 
     for number in 0.. {
         let round = Round::new(number, TIMEOUT * (1 + extra_rounds));
-        let mut chance = Chance::of([seed, 1, number]);
+        let mut rng = rng_of([seed, 1, number]);
         workload.run_during(&round, || {
-            faults::inject_all(&mut deployment, &round, &mut chance, &mut report)
+            faults::inject_all(&mut deployment, &round, &mut rng, &mut report)
         });
         report.count_requests(&round.events());
         workload.run_until_all_succeed(&round);

@@ -15,8 +15,10 @@ use super::{
     clients::{self, Client, Kind, Reply, Request},
     deployment::{Deployment, PUBLIC, SECRET},
 };
-use crate::failures::{chance::Chance, cluster::TIMEOUT};
+use crate::common::processes::TIMEOUT;
+use crate::failures::seeds::{TestRng, rng_of};
 use chinwag::services::{Page, StoreOp, StoreQuery};
+use rand::{RngExt, seq::IndexedRandom};
 use std::{
     panic::{self, AssertUnwindSafe},
     sync::{
@@ -110,9 +112,9 @@ pub struct Workload(Vec<Worker>);
 impl Workload {
     pub fn new(seed: u64, deployment: &Deployment) -> Self {
         let worker = |(number, kind): (usize, Kind)| {
-            let chance = |purpose| Chance::of([seed, 2, number as u64, purpose]);
-            let client = kind.connect(number, deployment, chance(0));
-            Worker { kind, number, client, chance: chance(1) }
+            let rng = |purpose| rng_of([seed, 2, number as u64, purpose]);
+            let client = kind.connect(number, deployment, rng(0));
+            Worker { kind, number, client, rng: rng(1) }
         };
         Self(clients::available().into_iter().enumerate().map(worker).collect())
     }
@@ -163,9 +165,9 @@ struct Profile {
     /// The actions that the client chooses with the probability 600. Otherwise it chooses among all.
     favourites: &'static [Action],
     /// The probability that a request is for the secret area.
-    secret: u64,
+    secret: u32,
     /// The probability that a read is fresh.
-    fresh: u64,
+    fresh: u32,
     /// The longest pause between two actions. The pauses leave the processor to other tests.
     pause_ms_max: u64,
 }
@@ -210,18 +212,18 @@ struct Worker {
     kind: Kind,
     number: usize,
     client: Box<dyn Client>,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl Worker {
     fn act_randomly(&mut self, round: &Round, stop: &AtomicBool) {
         let profile = Profile::of(self.kind);
         while !stop.load(SeqCst) {
-            let is_secret = self.chance.permille(profile.secret);
-            let actions = if self.chance.permille(600) { profile.favourites } else { &Action::ALL };
-            let action = self.chance.pick(actions);
+            let is_secret = self.rng.random_ratio(profile.secret, 1_000);
+            let actions = if self.rng.random_bool(0.6) { profile.favourites } else { &Action::ALL };
+            let action = *actions.choose(&mut self.rng).unwrap();
             self.act(round, action, if is_secret { SECRET } else { PUBLIC }, round.timeout);
-            thread::sleep(Duration::from_millis(self.chance.between(0, profile.pause_ms_max)));
+            thread::sleep(Duration::from_millis(self.rng.random_range(0..=profile.pause_ms_max)));
         }
     }
 
@@ -244,7 +246,7 @@ impl Worker {
     }
 
     fn act(&mut self, round: &Round, action: Action, area: &str, timeout: Duration) -> Reply {
-        let fresh = self.chance.permille(Profile::of(self.kind).fresh);
+        let fresh = self.rng.random_ratio(Profile::of(self.kind).fresh, 1_000);
         let read = |query| Request::Query { query, fresh };
         let put = |key: String| Request::Update(StoreOp::Put { value: round.new_text(&key), key });
         let request = match action {

@@ -1,15 +1,15 @@
 //! Replicas in separate processes. They reach each other and their clients only through [`Network`].
 
 use super::proxy::{End, Network};
+use crate::common::processes::{
+    PROGRAM, Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until,
+};
 use chinwag::{
-    Config, ReplicaId, Route, Service, Timestamp,
-    client::{self, UdpClient},
-    command::ReadyMade,
-    config::{ClientConfig, ReplicaConfig},
-    services::OrSet,
-    wire::Status,
+    Config, ReplicaId, Route, Service, Timestamp, client::UdpClient, command::ReadyMade,
+    config::ReplicaConfig, services::OrSet, wire::Status,
 };
 use chinwag_models::trace::{self, Conformance, Summary};
+use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -17,14 +17,11 @@ use std::{
     marker::PhantomData,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus, Stdio},
     sync::atomic::{AtomicU32, Ordering},
     thread,
     time::{Duration, Instant},
 };
-
-/// The time limit for every expected event. After it, the test fails.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of replicas in a cluster.
 pub const REPLICAS: u16 = 3;
@@ -39,14 +36,6 @@ pub const CLIENTS: usize = 3;
 /// stays free.
 const FIRST_PORT: u16 = 21_000;
 
-pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// The processes and the network between them. They end when this value is dropped. If the test fails,
 /// their directory stays.
 pub struct Cluster<S = OrSet> {
@@ -54,7 +43,7 @@ pub struct Cluster<S = OrSet> {
     /// The configuration with the real addresses of the replicas, which bypasses the network.
     direct: Config,
     pub network: Network,
-    children: Vec<Option<Child>>,
+    children: Vec<Option<Process>>,
     service: PhantomData<S>,
 }
 
@@ -67,14 +56,8 @@ impl<S: Service> Cluster<S> {
         let direct = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", addresses[0].ip()),
-            service: S::name().into(),
-            replicas: addresses.iter().map(SocketAddr::to_string).collect(),
-            replaced: Vec::new(),
-            value_bytes_max: None,
-            writable_replicas: None,
             key_file: keys,
-            replica: None,
-            client: ClientConfig { retry_after_ms: 100, ..ClientConfig::default() },
+            ..config::<S>(&addresses)
         };
         let mut network = Network::new(seed);
         for (b, at) in addresses.iter().enumerate() {
@@ -89,8 +72,7 @@ impl<S: Service> Cluster<S> {
         let children = (0..=GATEWAY).map(|_| None).collect();
         let cluster = Self { directory, direct, network, children, service: PhantomData };
         if sealed {
-            let made = chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap();
-            assert!(made.status.success(), "{made:?}");
+            text(&chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap());
         }
         for id in 0..REPLICAS {
             cluster.configure(id, Path::new(&format!("rm{id}")));
@@ -109,7 +91,7 @@ impl<S: Service> Cluster<S> {
     pub fn configure_as(&self, replica: ReplicaConfig) {
         let id = replica.id;
         let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
-        fs::write(self.path(&format!("rm{id}.toml")), toml::to_string(&config).unwrap()).unwrap();
+        fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
     }
 
     /// Returns the configuration with which a client or replica reaches the others through the network.
@@ -128,8 +110,7 @@ impl<S: Service> Cluster<S> {
     /// Returns the command that starts a replica. `through` is a program that runs the rest of its arguments
     /// as a command.
     pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
-        let chinwag = env!("CARGO_BIN_EXE_chinwag");
-        let words = [through, &[chinwag, "serve", "--config"]].concat();
+        let words = [through, &[PROGRAM, "serve", "--config"]].concat();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(self.path(&format!("rm{id}.toml")));
         command.args(init.then_some("--init")).stdin(Stdio::null()).stderr(self.log(id));
@@ -148,7 +129,7 @@ impl<S: Service> Cluster<S> {
     }
 
     pub fn spawn(&mut self, id: u16, mut command: Command) {
-        self.children[usize::from(id)] = Some(command.spawn().unwrap());
+        self.children[usize::from(id)] = Some(Process::spawn(&mut command));
     }
 
     /// Waits until every replica is ready. They accept updates only after all have been reachable.
@@ -169,37 +150,27 @@ impl<S: Service> Cluster<S> {
         self.children[usize::from(id)].as_ref().expect("it runs").id()
     }
 
-    /// Sends a signal by its name.
-    pub fn signal(&self, id: u16, name: &str) {
-        let pid = self.pid(id).to_string();
-        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+    pub fn signal(&self, id: u16, signal: Signal) {
+        self.children[usize::from(id)].as_ref().expect("it runs").signal(signal);
     }
 
     /// Sends SIGKILL. Panics if the process had ended by itself.
     pub fn kill(&mut self, id: u16) {
         self.assert_running(id);
-        let mut child = self.children[usize::from(id)].take().expect("it runs");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.children[usize::from(id)] = None;
     }
 
     /// Panics if the process has ended by itself.
     pub fn assert_running(&mut self, id: u16) {
         let child = self.children[usize::from(id)].as_mut().expect("it was started");
-        if let Some(status) = child.try_wait().unwrap() {
+        if let Some(status) = child.status() {
             panic!("{} ended by itself with {status}", process_name(id));
         }
     }
 
     /// Waits until the process ends by itself.
     pub fn wait_for_end(&mut self, id: u16) -> ExitStatus {
-        let mut child = self.children[usize::from(id)].take().expect("it runs");
-        let mut ended = None;
-        wait_until("it ends", || {
-            ended = child.try_wait().unwrap();
-            ended.is_some()
-        });
-        ended.expect("it was waited for")
+        self.children[usize::from(id)].take().expect("it runs").wait()
     }
 
     /// Returns a memory figure of the process from the operating system, in KiB.
@@ -274,7 +245,7 @@ impl Cluster {
     /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
     pub fn stop_and_check_trace(mut self) -> Summary {
         for id in 0..REPLICAS {
-            self.signal(id, ["-TERM", "-INT"][usize::from(id) % 2]);
+            self.signal(id, [Signal::TERM, Signal::INT][usize::from(id) % 2]);
         }
         for id in 0..REPLICAS {
             assert_eq!(self.wait_for_end(id).code(), Some(0));
@@ -303,12 +274,6 @@ pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
     client.query(()).expect("undisturbed replicas answer")
 }
 
-/// Starts a new session.
-pub fn connect<S: Service>(config: &Config, patience: Duration) -> UdpClient<S> {
-    let name = (client::random_client_id().unwrap(), 0);
-    client::connect(config, name, config.membership().zero(), patience).unwrap()
-}
-
 /// Returns the start of a command that runs `script` and then a program in separate namespaces. The
 /// namespaces end with the program.
 pub fn in_own_namespaces<'a>(which: &'a str, script: &'a str) -> [&'a str; 6] {
@@ -332,10 +297,6 @@ fn process_name(id: u16) -> String {
     if id == GATEWAY { "gateway".into() } else { format!("rm{id}") }
 }
 
-fn chinwag() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_chinwag"))
-}
-
 /// Returns addresses that only this cluster uses. Linux assigns all of 127.0.0.0/8 to loopback.
 fn addresses() -> Vec<SocketAddr> {
     static CLUSTERS: AtomicU32 = AtomicU32::new(1);
@@ -347,10 +308,7 @@ fn addresses() -> Vec<SocketAddr> {
 
 impl<S> Drop for Cluster<S> {
     fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.children.clear();
         if !thread::panicking() {
             return;
         }

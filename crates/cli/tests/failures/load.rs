@@ -5,15 +5,17 @@
 //! keys.
 
 use super::{
-    chance::Chance,
-    cluster::{CLIENTS, Cluster, REPLICAS, TIMEOUT, connect, read_at},
+    cluster::{CLIENTS, Cluster, REPLICAS, read_at},
     proxy::End,
+    seeds::rng_of,
 };
+use crate::common::processes::{TIMEOUT, connect, wait_until};
 use chinwag::{
     ClientError, Config, ReplicaId, Route,
     services::{OrSet, OrSetOp},
 };
 use chinwag_history::{Outcome, Question, Recorder, judge};
+use rand::RngExt;
 use std::{
     collections::BTreeSet,
     sync::{
@@ -57,13 +59,13 @@ impl Progress {
     pub fn wait_to_read(&self, client: usize, more: usize) {
         let read = || self.read[client].load(SeqCst);
         let before = read();
-        super::cluster::wait_until("a client is answered", || read() >= before + more);
+        wait_until("a client is answered", || read() >= before + more);
     }
 
     /// Waits until each of these clients has this many more acknowledged updates.
     pub fn wait(&self, clients: &[usize], more: usize) {
         let before: Vec<_> = clients.iter().map(|client| self.acknowledged(*client)).collect();
-        super::cluster::wait_until("updates are acknowledged", || {
+        wait_until("updates are acknowledged", || {
             let mut both = clients.iter().zip(&before);
             both.all(|(client, before)| self.acknowledged(*client) >= before + more)
         });
@@ -104,7 +106,7 @@ pub fn under_load(
 
 fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<Event> {
     let mut client = connect::<OrSet>(config, UPDATE_TIMEOUT);
-    let mut chance = Chance::of([seed, 77, number as u64]);
+    let mut rng = rng_of([seed, 77, number as u64]);
     let mut events = Vec::new();
     for count in 0.. {
         if progress.stop.load(SeqCst) {
@@ -119,11 +121,9 @@ fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<E
         events.push(Event::Added(element, outcome));
         let counted = usize::from(outcome == Outcome::Committed);
         progress.acknowledged[number].fetch_add(counted, SeqCst);
-        if chance.permille(400) {
+        if rng.random_bool(0.4) {
             client.set_timeout(READ_TIMEOUT);
-            client.set_route(Route::Only(ReplicaId(
-                chance.between(0, u64::from(REPLICAS) - 1) as u16
-            )));
+            client.set_route(Route::Only(ReplicaId(rng.random_range(0..REPLICAS))));
             if let Ok(answer) = client.query(()) {
                 events.push(Event::Read(answer));
                 progress.read[number].fetch_add(1, SeqCst);
@@ -131,7 +131,7 @@ fn work(seed: u64, config: &Config, number: usize, progress: &Progress) -> Vec<E
             client.set_route(Route::Fastest);
             client.set_timeout(UPDATE_TIMEOUT);
         }
-        thread::sleep(Duration::from_millis(chance.between(2, 8)));
+        thread::sleep(Duration::from_millis(rng.random_range(2..=8)));
     }
     client.set_timeout(TIMEOUT);
     events.extend((0..REPLICAS).map(|id| Event::Read(read_at(&mut client, id))));

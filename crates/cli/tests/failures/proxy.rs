@@ -7,7 +7,8 @@
 //! One end can have many client sockets, such as the sessions of an HTTP server. As behind a NAT, each of
 //! them gets a separate socket towards the replica, so that it receives its own replies.
 
-use super::chance::Chance;
+use super::seeds::{TestRng, rng_of};
+use rand::RngExt;
 use std::{
     collections::BTreeMap,
     io,
@@ -39,15 +40,15 @@ pub enum End {
 
 /// The faults of one direction of a link. Probabilities are in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct LinkFaults {
     /// Whether the link drops all datagrams.
     pub cut: bool,
     /// The probability that a datagram is lost.
-    pub lost: u64,
+    pub lost: u32,
     /// The probability that it arrives twice, with a separate delay for each copy.
-    pub twice: u64,
+    pub twice: u32,
     /// The probability that a further copy arrives [`LATE`] after the first one.
-    pub late: u64,
+    pub late: u32,
     /// The longest delay in milliseconds. Delays vary, so datagrams overtake each other.
     pub delay_ms: u64,
     /// A constant delay in milliseconds, which is added to the varying one.
@@ -72,8 +73,8 @@ pub struct Counts {
 
 /// One direction of a link.
 struct Way {
-    weather: Mutex<Weather>,
-    chance: Mutex<Chance>,
+    faults: Mutex<LinkFaults>,
+    rng: Mutex<TestRng>,
     counts: [AtomicU64; 6],
     /// The number of the latest datagram that arrived, and the highest number that left.
     last_in: AtomicU64,
@@ -145,8 +146,8 @@ impl Network {
             End::Client(number) => 1_000 + number as u64,
         };
         let way = Arc::new(Way {
-            weather: Mutex::default(),
-            chance: Mutex::new(Chance::of([self.seed, name(from), name(to)])),
+            faults: Mutex::default(),
+            rng: Mutex::new(rng_of([self.seed, name(from), name(to)])),
             counts: Default::default(),
             last_in: AtomicU64::new(0),
             last_out: AtomicU64::new(0),
@@ -190,15 +191,15 @@ impl Network {
     }
 
     /// Sets the faults of each direction of each link.
-    pub fn set(&self, weather: impl Fn(End, End) -> Weather) {
+    pub fn set(&self, faults: impl Fn(End, End) -> LinkFaults) {
         for ((from, to), way) in &self.ways {
-            *way.weather.lock().unwrap() = weather(*from, *to);
+            *way.faults.lock().unwrap() = faults(*from, *to);
         }
     }
 
     /// Ends all faults.
     pub fn calm(&self) {
-        self.set(|_, _| Weather::default());
+        self.set(|_, _| LinkFaults::default());
     }
 
     /// Returns the sum over all selected directions.
@@ -255,30 +256,30 @@ impl Path {
     /// Decides the fate of an arriving datagram.
     fn enter(&self, bytes: &[u8], flights: &Sender<Flight>) {
         let number = self.way.last_in.fetch_add(1, Relaxed) + 1;
-        let weather = *self.way.weather.lock().unwrap();
+        let faults = *self.way.faults.lock().unwrap();
         let [passed, cut, lost, twice, late, _] = &self.way.counts;
-        if weather.cut {
+        if faults.cut {
             cut.fetch_add(1, Relaxed);
             return;
         }
-        let mut chance = self.way.chance.lock().unwrap();
-        if chance.permille(weather.lost) {
+        let mut rng = self.way.rng.lock().unwrap();
+        if rng.random_ratio(faults.lost, 1_000) {
             lost.fetch_add(1, Relaxed);
             return;
         }
         passed.fetch_add(1, Relaxed);
-        let mut delays = vec![chance.between(0, weather.delay_ms)];
-        if chance.permille(weather.twice) {
+        let mut delays = vec![rng.random_range(0..=faults.delay_ms)];
+        if rng.random_ratio(faults.twice, 1_000) {
             twice.fetch_add(1, Relaxed);
-            delays.push(chance.between(0, weather.delay_ms));
+            delays.push(rng.random_range(0..=faults.delay_ms));
         }
-        if chance.permille(weather.late) {
+        if rng.random_ratio(faults.late, 1_000) {
             late.fetch_add(1, Relaxed);
-            delays.push(chance.between(LATE.0, LATE.1));
+            delays.push(rng.random_range(LATE.0..=LATE.1));
         }
         let now = Instant::now();
         for delay in delays {
-            match weather.latency_ms + delay {
+            match faults.latency_ms + delay {
                 0 => self.leave(number, bytes),
                 ms => {
                     let leaves_at = now + Duration::from_millis(ms);

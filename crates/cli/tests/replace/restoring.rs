@@ -1,6 +1,6 @@
 //! Real processes: backups of running clusters, and new clusters that start from them.
 
-use crate::processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag::{
     ClientError, Config, ReplicaId, Route, SessionToken,
     client::UdpClient,
@@ -48,11 +48,10 @@ fn said(output: &Output) -> (Option<i32>, String) {
 }
 
 fn lose_everything(cluster: &mut Cluster) {
-    let count = cluster.children.len() as u16;
-    for id in 0..count {
+    for id in cluster.ids() {
         cluster.kill(id);
     }
-    for id in 0..count {
+    for id in cluster.ids() {
         fs::remove_dir_all(data_dir(cluster, id)).unwrap();
     }
 }
@@ -62,7 +61,7 @@ fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
 }
 
 fn start_again(cluster: &mut Cluster) {
-    for id in 0..cluster.children.len() as u16 {
+    for id in cluster.ids() {
         cluster.run(id, false);
     }
 }
@@ -248,10 +247,8 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
 
     let mut staging = chinwag();
     staging.current_dir(cluster.directory.path()).args(["serve", "--config", "staging.toml"]);
-    let mut staging = staging.stderr(std::process::Stdio::null()).spawn().unwrap();
+    let _staging = Process::spawn(staging.stderr(std::process::Stdio::null()));
     let value = run(&cluster, &["query", "--config", "staging.toml"]);
-    staging.kill().unwrap();
-    staging.wait().unwrap();
     assert_eq!(text(&value), "7");
 }
 

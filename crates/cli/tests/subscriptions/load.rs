@@ -47,13 +47,13 @@ impl Service for Timed {
 
 /// Returns the times from each update until each of its subscribers knew of it, in ascending order.
 fn delays(keys: u32) -> Vec<Duration> {
-    let (mut site, desks) = Site::of::<Timed>(1);
+    let (mut site, handles) = Site::of::<Timed>(1);
     let mut client = site.client::<Timed>();
     let delays = Rc::new(RefCell::new(Vec::new()));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let subscribers = LocalSet::new();
     for subscriber in 0..SUBSCRIBERS {
-        let mut subscription = desks[0].subscribe(subscriber % keys, Since::Now).unwrap();
+        let mut subscription = handles[0].subscribe(subscriber % keys, Since::Now).unwrap();
         let delays = Rc::clone(&delays);
         subscribers.spawn_local(async move {
             while let Some(notification) = subscription.next().await {

@@ -1,18 +1,16 @@
 //! Subscribers that reach their replicas over the network.
 
 use super::Site;
-use crate::processes::{Cluster, TIMEOUT, chinwag, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag::{
     ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
     client::UdpClient,
     services::{Counter, Store, StoreOp, StoreQuery},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     collections::BTreeSet,
     fs,
-    io::{BufRead, BufReader},
-    process::Stdio,
     sync::atomic::{AtomicI64, Ordering::Relaxed},
     thread,
     time::Duration,
@@ -130,13 +128,7 @@ fn long_backlog_becomes_the_current_answer() {
 fn watch_command_resumes_after_a_position() {
     let cluster = Cluster::start::<Counter>(1, 0);
     let first_line = |options: &[&str]| {
-        let mut watch = chinwag();
-        watch.args(["watch", "--json"]).args(options).env("CHINWAG_CONFIG", cluster.path(0));
-        let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
-        let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
-        child.kill().unwrap();
-        child.wait().unwrap();
-        serde_json::from_str::<Value>(&line.unwrap().unwrap()).unwrap()
+        Process::spawn_json(cluster.command(&["watch", "--json"]).args(options)).1
     };
     let started = first_line(&[]);
 

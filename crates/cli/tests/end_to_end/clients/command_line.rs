@@ -1,7 +1,8 @@
 //! `chinwag update` and `chinwag query`, with and without a session file.
 
 use super::{Client, Reply, Request};
-use crate::{failures::chance::Chance, processes::chinwag};
+use crate::{common::processes::chinwag, failures::seeds::TestRng};
+use rand::RngExt;
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
 
@@ -9,12 +10,12 @@ pub struct CommandLine {
     config: PathBuf,
     session_file: PathBuf,
     used_session: bool,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl CommandLine {
-    pub fn new(config: PathBuf, session_file: PathBuf, chance: Chance) -> Self {
-        Self { config, session_file, used_session: false, chance }
+    pub fn new(config: PathBuf, session_file: PathBuf, rng: TestRng) -> Self {
+        Self { config, session_file, used_session: false, rng }
     }
 }
 
@@ -29,7 +30,7 @@ impl Client for CommandLine {
         };
         command.args(["--json", "--timeout-ms", &timeout.as_millis().to_string()]);
         command.arg("--config").arg(&self.config);
-        self.used_session = self.chance.permille(700);
+        self.used_session = self.rng.random_bool(0.7);
         if self.used_session {
             command.arg("--session").arg(&self.session_file);
         }

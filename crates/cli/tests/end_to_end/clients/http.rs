@@ -4,8 +4,9 @@
 //! server with the same idempotency key.
 
 use super::{Client, Reply, Request};
-use crate::failures::{chance::Chance, cluster::GATEWAY};
+use crate::failures::{cluster::GATEWAY, seeds::TestRng};
 use chinwag::services::StoreOp;
+use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,7 @@ pub struct Http {
     urls: Vec<String>,
     access_token: &'static str,
     agent: Agent,
-    chance: Chance,
+    rng: TestRng,
     keeps_session: bool,
     session: Option<String>,
     updates: u64,
@@ -41,12 +42,7 @@ struct Response {
 }
 
 impl Http {
-    pub fn new(
-        name: String,
-        urls: Vec<String>,
-        access_token: &'static str,
-        chance: Chance,
-    ) -> Self {
+    pub fn new(name: String, urls: Vec<String>, access_token: &'static str, rng: TestRng) -> Self {
         let agent =
             Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
         Self {
@@ -54,7 +50,7 @@ impl Http {
             urls,
             access_token,
             agent,
-            chance,
+            rng,
             keeps_session: true,
             session: None,
             updates: 0,
@@ -75,8 +71,9 @@ impl Http {
             Request::Update(_) => {
                 self.updates += 1;
                 // A numbered key, a key for this update alone, or no key.
-                if let Some(separator) =
-                    self.chance.pick(&[Some(";n="), Some(";n="), Some("-"), Some("-"), None])
+                if let Some(separator) = *[Some(";n="), Some(";n="), Some("-"), Some("-"), None]
+                    .choose(&mut self.rng)
+                    .unwrap()
                 {
                     headers.insert(KEY, format!("{}{separator}{}", self.name, self.updates));
                 }
@@ -151,18 +148,18 @@ impl Client for Http {
         // A repetition with another session token breaks the rules. It can be refused or count twice, which
         // is harmless for a text, but it must not make the replicas differ.
         let is_put = matches!(request, Request::Update(StoreOp::Put { .. }));
-        let forgets_token = is_put && !self.keeps_session && self.chance.permille(500);
+        let forgets_token = is_put && !self.keeps_session && self.rng.random_bool(0.5);
         // The gateway gets most queries, because all its datagrams cross the network.
-        let at_gateway = matches!(request, Request::Query { .. }) && self.chance.permille(600);
+        let at_gateway = matches!(request, Request::Query { .. }) && self.rng.random_bool(0.6);
         let mut server = if at_gateway {
             GATEWAY.into()
         } else {
-            self.chance.between(0, GATEWAY.into()) as usize
+            self.rng.random_range(0..=usize::from(GATEWAY))
         };
         let mut may_take_effect = false;
         self.acknowledged_by.clear();
         loop {
-            let wait = if self.chance.permille(200) { timeout / 10 } else { timeout };
+            let wait = if self.rng.random_bool(0.2) { timeout / 10 } else { timeout };
             let Response { status, session, mut body } =
                 self.attempt(server, request, &mut headers, wait);
             if status == 200 && has_key {
@@ -172,7 +169,7 @@ impl Client for Http {
                 return Reply::Unknown(body.to_string());
             }
             may_take_effect |= status == 200 || body["may_take_effect"] == true;
-            let is_lost = has_key && self.chance.permille(600);
+            let is_lost = has_key && self.rng.random_bool(0.6);
             let has_failed = is_lost || matches!(status, 0 | 429 | 503 | 504);
             if !(has_failed && may_repeat && Instant::now() < end) {
                 if self.keeps_session && session.is_some() {
@@ -184,8 +181,8 @@ impl Client for Http {
             if forgets_token {
                 headers.remove(SESSION);
             }
-            server = (server + self.chance.between(1, GATEWAY.into()) as usize) % self.urls.len();
-            thread::sleep(Duration::from_millis(self.chance.between(0, 100)));
+            server = (server + self.rng.random_range(1..=usize::from(GATEWAY))) % self.urls.len();
+            thread::sleep(Duration::from_millis(self.rng.random_range(0..=100)));
         }
     }
 

@@ -9,7 +9,7 @@ use super::{
     deployment::{Deployment, FULL_TOKEN, LIMITED_TOKEN},
     report::announce,
 };
-use crate::failures::chance::Chance;
+use crate::failures::seeds::TestRng;
 use chinwag::services::{StoreAnswer, StoreOp, StoreQuery};
 use command_line::CommandLine;
 use http::Http;
@@ -148,33 +148,24 @@ pub fn available() -> Vec<Kind> {
 
 impl Kind {
     /// Creates the client with this number.
-    pub fn connect(
-        self,
-        number: usize,
-        deployment: &Deployment,
-        chance: Chance,
-    ) -> Box<dyn Client> {
+    pub fn connect(self, number: usize, deployment: &Deployment, rng: TestRng) -> Box<dyn Client> {
         use script::Mode::{Fork, New, Same};
         let config = deployment.client_config(number);
         let urls = deployment.urls();
         let name = format!("client{number}");
         match self {
-            Self::RustBlocking => Box::new(rust::Blocking::new(&config, chance)),
-            Self::RustAsync => Box::new(rust::Async::new(&config, chance)),
-            Self::CommandLine => Box::new(CommandLine::new(config, deployment.path(&name), chance)),
-            Self::Http => Box::new(Http::new(name, urls, FULL_TOKEN, chance)),
-            Self::HttpLimited => Box::new(Http::new(name, urls, LIMITED_TOKEN, chance)),
+            Self::RustBlocking => Box::new(rust::Blocking::new(&config, rng)),
+            Self::RustAsync => Box::new(rust::Async::new(&config, rng)),
+            Self::CommandLine => Box::new(CommandLine::new(config, deployment.path(&name), rng)),
+            Self::Http => Box::new(Http::new(name, urls, FULL_TOKEN, rng)),
+            Self::HttpLimited => Box::new(Http::new(name, urls, LIMITED_TOKEN, rng)),
             Self::HttpWithoutSession => {
-                Box::new(Http::new(name, urls, FULL_TOKEN, chance).without_session())
+                Box::new(Http::new(name, urls, FULL_TOKEN, rng).without_session())
             }
-            Self::Python => Box::new(Script::start(PYTHON, &[Same], urls, chance)),
-            Self::PythonNew => Box::new(Script::start(PYTHON, &[New], urls, chance)),
-            Self::PythonForked => {
-                Box::new(Script::start(PYTHON, &[Same, Fork, Fork], urls, chance))
-            }
-            Self::JavaScript => {
-                Box::new(Script::start(JAVASCRIPT, &[Same, Same, New], urls, chance))
-            }
+            Self::Python => Box::new(Script::start(PYTHON, &[Same], urls, rng)),
+            Self::PythonNew => Box::new(Script::start(PYTHON, &[New], urls, rng)),
+            Self::PythonForked => Box::new(Script::start(PYTHON, &[Same, Fork, Fork], urls, rng)),
+            Self::JavaScript => Box::new(Script::start(JAVASCRIPT, &[Same, Same, New], urls, rng)),
         }
     }
 

@@ -1,30 +1,32 @@
 //! The blocking and the asynchronous client of the library.
 
 use super::{Client, Reply, Request};
-use crate::failures::{chance::Chance, cluster::TIMEOUT};
+use crate::common::processes::TIMEOUT;
+use crate::failures::seeds::TestRng;
 use chinwag::{
     AsyncClient, ClientError, Config,
     client::{self, UdpClient},
     protocol::Refusal,
     services::Store,
 };
+use rand::RngExt;
 use std::{path::Path, time::Duration};
 use tokio::runtime::{Builder, Runtime};
 
 /// A blocking client, which sends some updates with `post` and `flush`.
 pub struct Blocking {
     client: UdpClient<Store>,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl Blocking {
-    pub fn new(config: &Path, chance: Chance) -> Self {
-        Self { client: client::session(config).unwrap(), chance }
+    pub fn new(config: &Path, rng: TestRng) -> Self {
+        Self { client: client::session(config).unwrap(), rng }
     }
 
     fn call(&mut self, request: Request) -> Result<Reply, ClientError> {
         match request {
-            Request::Update(op) if self.chance.permille(300) => {
+            Request::Update(op) if self.rng.random_bool(0.3) => {
                 self.client.post(op)?;
                 // An error of `flush` can concern an earlier update.
                 let unknown = |error: ClientError| Reply::Unknown(error.to_string());
@@ -52,23 +54,23 @@ impl Client for Blocking {
 pub struct Async {
     client: AsyncClient<Store>,
     runtime: Runtime,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl Async {
-    pub fn new(config: &Path, chance: Chance) -> Self {
+    pub fn new(config: &Path, rng: TestRng) -> Self {
         let mut config = Config::read(config).unwrap();
         config.client.update_copies = 2;
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let name = (client::random_client_id().unwrap(), 0);
         let connecting = AsyncClient::connect(&config, name, config.membership().zero(), TIMEOUT);
-        Self { client: runtime.block_on(connecting).unwrap(), runtime, chance }
+        Self { client: runtime.block_on(connecting).unwrap(), runtime, rng }
     }
 }
 
 impl Client for Async {
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
-        let Self { client, runtime, chance } = self;
+        let Self { client, runtime, rng } = self;
         client.set_timeout(timeout);
         let call = async {
             match request.clone() {
@@ -81,8 +83,8 @@ impl Client for Async {
                 }
             }
         };
-        let cancel_after = if chance.permille(200) {
-            Duration::from_millis(chance.between(0, 20))
+        let cancel_after = if rng.random_bool(0.2) {
+            Duration::from_millis(rng.random_range(0..=20))
         } else {
             TIMEOUT
         };

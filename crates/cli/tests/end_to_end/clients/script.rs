@@ -1,14 +1,16 @@
 //! The clients for Python and JavaScript, each in a process that exchanges lines of JSON with the test.
 
 use super::{Client, FULL_TOKEN, Reply, Request};
-use crate::failures::{chance::Chance, cluster::TIMEOUT};
+use crate::common::processes::{Process, TIMEOUT};
+use crate::failures::seeds::TestRng;
+use rand::seq::{IndexedRandom, SliceRandom};
 use serde::Serialize;
 use serde_json::json;
 use std::{
     io::{BufRead, BufReader, Write},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
-    process::{Child, Command},
+    process::Command,
     time::Duration,
 };
 
@@ -50,13 +52,13 @@ pub enum Mode {
 
 /// A running driver. It ends when this value is dropped.
 pub struct Script {
-    process: Child,
+    _process: Process,
     /// The driver's standard input and output. Unlike a pipe, a socket has a time limit.
     socket: BufReader<UnixStream>,
     modes: &'static [Mode],
     last_mode: Mode,
     urls: Vec<String>,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl Script {
@@ -65,7 +67,7 @@ impl Script {
         language: Language,
         modes: &'static [Mode],
         urls: Vec<String>,
-        chance: Chance,
+        rng: TestRng,
     ) -> Self {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/clients");
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -75,15 +77,15 @@ impl Script {
             .arg(directory.join(language.driver))
             .stdin(theirs.try_clone().unwrap())
             .stdout(theirs);
-        let process = command.spawn().unwrap();
-        Self { process, socket: BufReader::new(ours), modes, last_mode: Mode::Same, urls, chance }
+        let _process = Process::spawn(&mut command);
+        Self { _process, socket: BufReader::new(ours), modes, last_mode: Mode::Same, urls, rng }
     }
 }
 
 impl Client for Script {
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
-        self.last_mode = self.chance.pick(self.modes);
-        self.urls.sort_by_cached_key(|_| self.chance.between(0, u64::MAX));
+        self.last_mode = *self.modes.choose(&mut self.rng).unwrap();
+        self.urls.shuffle(&mut self.rng);
         let mut order = json!({
             "mode": self.last_mode, "urls": self.urls, "token": FULL_TOKEN, "seconds": timeout.as_secs()
         });
@@ -101,12 +103,5 @@ impl Client for Script {
 
     fn continued_session(&self) -> bool {
         self.last_mode == Mode::Same
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

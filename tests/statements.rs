@@ -4,13 +4,9 @@
 
 use crate::common;
 
-#[path = "seed/agreement.rs"]
 mod agreement; // statements 22 to 44, and 47 to 50
-#[path = "seed/cost.rs"]
 mod cost; // statements 45 and 46
-#[path = "seed/requests.rs"]
 mod requests; // statements 1 to 21
-#[path = "seed/vectors.rs"]
 mod vectors; // worked examples
 
 #[test]

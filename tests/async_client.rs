@@ -1,7 +1,7 @@
 //! The asynchronous client: many sessions on one thread, dropped futures, and the same errors as in the
 //! blocking client.
 
-use crate::hosts;
+use crate::common::hosts;
 use chinwag::{
     AsyncClient, ClientError, Config, ReplicaId, Route, SessionToken,
     config::ClientConfig,

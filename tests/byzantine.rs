@@ -1,6 +1,6 @@
 //! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
 
-use crate::hosts::{self, MemoryHost, config, open};
+use crate::common::hosts::{self, MemoryHost, config, open};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     config::MissingDependencies,
