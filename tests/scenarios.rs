@@ -1,15 +1,11 @@
-//! The scenarios of `models/scenarios`: on the model, on live hosts, and with the seeded bugs that they name.
+//! The scenarios of `models/scenarios`: on the model, and with the seeded bugs that they name.
 
-use chinwag::{
-    ReplicaId,
-    protocol::{Input, Membership, ReplicaManager, Timer},
-};
 use chinwag_models::{
     catalogue,
-    mutants::{Fate, MUTANTS},
-    properties::is_of_a_step,
-    recording::Judged,
-    scenario::{By, Follower, Live, PROTOCOL, Script, Stop},
+    mutants::{Expected, MUTANTS},
+    properties::is_step_property,
+    recording::Verdict,
+    scenario::{PROTOCOL, ProtocolVariant, Script, StopReason},
 };
 use std::{env, fs, path::PathBuf};
 
@@ -72,23 +68,6 @@ fn every_scenario_has_its_expected_output() {
 }
 
 #[test]
-fn every_scenario_runs_alike_on_hosts_over_udp() {
-    let mut complaints = Vec::new();
-    for (name, text) in scenarios() {
-        let script = read(&name, &text);
-        let mut live = Live::default();
-        match script.run(PROTOCOL, &mut live) {
-            Ok((_, Some(Stop::Differs(why)))) | Err(why) => {
-                complaints.push(format!("{name}: {why}"))
-            }
-            Ok(_) if live.datagrams == 0 => complaints.push(format!("{name}: no datagram")),
-            Ok(_) => {}
-        }
-    }
-    nothing_in(complaints);
-}
-
-#[test]
 fn every_scenario_finds_its_seeded_bugs() {
     let mut complaints = Vec::new();
     for (name, text) in scenarios() {
@@ -97,14 +76,14 @@ fn every_scenario_finds_its_seeded_bugs() {
             complaints.push(format!("{name}: it names no mutant"));
         }
         for (mutant, by) in &script.mutants {
-            let known = MUTANTS.iter().find(|m| m.name == mutant).map(By::from);
-            let known = known.or_else(|| By::of_host(mutant).map(|(_, by)| by));
+            let known = MUTANTS.iter().find(|m| m.name == mutant).map(ProtocolVariant::from);
+            let known = known.or_else(|| ProtocolVariant::of_host(mutant).map(|(_, by)| by));
             let Some(by_bug) = known else {
                 complaints.push(format!("{name}: there is no mutant {mutant:?}"));
                 continue;
             };
             let found = match script.run(by_bug, ()) {
-                Ok((_, Some(Stop::Violated(sentences)))) => sentences.join("\n"),
+                Ok((_, Some(StopReason::Violated(sentences)))) => sentences.join("\n"),
                 Ok((printed, _)) if script.difference(&printed).is_some() => OUTPUT.to_owned(),
                 Ok(_) => "nothing".to_owned(),
                 Err(why) => why,
@@ -119,7 +98,7 @@ fn every_scenario_finds_its_seeded_bugs() {
 }
 
 /// Each finding has an explanation: the operations and timestamps, or both texts side by side.
-fn unexplained(name: &str, script: &Script, mutant: &str, by: By) -> Option<String> {
+fn unexplained(name: &str, script: &Script, mutant: &str, by: ProtocolVariant) -> Option<String> {
     let played = script.played(by, name).ok()?;
     let recording = played.recording;
     let says_nothing = recording.why.iter().any(|why| why.ends_with(": not so here."));
@@ -128,7 +107,7 @@ fn unexplained(name: &str, script: &Script, mutant: &str, by: By) -> Option<Stri
     } else {
         recording.why.len() >= played.broken.len() && !says_nothing
     };
-    let is_told = recording.judged == Judged::Bad && !recording.headline.is_empty();
+    let is_told = recording.verdict == Verdict::Unexpected && !recording.headline.is_empty();
     let why = || format!("{name}: with {mutant:?} it says only {:?}", recording.why);
     (!is_explained || !is_told).then(why)
 }
@@ -141,12 +120,12 @@ fn every_observable_seeded_bug_has_a_scenario() {
     // The scenarios also run on hosts, and there they replace no replica.
     let replaces = |name| catalogue::find(name).is_some_and(|model| model.replaces);
     // `models/src/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
-    let orders = |name| catalogue::find(name).is_some_and(|model| model.serves.has_order());
+    let orders = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.
-    let shown = |model, by| !replaces(model) && !orders(model) && !is_of_a_step(by);
-    let dies = MUTANTS
-        .iter()
-        .filter(|mutant| matches!(mutant.fate, Fate::Dies { model, by } if shown(model, by)));
+    let shown = |model, by| !replaces(model) && !orders(model) && !is_step_property(by);
+    let dies = MUTANTS.iter().filter(
+        |mutant| matches!(mutant.expected, Expected::Killed { model, by } if shown(model, by)),
+    );
     nothing_in(dies.map(|m| m.name).filter(|m| !named.contains(m)).map(str::to_owned).collect());
 }
 
@@ -270,43 +249,16 @@ fn patient_clients_do_not_repeat_requests() {
     assert_eq!(end("settle"), None);
     assert_eq!(
         end("settle patiently"),
-        Some(Stop::Violated(vec!["every query is eventually answered"]))
+        Some(StopReason::Violated(vec!["every query is eventually answered"]))
     );
 }
 
 /// rm0 is lost after it has gossiped an update, and rm2 replaces it.
 #[test]
-fn scenario_with_a_replacement_runs_only_on_the_model() {
+fn scenario_can_replace_a_replica() {
     let text = "replicas 3\nreplaces\nclient c at 0\n\nc update a\ngossip 0 -> 1\n\nlose 0\nrecord 1\n\n\
                 deliver tell rm1 -> 2\ncopy 1 -> 2\ndeliver tell rm2 -> 1\ndeliver tell rm1 -> 2\n\n\
                 settle\nshow 2\n";
     let printed = printed(text);
     assert!(printed.contains("show 2\n----\nall is quiet\nvalue <a>\n"), "{printed}");
-
-    let script = Script::read(text).expect("it can be read");
-    let why = script.run(PROTOCOL, &mut Live::default()).expect_err("hosts do not");
-    assert_eq!(why, "line 2: replaces: scenarios on real hosts do not support replacement");
-}
-
-#[test]
-fn host_that_differs_from_the_model_is_found() {
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
-    let empty = || {
-        node.start(chinwag::protocol::Replica::empty(2), &mut chinwag::protocol::Effects::default())
-    };
-    let mut live = Live::default();
-    let input = Input::Timer(Timer::Gossip { to: ReplicaId(1) });
-    let mut host = &mut live;
-    host.begin(&node).expect("loopback works");
-    assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));
-
-    let told = chinwag::protocol::Message::Tell { ts: node.membership.zero(), body: Vec::new() };
-    let sends = [(chinwag::protocol::Destination::Replica(ReplicaId(1)), told)];
-    let why = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
-    assert!(why.starts_with("the host of rm0 sent [], and the model ["), "{why}");
-
-    let mut other = empty();
-    other.pending_acks[1] = true;
-    let why = host.restart(node.id, &other).expect_err("it owes nothing");
-    assert!(why.starts_with("rm0 is ManagerState"), "{why}");
 }

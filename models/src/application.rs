@@ -8,6 +8,7 @@ use crate::user_service::{UserOp, UserValue};
 use chinwag::{
     AppliedUpdate, Encoding, Order, Service, Timestamp,
     encoding::ValueDigest,
+    protocol::ClientId,
     services::{
         BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
         Shown, Store, StoreOp, StoreQuery,
@@ -41,17 +42,17 @@ impl Tags {
     }
 
     /// Returns the union.
-    pub fn or(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
     /// Returns whether the set contains the tag.
-    pub fn has(self, tag: Tag) -> bool {
+    pub fn contains(self, tag: Tag) -> bool {
         tag == FENCE || self.0 >> tag & 1 == 1
     }
 
     /// Returns whether this set is a subset of `other`.
-    pub fn within(self, other: Self) -> bool {
+    pub fn is_subset(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
 }
@@ -65,7 +66,7 @@ impl FromIterator<Tag> for Tags {
 /// `{a,c}`.
 impl fmt::Debug for Tags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<_> = (0..TAGS_MAX as Tag).filter(|t| self.has(*t)).map(name).collect();
+        let names: Vec<_> = (0..TAGS_MAX as Tag).filter(|t| self.contains(*t)).map(name).collect();
         write!(f, "{{{}}}", names.join(","))
     }
 }
@@ -85,7 +86,7 @@ pub struct Op {
     /// Which operation of which client.
     pub tag: Tag,
     /// The effect on the value of the service.
-    pub act: Act,
+    pub payload: Payload,
 }
 
 /// The operation for each tag.
@@ -93,7 +94,7 @@ pub struct Op {
 pub enum Operations {
     /// The operations of a model of this crate.
     Of(fn(Tag) -> Op),
-    /// The operations of a bank account: see [`Serves::Bank`](crate::model::Serves::Bank).
+    /// The operations of a bank account: see [`ServiceKind::Bank`].
     Bank(&'static str),
     /// The operations of a user's model, repeated if there are more tags.
     User(&'static [UserOp]),
@@ -110,18 +111,83 @@ impl Operations {
                     b'w' => BankOp::Withdraw(10),
                     _ => BankOp::Interest(100),
                 };
-                Op { tag, act: Act::Bank(op) }
+                Op { tag, payload: Payload::Bank(op) }
             }
-            Self::User(all) => Op { tag, act: Act::User(all[usize::from(tag) % all.len()]) },
+            Self::User(all) => {
+                Op { tag, payload: Payload::User(all[usize::from(tag) % all.len()]) }
+            }
         }
     }
 }
 
+/// Which services the models are about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServiceKind {
+    /// The value is the order of execution. It has no law: the properties look at sets and orders.
+    Transcript,
+    /// A counter.
+    Counter,
+    /// Updates alternate between adding and removing one element.
+    Set,
+    /// Every update writes one register.
+    Registers,
+    /// The first update of the model is a post, the others answer it.
+    Board,
+    /// A letter for each update, repeated as necessary: `d` deposits 10, `w` withdraws 10, and `i` adds
+    /// 100 % interest.
+    Bank(&'static str),
+    /// The first update deposits 10, the second tries to withdraw 10, and the third 5. Withdrawals are
+    /// causal.
+    NaiveBank,
+    /// A service that a user wrote, with the operations of all updates.
+    User(&'static [UserOp]),
+}
+
+impl ServiceKind {
+    /// Whether the service has ordered updates.
+    pub fn has_order(self) -> bool {
+        match self {
+            Self::User(all) => all.iter().any(|op| op.order() != Order::Causal),
+            _ => matches!(self, Self::Bank(_)),
+        }
+    }
+}
+
+/// Returns the operation for each tag.
+pub(crate) fn operation(service: ServiceKind) -> Operations {
+    Operations::Of(match service {
+        ServiceKind::User(all) => return Operations::User(all),
+        ServiceKind::Transcript => |tag| Op { tag, payload: Payload::Noop },
+        ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },
+        ServiceKind::Set => |tag| {
+            let op = if tag % 2 == 0 { OrSetOp::Add } else { OrSetOp::Remove }("x".to_owned());
+            Op { tag, payload: Payload::Set(op) }
+        },
+        ServiceKind::Registers => |tag| {
+            let key = REGISTER.to_owned();
+            let value = name(tag);
+            Op { tag, payload: Payload::Register(StoreOp::Put { key, value }) }
+        },
+        ServiceKind::Board => |tag| {
+            let text = name(tag);
+            let first = chinwag::RequestId { front_end: ClientId(0), serial: Default::default() };
+            let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
+            Op { tag, payload: Payload::Post(post) }
+        },
+        ServiceKind::Bank(letters) => return Operations::Bank(letters),
+        ServiceKind::NaiveBank => |tag| {
+            let amount = 10 / u64::from(tag.max(1));
+            let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };
+            Op { tag, payload: Payload::NaiveBank(op) }
+        },
+    })
+}
+
 /// The effect of an update on the value of the service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Act {
+pub enum Payload {
     /// No effect except for the order of execution.
-    Note,
+    Noop,
     /// Counter.
     Count(i64),
     /// Observed-remove set.
@@ -194,10 +260,12 @@ impl Service for Application {
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
-        match (&mut self.value, &update.op.act) {
-            (Value::Set(set), Act::Set(op)) => set.merge_duplicate(with(op, update)),
-            (Value::Registers(map), Act::Register(op)) => map.merge_duplicate(with(op, update)),
-            (Value::User(value), Act::User(op)) => value.merge_duplicate(*op, with(&(), update)),
+        match (&mut self.value, &update.op.payload) {
+            (Value::Set(set), Payload::Set(op)) => set.merge_duplicate(with(op, update)),
+            (Value::Registers(map), Payload::Register(op)) => map.merge_duplicate(with(op, update)),
+            (Value::User(value), Payload::User(op)) => {
+                value.merge_duplicate(*op, with(&(), update))
+            }
             _ => {}
         }
     }
@@ -234,46 +302,46 @@ impl Service for Application {
     }
 
     fn fence() -> Option<Op> {
-        Some(Op { tag: FENCE, act: Act::Ordered })
+        Some(Op { tag: FENCE, payload: Payload::Ordered })
     }
 
     fn declined(op: &Op) -> Option<Op> {
-        Some(Op { tag: op.tag, act: Act::Ordered })
+        Some(Op { tag: op.tag, payload: Payload::Ordered })
     }
 
     fn order(op: &Op) -> Order {
-        match &op.act {
-            Act::Bank(op) => BankAccount::order(op),
-            Act::User(op) => op.order(),
-            Act::Ordered => Order::Forced,
-            Act::Immediate => Order::Immediate,
+        match &op.payload {
+            Payload::Bank(op) => BankAccount::order(op),
+            Payload::User(op) => op.order(),
+            Payload::Ordered => Order::Forced,
+            Payload::Immediate => Order::Immediate,
             _ => Order::Causal,
         }
     }
 
     fn decide(&self, so_far: &[Op], op: &Op) -> Op {
-        let act = match &op.act {
-            Act::Bank(op) => {
-                let earlier = so_far.iter().filter_map(|op| match &op.act {
-                    Act::Bank(op) => Some(op.clone()),
+        let act = match &op.payload {
+            Payload::Bank(op) => {
+                let earlier = so_far.iter().filter_map(|op| match &op.payload {
+                    Payload::Bank(op) => Some(op.clone()),
                     _ => None,
                 });
                 let none = BankAccount::default();
                 let account = if let Value::Bank(account) = &self.value { account } else { &none };
-                Act::Bank(account.decide(&earlier.collect::<Vec<_>>(), op))
+                Payload::Bank(account.decide(&earlier.collect::<Vec<_>>(), op))
             }
-            Act::User(op) => {
-                let earlier = so_far.iter().filter_map(|op| match op.act {
-                    Act::User(op) => Some(op),
+            Payload::User(op) => {
+                let earlier = so_far.iter().filter_map(|op| match op.payload {
+                    Payload::User(op) => Some(op),
                     _ => None,
                 });
                 let start = op.start();
                 let value = if let Value::User(value) = &self.value { value } else { &start };
-                Act::User(value.decide(&earlier.collect::<Vec<_>>(), *op))
+                Payload::User(value.decide(&earlier.collect::<Vec<_>>(), *op))
             }
             act => act.clone(),
         };
-        Op { tag: op.tag, act }
+        Op { tag: op.tag, payload: act }
     }
 
     fn answer(&self, (): &()) -> Answer {
@@ -283,32 +351,32 @@ impl Service for Application {
 
 impl Value {
     /// Returns the initial value of the service to which this operation belongs.
-    fn fresh(act: &Act) -> Self {
+    fn fresh(act: &Payload) -> Self {
         match act {
-            Act::Note | Act::Ordered | Act::Immediate => Value::Order,
-            Act::Count(_) => Value::Count(Counter::default()),
-            Act::Set(_) => Value::Set(OrSet::default()),
-            Act::Register(_) => Value::Registers(Store::default()),
-            Act::Post(_) => Value::Board(BulletinBoard::default()),
-            Act::Bank(_) => Value::Bank(BankAccount::default()),
-            Act::NaiveBank(_) => Value::NaiveBank(NaiveAccount::default()),
-            Act::User(op) => Value::User(op.start()),
+            Payload::Noop | Payload::Ordered | Payload::Immediate => Value::Order,
+            Payload::Count(_) => Value::Count(Counter::default()),
+            Payload::Set(_) => Value::Set(OrSet::default()),
+            Payload::Register(_) => Value::Registers(Store::default()),
+            Payload::Post(_) => Value::Board(BulletinBoard::default()),
+            Payload::Bank(_) => Value::Bank(BankAccount::default()),
+            Payload::NaiveBank(_) => Value::NaiveBank(NaiveAccount::default()),
+            Payload::User(op) => Value::User(op.start()),
         }
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         if *self == Value::Order {
-            *self = Self::fresh(&update.op.act);
+            *self = Self::fresh(&update.op.payload);
         }
-        match (self, &update.op.act) {
-            (Value::Order, Act::Note) | (_, Act::Ordered | Act::Immediate) => {}
-            (Value::Count(value), Act::Count(op)) => value.apply(with(op, update)),
-            (Value::Set(value), Act::Set(op)) => value.apply(with(op, update)),
-            (Value::Registers(value), Act::Register(op)) => value.apply(with(op, update)),
-            (Value::Board(value), Act::Post(op)) => value.apply(with(op, update)),
-            (Value::Bank(value), Act::Bank(op)) => value.apply(with(op, update)),
-            (Value::NaiveBank(value), Act::NaiveBank(op)) => value.apply(with(op, update)),
-            (Value::User(value), Act::User(op)) => value.apply(*op, with(&(), update)),
+        match (self, &update.op.payload) {
+            (Value::Order, Payload::Noop) | (_, Payload::Ordered | Payload::Immediate) => {}
+            (Value::Count(value), Payload::Count(op)) => value.apply(with(op, update)),
+            (Value::Set(value), Payload::Set(op)) => value.apply(with(op, update)),
+            (Value::Registers(value), Payload::Register(op)) => value.apply(with(op, update)),
+            (Value::Board(value), Payload::Post(op)) => value.apply(with(op, update)),
+            (Value::Bank(value), Payload::Bank(op)) => value.apply(with(op, update)),
+            (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(with(op, update)),
+            (Value::User(value), Payload::User(op)) => value.apply(*op, with(&(), update)),
             (value, act) => unreachable!("a model has one service, not {value:?} and {act:?}"),
         }
     }
@@ -355,15 +423,15 @@ fn with<'a, Op>(
 impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&name(self.tag))?;
-        match &self.act {
-            Act::Note | Act::Ordered | Act::Immediate => Ok(()),
-            Act::Count(n) => write!(f, "({n:+})"),
-            Act::Set(op) => write!(f, "({op:?})"),
-            Act::Register(op) => write!(f, "({op:?})"),
-            Act::Post(post) => write!(f, "({:?})", post.text),
-            Act::Bank(op) => write!(f, "({op:?})"),
-            Act::NaiveBank(op) => write!(f, "({op:?})"),
-            Act::User(op) => write!(f, " = {op:?}"),
+        match &self.payload {
+            Payload::Noop | Payload::Ordered | Payload::Immediate => Ok(()),
+            Payload::Count(n) => write!(f, "({n:+})"),
+            Payload::Set(op) => write!(f, "({op:?})"),
+            Payload::Register(op) => write!(f, "({op:?})"),
+            Payload::Post(post) => write!(f, "({:?})", post.text),
+            Payload::Bank(op) => write!(f, "({op:?})"),
+            Payload::NaiveBank(op) => write!(f, "({op:?})"),
+            Payload::User(op) => write!(f, " = {op:?}"),
         }
     }
 }

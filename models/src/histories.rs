@@ -8,7 +8,7 @@ use crate::{
         CausalConsistencyTester,
         sessions::{self, History, SessionEvent},
     },
-    party::Happening,
+    node::ClientEvent,
     view::View,
 };
 use serde::Serialize;
@@ -28,17 +28,17 @@ pub fn history(view: &View<'_>) -> History<Tag, Word> {
     view.clients.iter().enumerate().map(|(me, client)| events(me, &client.history)).collect()
 }
 
-fn events(me: usize, happenings: &[Happening]) -> Vec<SessionEvent<Tag, Word>> {
+fn events(me: usize, happenings: &[ClientEvent]) -> Vec<SessionEvent<Tag, Word>> {
     let mut told = BTreeSet::new();
     let mut events = Vec::new();
     for happening in happenings {
         match happening {
-            Happening::Updated(tag) => events.push(SessionEvent::Update(*tag)),
-            Happening::Read(order) => events.push(SessionEvent::Query(order.clone())),
-            Happening::Asked => {}
-            Happening::Told(to) if !told.insert(*to) => {}
-            Happening::Told(to) => events.push(SessionEvent::Send((me, *to as usize))),
-            Happening::Heard(from) => events.push(SessionEvent::Receive((*from as usize, me))),
+            ClientEvent::Updated(tag) => events.push(SessionEvent::Update(*tag)),
+            ClientEvent::Read(order) => events.push(SessionEvent::Query(order.clone())),
+            ClientEvent::Queried => {}
+            ClientEvent::Told(to) if !told.insert(*to) => {}
+            ClientEvent::Told(to) => events.push(SessionEvent::Send((me, *to as usize))),
+            ClientEvent::Heard(from) => events.push(SessionEvent::Receive((*from as usize, me))),
         }
     }
     events

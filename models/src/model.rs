@@ -1,11 +1,10 @@
 //! A model: the system, its faults and the expected result.
 
-pub use crate::serves::Serves;
-pub(crate) use crate::serves::operation;
+pub use crate::application::ServiceKind;
 use crate::{
-    application::{Tag, Tags},
-    party::{Client, Disk, Line, Manager, Part, Party},
-    view::Setting,
+    application::{Tag, Tags, operation},
+    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
+    view::Constants,
 };
 use chinwag::{
     ReplicaId, Timestamp,
@@ -14,7 +13,7 @@ use chinwag::{
 
 /// The replicas that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asks {
+pub enum ReplicaChoice {
     /// Any replica for each request and repetition. The search tries all choices.
     Any,
     /// Client `i` starts with the `i`-th of these and tries the next replica after a timeout.
@@ -36,31 +35,31 @@ pub enum Links {
 
 /// The faults of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Net {
+pub enum NetworkModel {
     /// Each copy arrives once at most, in any order, at any time or never.
-    Once,
+    Reorders,
     /// Each copy arrives once at most, and equal messages count as often as they were sent: a request that
     /// goes out in two copies arrives up to twice, where the network chooses. Any copy may be lost.
-    Copies,
+    CountsCopies,
     /// Requests and replies can arrive any number of times at their first receiver, like datagrams. Gossip
     /// arrives at most once. Any message can be lost. Not for clients that repeat requests, because a
     /// repetition could not be distinguished.
-    Echoes,
+    DuplicatesToSameReplica,
     /// As `Once`, but losing a message is a separate step, so lost messages are gone in an idle state.
     Lossy,
     /// Requests and replies may arrive any number of times, gossip once at most.
-    RepeatsRequests,
+    DuplicatesRequests,
     /// Every message may arrive any number of times, in any order, at any time or never.
-    Repeats,
+    DuplicatesAll,
 }
 
 /// The expected result of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedVerdict {
     /// Every property holds.
     Holds,
     /// This property is violated. The model shows a limit of the protocol.
-    Refuted(&'static str),
+    Violated(&'static str),
 }
 
 /// A system with bounds, and the expected result.
@@ -78,7 +77,7 @@ pub struct Model {
     /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
     pub scripts: &'static [&'static str],
     /// The replicas that clients use.
-    pub asks: Asks,
+    pub replica_choice: ReplicaChoice,
     /// To how many replicas an update is sent at once.
     pub copies: u16,
     /// How often each client may time out.
@@ -88,7 +87,7 @@ pub struct Model {
     /// Is the first replica lost or restored from an old copy, and replaced by the last one?
     pub replaces: bool,
     /// Which replicas were replaced before the start, in this order: each by a new one with the next number.
-    pub gone: &'static [u16],
+    pub replaced_before: &'static [u16],
     /// How often replicas may replace a leader of ordered updates that does not answer.
     pub views: u8,
     /// Whether a replica without a request of its own also replaces a leader before the faults end.
@@ -98,7 +97,7 @@ pub struct Model {
     /// How often each replica may crash. Replicas without an entry never crash.
     pub crashes: &'static [u8],
     /// The faults of the network.
-    pub net: Net,
+    pub network: NetworkModel,
     /// The gossip partners.
     pub links: Links,
     /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
@@ -110,58 +109,58 @@ pub struct Model {
     /// The limits for blocked requests and message sizes.
     pub limits: Limits,
     /// The service.
-    pub serves: Serves,
+    pub service: ServiceKind,
     /// Does the last client claim, from the start, to have seen the first update of `rm0`?
-    pub liar: bool,
+    pub forges_dependencies: bool,
     /// Whether each single step is judged, too. With a seeded bug that violates another property, the search
     /// continues to the more serious violation.
-    pub duties: bool,
+    pub step_properties: bool,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,
     /// Whether ghost state records that a late duplicate was refused.
-    pub late: bool,
+    pub tracks_late_duplicates: bool,
     /// Reduction: replies that are waited for arrive at once.
     pub eager: bool,
     /// Whether only `--deep` verifies the model.
     pub deep: bool,
     /// The expected result.
-    pub expected: Expected,
+    pub expected: ExpectedVerdict,
     /// Unique states and depth of the complete search.
-    pub pinned: (u64, usize),
+    pub expected_size: (u64, usize),
 }
 
 /// The defaults of the catalogue: two replicas, no faults.
-pub const PLAIN: Model = Model {
+pub const DEFAULTS: Model = Model {
     name: "",
     purpose: "",
     writable: 2,
     read_only: 0,
     scripts: &[],
-    asks: Asks::Any,
+    replica_choice: ReplicaChoice::Any,
     copies: 1,
     retries: 0,
     restarts: 0,
     replaces: false,
-    gone: &[],
+    replaced_before: &[],
     views: 1,
     takeovers: false,
     broken_links: &[],
     crashes: &[],
-    net: Net::Once,
+    network: NetworkModel::Reorders,
     links: Links::Mesh,
     batch: 0,
     pulls: false,
     records_per_gossip_max: usize::MAX,
     limits: Limits::STANDARD,
-    serves: Serves::Transcript,
-    liar: false,
-    duties: true,
+    service: ServiceKind::Transcript,
+    forges_dependencies: false,
+    step_properties: true,
     histories: false,
-    late: false,
+    tracks_late_duplicates: false,
     eager: false,
     deep: false,
-    expected: Expected::Holds,
-    pinned: (0, 0),
+    expected: ExpectedVerdict::Holds,
+    expected_size: (0, 0),
 };
 
 impl Model {
@@ -169,92 +168,103 @@ impl Model {
     pub fn membership(&self) -> Membership {
         let writable = self.writable;
         let replicas = self.writable + self.read_only;
-        Membership { writable, replicas, ..self.standing() }
+        Membership { writable, replicas, ..self.initial_membership() }
     }
 
     /// Returns the members at the start, after all earlier replacements.
-    fn standing(&self) -> Membership {
-        let first =
-            Membership::of(self.writable - self.gone.len() as u16 - u16::from(self.replaces));
+    fn initial_membership(&self) -> Membership {
+        let first = Membership::of(
+            self.writable - self.replaced_before.len() as u16 - u16::from(self.replaces),
+        );
         let replaced = |membership: Membership, old: &u16| {
             membership.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
         };
-        self.gone.iter().fold(first, replaced)
+        self.replaced_before.iter().fold(first, replaced)
     }
 
     /// Returns the replica that is replaced, if any: the first remaining one.
     fn old(&self) -> Option<ReplicaId> {
-        let there = |place: &u16| !self.gone.contains(place);
+        let there = |place: &u16| !self.replaced_before.contains(place);
         (0..self.writable).find(there).filter(|_| self.replaces).map(ReplicaId)
     }
 
     /// Returns the constants for the properties.
-    pub fn setting(&self) -> Setting {
-        let updates = self.lines().into_iter().flatten().filter_map(|line| match line {
-            Line::Update(tag) | Line::Independent(tag) => Some(tag),
+    pub fn constants(&self) -> Constants {
+        let updates = self.client_scripts().into_iter().flatten().filter_map(|line| match line {
+            ClientAction::Update(tag) | ClientAction::Independent(tag) => Some(tag),
             _ => None,
         });
         let asked: Tags = updates.collect();
         let whole = !matches!(self.links, Links::Only(_));
         // The value of a user may contain more than its answers show.
-        let lawful = !matches!(self.serves, Serves::NaiveBank | Serves::User(_));
+        let lawful = !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::User(_));
         let replaced = self.old();
-        Setting {
+        Constants {
             membership: self.membership(),
-            honest: !self.liar,
-            whole,
-            lawful,
-            asked,
+            honest_clients: !self.forges_dependencies,
+            connected: whole,
+            commutative: lawful,
+            updates: asked,
             replaced,
         }
     }
 
     /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
     /// is unnecessary in models without loss and without refusals: the client waits.
-    pub fn asks_on(&self) -> bool {
-        let may_wait_in_vain = self.retries > 0 || self.liar || self.replaces || self.restarts > 0;
+    pub fn retries_forever(&self) -> bool {
+        let may_wait_in_vain =
+            self.retries > 0 || self.forges_dependencies || self.replaces || self.restarts > 0;
         // Requests beyond a limit are refused, and repeated.
         let may_be_refused = self.limits != Limits::STANDARD;
-        self.net != Net::Once || !self.crashes.is_empty() || may_wait_in_vain || may_be_refused
+        self.network != NetworkModel::Reorders
+            || !self.crashes.is_empty()
+            || may_wait_in_vain
+            || may_be_refused
     }
 
     /// The parties: replicas first, then clients.
-    pub fn parties(&self, rules: &'static Rules, disk: Disk) -> Vec<Party> {
-        let managers = self.membership().places().map(|id| Party::Manager(self.manager(id, disk)));
-        let lines = self.lines();
+    pub fn nodes(&self, rules: &'static Rules, disk: DriverMutation) -> Vec<Node> {
+        let replicas = self.membership().places().map(|id| Node::Replica(self.manager(id, disk)));
+        let lines = self.client_scripts();
         let clients = lines
             .into_iter()
             .enumerate()
-            .map(|(i, script)| Party::Client(self.client(i, script, disk)));
-        managers.chain(clients).map(|party| party.with_rules(rules)).collect()
+            .map(|(i, script)| Node::Client(self.client(i, script, disk)));
+        replicas.chain(clients).map(|party| party.with_rules(rules)).collect()
     }
 
     /// Returns the members before and after the replacement. Timestamps have the entry of the new replica
     /// from the start, with the value zero. Another test covers the growth of timestamps.
     fn epochs(&self, old: ReplicaId) -> [Membership; 2] {
-        let standing = self.standing();
+        let standing = self.initial_membership();
         let newcomer = self.writable - 1;
         let before = Membership { absent: standing.absent | 1 << newcomer, ..self.membership() };
         [before, standing.replacing(old).expect("it is a member")]
     }
 
-    fn manager(&self, id: ReplicaId, disk: Disk) -> Manager {
-        if self.gone.contains(&id.0) {
-            return self.member(id, self.membership(), disk, Part::Gone);
+    fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
+        if self.replaced_before.contains(&id.0) {
+            return self.member(id, self.membership(), disk, Role::Removed);
         }
         let Some(old) = self.old() else {
-            return self.member(id, self.membership(), disk, Part::None);
+            return self.member(id, self.membership(), disk, Role::None);
         };
         let [before, after] = self.epochs(old);
-        let node = |membership| self.member(id, membership, disk, Part::None).node;
+        let node = |membership| self.member(id, membership, disk, Role::None).node;
         match id {
-            id if id == old => self.member(id, before, disk, Part::Old),
-            id if id.0 + 1 == self.writable => self.member(id, after, disk, Part::New),
-            id => self.member(id, before, disk, Part::Stays(Box::new(node(after)))),
+            id if id == old => self.member(id, before, disk, Role::Replaced),
+            id if id.0 + 1 == self.writable => self.member(id, after, disk, Role::Replacement),
+            id => self.member(id, before, disk, Role::Remaining(Box::new(node(after)))),
         }
     }
 
-    fn member(&self, id: ReplicaId, membership: Membership, disk: Disk, part: Part) -> Manager {
+    fn member(
+        &self,
+        id: ReplicaId,
+        membership: Membership,
+        disk: DriverMutation,
+        part: Role,
+    ) -> ReplicaNode {
         let mut node = ReplicaManager::new(id, membership);
         if self.links == Links::Ring && self.membership().is_writable(id) {
             node.partners = vec![ReplicaId((id.0 + 1) % self.writable)];
@@ -267,47 +277,52 @@ impl Model {
         node.batch = self.batch;
         node.limits = self.limits;
         node.pulls = self.pulls;
-        Manager {
+        ReplicaNode {
             node,
             crashes: self.crashes.get(id.index()).copied().unwrap_or(0),
             records_per_gossip_max: self.records_per_gossip_max,
-            watches_late: self.late,
-            disk,
-            part,
-            duties: self.duties,
+            tracks_late_duplicates: self.tracks_late_duplicates,
+            driver: disk,
+            role: part,
+            step_properties: self.step_properties,
         }
     }
 
-    fn client(&self, index: usize, script: Vec<Line>, driver: Disk) -> Client {
-        let routing = match self.asks {
-            Asks::Any | Asks::Route(_) => Routing::Any,
-            Asks::Home(homes) => Routing::Home(ReplicaId(homes[index])),
+    fn client(
+        &self,
+        index: usize,
+        script: Vec<ClientAction>,
+        driver: DriverMutation,
+    ) -> ClientNode {
+        let routing = match self.replica_choice {
+            ReplicaChoice::Any | ReplicaChoice::Route(_) => Routing::Any,
+            ReplicaChoice::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
         let mut node = FrontEnd::new(ClientId(index as u64), 0, self.membership(), routing);
         node.copies = self.copies;
         node.limits = self.limits;
-        let lies = self.liar && index + 1 == self.scripts.len();
+        let lies = self.forges_dependencies && index + 1 == self.scripts.len();
         let seen = if lies {
             self.membership().zero().with(ReplicaId(0), 1)
         } else {
             Timestamp::zero(self.writable.into())
         };
-        let route = match self.asks {
-            Asks::Route(routes) => Some(routes[index]),
-            Asks::Any | Asks::Home(_) => None,
+        let route = match self.replica_choice {
+            ReplicaChoice::Route(routes) => Some(routes[index]),
+            ReplicaChoice::Any | ReplicaChoice::Home(_) => None,
         };
-        Client {
+        ClientNode {
             node,
             script,
             route,
             retries: self.retries,
             restarts: self.restarts,
             seen,
-            op: operation(self.serves),
+            op: operation(self.service),
             keeps_history: self.histories,
             gives_up: self.replaces,
             driver,
-            duties: self.duties,
+            step_properties: self.step_properties,
         }
     }
 
@@ -316,11 +331,11 @@ impl Model {
     pub fn may_be_eager(&self) -> bool {
         let one_copy =
             self.copies == 1 && self.retries == 0 && self.restarts == 0 && self.read_only == 0;
-        one_copy && self.net == Net::Once && self.crashes.is_empty()
+        one_copy && self.network == NetworkModel::Reorders && self.crashes.is_empty()
     }
 
     /// The scripts, with the updates tagged in order.
-    pub fn lines(&self) -> Vec<Vec<Line>> {
+    pub fn client_scripts(&self) -> Vec<Vec<ClientAction>> {
         let mut tag = 0;
         let mut next = || {
             tag += 1;
@@ -330,19 +345,19 @@ impl Model {
     }
 }
 
-fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<Line> {
+fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<ClientAction> {
     let mut lines = Vec::new();
     let mut letters = script.chars();
     while let Some(letter) = letters.next() {
         lines.push(match letter {
-            'u' => Line::Update(next()),
-            'i' => Line::Independent(next()),
-            'q' => Line::Query,
-            'a' => Line::Ask,
-            'w' => Line::Wait,
+            'u' => ClientAction::Update(next()),
+            'i' => ClientAction::Independent(next()),
+            'q' => ClientAction::Query,
+            'a' => ClientAction::AsyncQuery,
+            'w' => ClientAction::Wait,
             't' => {
                 let to = letters.next().and_then(|digit| digit.to_digit(10));
-                Line::Tell(to.expect("a script names the receiving client").into())
+                ClientAction::Tell(to.expect("a script names the receiving client").into())
             }
             other => panic!("a script has no letter {other:?}"),
         });

@@ -94,7 +94,7 @@ mod tests {
             assert_eq!(rows, 1, "rows of {}", model.name);
         }
         let is_witness =
-            |name: &str| PROPERTIES.iter().any(|p| p.kind == Kind::Sometimes && p.sentence == name);
+            |name: &str| PROPERTIES.iter().any(|p| p.kind == Kind::Sometimes && p.name == name);
         for (models, witnesses) in SHOWS {
             assert!(
                 models.iter().all(|name| CATALOGUE.iter().any(|m| m.name == *name)),

@@ -4,8 +4,8 @@
 //! protocol.
 
 use crate::{
+    explain,
     render::{Ending, Lane, Run, RunStep},
-    story,
 };
 use serde_json::Value;
 
@@ -20,14 +20,14 @@ pub const DRAWN_MAX: usize = 99;
 pub struct Recording {
     /// The parties, the steps and the violations.
     pub run: Run,
-    /// The initial state of each party, as from [`portrait`](crate::story::portrait).
+    /// The initial state of each party, as from [`portrait`](crate::explain::portrait).
     pub starts: Vec<Value>,
     /// The effect of each step.
     pub moments: Vec<Moment>,
     /// The violated properties at the end.
     pub violated: Vec<String>,
     /// The verdict for the whole run.
-    pub judged: Judged,
+    pub verdict: Verdict,
     /// A one-line summary; nothing if it is not judged.
     pub headline: String,
     /// The reasons for the verdict, one sentence each.
@@ -44,14 +44,14 @@ pub struct Recording {
 
 /// The verdict for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Judged {
+pub enum Verdict {
     /// The run was not judged, or not to its end.
     #[default]
-    Not,
+    Unchecked,
     /// The result is as expected.
-    Good,
+    AsExpected,
     /// A property is violated unexpectedly, or the output differs from the expected one.
-    Bad,
+    Unexpected,
 }
 
 /// Two columns of differences.
@@ -129,7 +129,7 @@ impl Recording {
         }
         let first = promises.first().cloned().unwrap_or_default();
         self.run.outcome = Ending::Violated;
-        self.run.claim = story::capitalised(&first);
+        self.run.claim = explain::capitalised(&first);
         self.run.verdict = format!("violated at step {}", self.moments.len());
         if let Some(step) = self.run.steps.last_mut() {
             step.violates = Some(why.first().unwrap_or(&first).clone());

@@ -11,22 +11,22 @@ pub struct Shard {
     /// The number of this shard, from 1.
     pub number: u64,
     /// The total number of shards.
-    pub of: u64,
+    pub total: u64,
 }
 
 impl Shard {
     /// All of the work.
-    pub const WHOLE: Self = Self { number: 1, of: 1 };
+    pub const ALL: Self = Self { number: 1, total: 1 };
 
     /// Whether the item at this place, from 0, belongs to this share.
-    pub fn has(self, place: u64) -> bool {
-        place % self.of == self.number - 1
+    pub fn contains(self, place: u64) -> bool {
+        place % self.total == self.number - 1
     }
 }
 
 impl fmt::Display for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.number, self.of)
+        write!(f, "{}/{}", self.number, self.total)
     }
 }
 
@@ -37,7 +37,7 @@ impl FromStr for Shard {
         let parts = text.split_once('/').map(|(number, of)| (number.parse(), of.parse()));
         match parts {
             Some((Ok(number), Ok(of))) if (1..=of).contains(&number) && of <= SHARDS_MAX => {
-                Ok(Self { number, of })
+                Ok(Self { number, total: of })
             }
             _ => Err(format!("use I/N with 1 to {SHARDS_MAX} shards, such as 2/8")),
         }

@@ -2,12 +2,15 @@
 
 use crate::{
     application::Application,
+    dead_messages::{is_settled, is_spent, is_stale},
     engine::{self, Evaluation, Expectation, PropertyInfo, Receivers, Transition},
-    model::{Model, Net},
-    party::{ClientLocal, Disk, Life, Local, Manager, ManagerLocal, Party, Sent, Turn},
+    model::{Model, NetworkModel},
+    node::{
+        ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState, Outgoing,
+        ReplicaNode, ReplicaNodeState,
+    },
     properties::{Kind, PROPERTIES, Scope},
-    spent::{is_settled, is_spent, is_stale},
-    view::{Setting, View},
+    view::{Constants, View},
 };
 use chinwag::{
     ReplicaId,
@@ -20,20 +23,20 @@ pub struct System {
     /// The model.
     pub model: Model,
     /// Replicas first, then clients.
-    pub parties: Vec<Party>,
-    setting: Setting,
+    pub nodes: Vec<Node>,
+    setting: Constants,
     infos: Vec<PropertyInfo>,
 }
 
 /// An internal step of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Happens {
+pub enum NodeEvent {
     /// A timer fires.
     Timer(Timer),
     /// A replica crashes and starts again; or a client does, without its state.
     Crash,
     /// A replica is lost, replaced, or learns of it.
-    Turn(Turn),
+    Membership(MembershipEvent),
 }
 
 /// The bit of each property in a verdict. Properties and reachability checks are numbered apart, because a
@@ -51,10 +54,10 @@ fn bits() -> impl Iterator<Item = u32> {
 
 impl System {
     /// The system of a model, under these rules and with such disks.
-    pub fn new(model: &Model, rules: &'static Rules, disk: Disk) -> Self {
-        let parties = model.parties(rules, disk);
+    pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
+        let parties = model.nodes(rules, disk);
         let infos = PROPERTIES.iter().zip(bits()).map(|(p, bit)| PropertyInfo {
-            name: p.sentence,
+            name: p.name,
             expectation: match (p.kind, p.scope) {
                 (Kind::Sometimes, _) => Expectation::Sometimes,
                 (Kind::Always, Scope::End) => Expectation::Finally,
@@ -63,35 +66,39 @@ impl System {
             bit,
         });
         let infos = infos.collect();
-        Self { model: model.clone(), parties, setting: model.setting(), infos }
+        Self { model: model.clone(), nodes: parties, setting: model.constants(), infos }
     }
 
     /// How the network and the reductions are set for this model.
     pub fn rules(&self) -> engine::ModelOptions {
         engine::ModelOptions {
-            network: match self.model.net {
-                Net::Copies => engine::Network::Bag,
+            network: match self.model.network {
+                NetworkModel::CountsCopies => engine::Network::Bag,
                 _ => engine::Network::Once,
             },
-            lossy: self.model.net == Net::Lossy,
+            lossy: self.model.network == NetworkModel::Lossy,
             drop_dead: true,
             eager: self.model.eager,
         }
     }
 
-    fn managers(&self) -> usize {
+    fn replicas(&self) -> usize {
         self.model.membership().replicas.into()
     }
 
     /// Returns the node as its receivers see it.
     pub fn sender(&self, node: usize) -> Sender {
-        match node.checked_sub(self.managers()) {
+        match node.checked_sub(self.replicas()) {
             None => Sender::Replica(ReplicaId(node as u16)),
             Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
     }
 
-    fn outcome(&self, node: usize, (local, mut sends): (Local, Vec<Sent>)) -> Transition<Self> {
+    fn outcome(
+        &self,
+        node: usize,
+        (local, mut sends): (NodeState, Vec<Outgoing>),
+    ) -> Transition<Self> {
         for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
         {
             sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId(*to)));
@@ -99,10 +106,10 @@ impl System {
         let to = |destination| match destination {
             chinwag::protocol::Destination::Replica(id) => Receivers::Node(id.index()),
             chinwag::protocol::Destination::FrontEnd(id) => {
-                Receivers::Node(self.managers() + id.0 as usize)
+                Receivers::Node(self.replicas() + id.0 as usize)
             }
             chinwag::protocol::Destination::AnyReplica => {
-                Receivers::Any { first: 0, end: self.managers() }
+                Receivers::Any { first: 0, end: self.replicas() }
             }
             chinwag::protocol::Destination::AnyWritable => {
                 Receivers::Any { first: 0, end: self.model.writable.into() }
@@ -111,10 +118,10 @@ impl System {
         Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }
 
-    fn judge(&self, scope: &[Scope], nodes: &[(usize, &Local)]) -> Evaluation {
+    fn judge(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
         let view = View::of(&self.setting, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
-        if !self.setting.whole && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
+        if !self.setting.connected && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
             return verdict;
         }
         for (property, bit) in
@@ -130,101 +137,107 @@ impl System {
     }
 
     /// Judges a whole state in one view. The memoised judgement must give the same result.
-    pub fn judge_whole(&self, locals: &[&Local]) -> Evaluation {
+    pub fn judge_whole(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::Node, Scope::Pair], &nodes)
     }
 }
 
 impl engine::System for System {
-    type Local = Local;
+    type NodeState = NodeState;
     type Message = Message<Application>;
-    type Event = Happens;
+    type Event = NodeEvent;
 
     fn nodes(&self) -> usize {
-        self.parties.len()
+        self.nodes.len()
     }
 
     fn start(&self, node: usize) -> Transition<Self> {
-        self.outcome(node, self.parties[node].start())
+        self.outcome(node, self.nodes[node].start())
     }
 
     fn deliver(
         &self,
         node: usize,
-        local: &Local,
+        local: &NodeState,
         src: usize,
         message: &Self::Message,
     ) -> Option<Transition<Self>> {
         let input = Input::Message(self.sender(src), message.clone());
-        let (next, sends) = self.parties[node].step(local, input);
+        let (next, sends) = self.nodes[node].step(local, input);
         // A request for updates and a question are consumed even without a result, unless the receiver is
         // gone.
-        let is_there =
-            !matches!(local, Local::Manager(m) if m.waits_for_copy() || m.life == Life::Lost);
+        let is_there = !matches!(local, NodeState::Replica(m) if m.is_joining() || m.member_state == MemberState::Lost);
         let acts = next != *local
             || !sends.is_empty()
             || is_there && matches!(message, Message::Pull { .. } | Message::Query { .. });
         acts.then(|| self.outcome(node, (next, sends)))
     }
 
-    fn events(&self, node: usize, local: &Local) -> Vec<Happens> {
+    fn events(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
-            Local::Manager(manager) => {
-                let repeats = self.model.net == Net::Lossy;
+            NodeState::Replica(manager) => {
+                let repeats = self.model.network == NetworkModel::Lossy;
                 let mut events = self.gossip_with_reason(node, manager);
-                let said = |to: ReplicaId| !repeats && manager.said >> to.0 & 1 == 1;
-                events.retain(|e| !matches!(e, Happens::Timer(Timer::Gossip { to }) if said(*to)));
-                if manager.crashes > 0 && manager.speaks() {
-                    events.push(Happens::Crash);
+                let said = |to: ReplicaId| !repeats && manager.gossiped_to >> to.0 & 1 == 1;
+                events
+                    .retain(|e| !matches!(e, NodeEvent::Timer(Timer::Gossip { to }) if said(*to)));
+                if manager.crashes > 0 && manager.is_active() {
+                    events.push(NodeEvent::Crash);
                 }
                 events
                     .extend(self.vote_timer(node, manager).filter(|_| self.is_impatient(manager)));
-                events.extend(self.turns(node, manager, Manager::turns));
+                events.extend(self.turns(node, manager, ReplicaNode::turns));
                 events
             }
-            Local::Client(client) => {
+            NodeState::Client(client) => {
                 let mut events = if client.retries > 0 { overdue(client) } else { Vec::new() };
                 let restarts = client.restarts < self.model.restarts;
-                events.extend(restarts.then_some(Happens::Crash));
+                events.extend(restarts.then_some(NodeEvent::Crash));
                 events
             }
         }
     }
 
-    fn fire(&self, node: usize, local: &Local, event: &Happens) -> Transition<Self> {
-        match (event, &self.parties[node], local) {
-            (Happens::Crash, Party::Manager(party), Local::Manager(local)) => {
-                Transition::quiet(Local::Manager(party.crash(local)))
+    fn fire(&self, node: usize, local: &NodeState, event: &NodeEvent) -> Transition<Self> {
+        match (event, &self.nodes[node], local) {
+            (NodeEvent::Crash, Node::Replica(party), NodeState::Replica(local)) => {
+                Transition::quiet(NodeState::Replica(party.crash(local)))
             }
-            (Happens::Crash, Party::Client(party), Local::Client(local)) => {
+            (NodeEvent::Crash, Node::Client(party), NodeState::Client(local)) => {
                 let (next, sends) = party.restart(local);
-                self.outcome(node, (Local::Client(next), sends))
+                self.outcome(node, (NodeState::Client(next), sends))
             }
-            (Happens::Turn(turn), Party::Manager(party), Local::Manager(local)) => {
+            (NodeEvent::Membership(turn), Node::Replica(party), NodeState::Replica(local)) => {
                 let (next, sends) = party.turn(local, *turn);
-                self.outcome(node, (Local::Manager(next), sends))
+                self.outcome(node, (NodeState::Replica(next), sends))
             }
-            (Happens::Timer(timer), party, local) => {
+            (NodeEvent::Timer(timer), party, local) => {
                 self.outcome(node, party.step(local, Input::Timer(*timer)))
             }
-            (Happens::Crash | Happens::Turn(_), ..) => unreachable!("clients are not replaced"),
+            (NodeEvent::Crash | NodeEvent::Membership(_), ..) => {
+                unreachable!("clients are not replaced")
+            }
         }
     }
 
     /// This follows from monotonicity: logged, learnt, finished and reported updates stay so. Data that a
     /// crash can take is checked when it leaves a replica. `check_dead` tests this for every step.
-    fn is_dead(&self, node: usize, local: &Local, src: usize, message: &Self::Message) -> bool {
-        let spent = match (&self.parties[node], local) {
-            (Party::Manager(party), Local::Manager(local)) => is_spent(party, local, src, message),
-            (_, Local::Client(local)) => is_stale(local, src - src.min(self.managers()), message),
+    fn is_dead(&self, node: usize, local: &NodeState, src: usize, message: &Self::Message) -> bool {
+        let spent = match (&self.nodes[node], local) {
+            (Node::Replica(party), NodeState::Replica(local)) => {
+                is_spent(party, local, src, message)
+            }
+            (_, NodeState::Client(local)) => {
+                is_stale(local, src - src.min(self.replicas()), message)
+            }
             _ => unreachable!("a party's state has the party's kind"),
         };
         spent && self.deliver(node, local, src, message).is_none()
     }
 
-    fn is_eager(&self, _: usize, local: &Local, _: usize, message: &Self::Message) -> bool {
-        let Local::Client(client) = local else { return false };
+    fn is_eager(&self, _: usize, local: &NodeState, _: usize, message: &Self::Message) -> bool {
+        let NodeState::Client(client) = local else { return false };
         match message {
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 client.state.in_flight.contains_key(&id.serial.number)
@@ -233,68 +246,68 @@ impl engine::System for System {
         }
     }
 
-    fn fair(&self, node: usize, local: &Local) -> Vec<Happens> {
+    fn fair(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
-            Local::Manager(manager) => {
+            NodeState::Replica(manager) => {
                 let mut events = self.gossip_with_reason(node, manager);
                 let round = manager.state.replica.votes().view.round;
-                let acts = |timer: &Happens| !self.fire(node, local, timer).sends.is_empty();
+                let acts = |timer: &NodeEvent| !self.fire(node, local, timer).sends.is_empty();
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
                 events.extend(
                     self.vote_timer(node, manager).filter(|timer| may_go_on && acts(timer)),
                 );
-                events.extend(self.turns(node, manager, Manager::fair_turns));
+                events.extend(self.turns(node, manager, ReplicaNode::fair_turns));
                 events
             }
-            Local::Client(client) if client.in_vain >= TRIES_IN_VAIN => Vec::new(),
-            Local::Client(client) if self.model.asks_on() => overdue(client),
-            Local::Client(_) => Vec::new(),
+            NodeState::Client(client) if client.unanswered_retries >= TRIES_IN_VAIN => Vec::new(),
+            NodeState::Client(client) if self.model.retries_forever() => overdue(client),
+            NodeState::Client(_) => Vec::new(),
         }
     }
 
     fn repeats(&self, message: &Self::Message) -> bool {
-        match self.model.net {
-            Net::Once | Net::Copies | Net::Lossy => false,
-            Net::RepeatsRequests | Net::Echoes => {
+        match self.model.network {
+            NetworkModel::Reorders | NetworkModel::CountsCopies | NetworkModel::Lossy => false,
+            NetworkModel::DuplicatesRequests | NetworkModel::DuplicatesToSameReplica => {
                 !matches!(message, Message::Gossip(_) | Message::Pull { .. })
             }
-            Net::Repeats => true,
+            NetworkModel::DuplicatesAll => true,
         }
     }
 
     fn sticks(&self, _: &Self::Message) -> bool {
-        self.model.net == Net::Echoes
+        self.model.network == NetworkModel::DuplicatesToSameReplica
     }
 
     fn loses(&self) -> bool {
-        self.model.net != Net::Once
+        self.model.network != NetworkModel::Reorders
     }
 
     fn may_be_moot(&self, message: &Self::Message) -> bool {
         matches!(message, Message::Query { .. })
     }
 
-    fn is_moot(&self, _: usize, local: &Local, message: &Self::Message) -> bool {
+    fn is_moot(&self, _: usize, local: &NodeState, message: &Self::Message) -> bool {
         match (local, message) {
-            (Local::Client(client), Message::Query { id, .. }) => is_settled(client, id),
+            (NodeState::Client(client), Message::Query { id, .. }) => is_settled(client, id),
             _ => false,
         }
     }
 
-    fn judge_node(&self, node: usize, local: &Local) -> Evaluation {
+    fn judge_node(&self, node: usize, local: &NodeState) -> Evaluation {
         self.judge(&[Scope::Node], &[(node, local)])
     }
 
-    fn judge_pair(&self, a: usize, la: &Local, b: usize, lb: &Local) -> Evaluation {
+    fn judge_pair(&self, a: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
         self.judge(&[Scope::Pair], &[(a, la), (b, lb)])
     }
 
-    fn judge_idle(&self, locals: &[&Local]) -> Evaluation {
+    fn judge_idle(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::Idle], &nodes)
     }
 
-    fn judge_end(&self, locals: &[&Local]) -> Evaluation {
+    fn judge_end(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.judge(&[Scope::End], &nodes)
     }
@@ -307,18 +320,20 @@ impl engine::System for System {
         message.kind()
     }
 
-    fn event_kind(&self, event: &Happens) -> &'static str {
+    fn event_kind(&self, event: &NodeEvent) -> &'static str {
         match event {
-            Happens::Timer(Timer::Gossip { .. }) => "gossip timer",
-            Happens::Timer(Timer::Retry { .. }) => "retry",
-            Happens::Timer(Timer::Order) => "vote timer",
-            Happens::Crash => "crash",
-            Happens::Turn(Turn::BackedUp) => "backup",
-            Happens::Turn(Turn::Restored) => "restored",
-            Happens::Turn(Turn::Lost) => "lost",
-            Happens::Turn(Turn::Records) => "replacement recorded",
-            Happens::Turn(Turn::Asks) => "confirmation asked for",
-            Happens::Turn(Turn::Copies(_)) => "copy asked for",
+            NodeEvent::Timer(Timer::Gossip { .. }) => "gossip timer",
+            NodeEvent::Timer(Timer::Retry { .. }) => "retry",
+            NodeEvent::Timer(Timer::Order) => "vote timer",
+            NodeEvent::Crash => "crash",
+            NodeEvent::Membership(MembershipEvent::BackedUp) => "backup",
+            NodeEvent::Membership(MembershipEvent::Restored) => "restored",
+            NodeEvent::Membership(MembershipEvent::Lost) => "lost",
+            NodeEvent::Membership(MembershipEvent::RecordReplacement) => "replacement recorded",
+            NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {
+                "confirmation asked for"
+            }
+            NodeEvent::Membership(MembershipEvent::RequestSnapshot(_)) => "copy asked for",
         }
     }
 
@@ -334,37 +349,40 @@ impl System {
     fn turns(
         &self,
         node: usize,
-        local: &ManagerLocal,
-        which: fn(&Manager, &ManagerLocal) -> Vec<Turn>,
-    ) -> Vec<Happens> {
-        let Party::Manager(party) = &self.parties[node] else { return Vec::new() };
-        which(party, local).into_iter().map(Happens::Turn).collect()
+        local: &ReplicaNodeState,
+        which: fn(&ReplicaNode, &ReplicaNodeState) -> Vec<MembershipEvent>,
+    ) -> Vec<NodeEvent> {
+        let Node::Replica(party) = &self.nodes[node] else { return Vec::new() };
+        which(party, local).into_iter().map(NodeEvent::Membership).collect()
     }
 
-    fn vote_timer(&self, node: usize, local: &ManagerLocal) -> Option<Happens> {
-        let Party::Manager(party) = &self.parties[node] else { return None };
-        party.node_of(local).awaits_order(&local.state).then_some(Happens::Timer(Timer::Order))
+    fn vote_timer(&self, node: usize, local: &ReplicaNodeState) -> Option<NodeEvent> {
+        let Node::Replica(party) = &self.nodes[node] else { return None };
+        party.node_of(local).awaits_order(&local.state).then_some(NodeEvent::Timer(Timer::Order))
     }
 
     /// Returns whether the timer of the vote may fire before the faults end.
-    fn is_impatient(&self, local: &ManagerLocal) -> bool {
+    fn is_impatient(&self, local: &ReplicaNodeState) -> bool {
         let sequencer = &local.state.sequencer;
         let view = local.state.replica.votes().view;
         let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
         match sequencer.phase {
             Phase::Follower => has_reason && view.round < self.model.views.into(),
             // Without loss, a repetition adds nothing to a message that is late.
-            Phase::Candidate { .. } | Phase::Leader { .. } => self.model.net != Net::Once,
+            Phase::Candidate { .. } | Phase::Leader { .. } => {
+                self.model.network != NetworkModel::Reorders
+            }
         }
     }
 
-    fn gossip_with_reason(&self, node: usize, local: &ManagerLocal) -> Vec<Happens> {
-        let Party::Manager(party) = &self.parties[node] else { return Vec::new() };
+    fn gossip_with_reason(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
+        let Node::Replica(party) = &self.nodes[node] else { return Vec::new() };
         let speaker = party.node_of(local);
-        let peers = speaker.membership.members().filter(|to| to.index() != node && local.speaks());
+        let peers =
+            speaker.membership.members().filter(|to| to.index() != node && local.is_active());
         peers
             .filter(|to| speaker.has_reason(&local.state, *to))
-            .map(|to| Happens::Timer(Timer::Gossip { to }))
+            .map(|to| NodeEvent::Timer(Timer::Gossip { to }))
             .collect()
     }
 }
@@ -375,7 +393,7 @@ const FAIR_VIEWS_MAX: u64 = 8;
 /// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
 pub(crate) const TRIES_IN_VAIN: u8 = 4;
 
-fn overdue(client: &ClientLocal) -> Vec<Happens> {
+fn overdue(client: &ClientNodeState) -> Vec<NodeEvent> {
     let numbers = client.state.in_flight.keys();
-    numbers.map(|number| Happens::Timer(Timer::Retry { number: *number })).collect()
+    numbers.map(|number| NodeEvent::Timer(Timer::Retry { number: *number })).collect()
 }

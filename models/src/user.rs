@@ -7,8 +7,8 @@
 pub use crate::user_service::{UserOp, UserValue};
 use crate::{
     application::TAGS_MAX,
-    model::{Model, Net, PLAIN, Serves},
-    party::FOREVER,
+    model::{DEFAULTS, Model, NetworkModel, ServiceKind},
+    node::UNLIMITED,
     user_service::{SUBJECTS, Subject},
 };
 use chinwag::{AppliedUpdate, Datum, Order, Service, Timestamp, encoding, protocol::Request};
@@ -208,21 +208,21 @@ pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> 
         return wrong("at least one client must send an update");
     }
     let scripts: Vec<&'static str> = scripts.into_iter().map(|script| &*script.leak()).collect();
-    let serves = Serves::User(register(described)?);
+    let service = ServiceKind::User(register(described)?);
     // Each crash of a leader starts a new view, so the search ends only if crashes are limited.
-    let (each, views) = if serves.has_order() && crashes { (1, 2) } else { (FOREVER, 1) };
+    let (each, views) = if service.has_order() && crashes { (1, 2) } else { (UNLIMITED, 1) };
     let model = Model {
         name,
         purpose: "a model of this service",
         writable: replicas,
         scripts: scripts.leak(),
         crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
-        net: if losses { Net::Lossy } else { Net::Once },
-        serves,
+        network: if losses { NetworkModel::Lossy } else { NetworkModel::Reorders },
+        service,
         views,
         // The steps of the protocol are judged by the models of this crate.
-        duties: false,
-        ..PLAIN
+        step_properties: false,
+        ..DEFAULTS
     };
     Ok(Model { eager: model.may_be_eager(), ..model })
 }

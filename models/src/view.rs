@@ -3,7 +3,7 @@
 
 use crate::{
     application::{Tag, Tags},
-    party::{ClientLocal, Life, Local, ManagerLocal},
+    node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
 };
 use chinwag::{
     ReplicaId, Timestamp,
@@ -12,17 +12,17 @@ use chinwag::{
 
 /// The constants of the system.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub struct Constants {
     /// The members of the cluster.
     pub membership: Membership,
     /// Whether all clients state their dependencies correctly.
-    pub honest: bool,
+    pub honest_clients: bool,
     /// Whether gossip eventually connects all replicas.
-    pub whole: bool,
+    pub connected: bool,
     /// Whether the service obeys its law. Otherwise only answers are compared, to show that they differ.
-    pub lawful: bool,
+    pub commutative: bool,
     /// The updates that the clients ask for in all.
-    pub asked: Tags,
+    pub updates: Tags,
     /// Which replica may be replaced.
     pub replaced: Option<ReplicaId>,
 }
@@ -32,13 +32,13 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct View<'a> {
     /// The constants.
-    pub setting: &'a Setting,
+    pub constants: &'a Constants,
     /// The serving replicas, each with its number.
-    pub managers: Vec<(ReplicaId, &'a ManagerLocal)>,
+    pub replicas: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Replicas that have lost their state. Only the updates that they had received are relevant.
-    pub lost: Vec<(ReplicaId, &'a ManagerLocal)>,
+    pub lost: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Clients.
-    pub clients: Vec<&'a ClientLocal>,
+    pub clients: Vec<&'a ClientNodeState>,
 }
 
 /// A log record of a model.
@@ -46,19 +46,24 @@ pub type Record = LogRecord<crate::application::Application>;
 
 impl<'a> View<'a> {
     /// The view of these nodes; replicas come first in the numbering of nodes.
-    pub fn of(setting: &'a Setting, nodes: impl IntoIterator<Item = (usize, &'a Local)>) -> Self {
-        let managers = Vec::new();
+    pub fn of(
+        setting: &'a Constants,
+        nodes: impl IntoIterator<Item = (usize, &'a NodeState)>,
+    ) -> Self {
+        let replicas = Vec::new();
         let lost = Vec::new();
         let clients = Vec::new();
-        let mut view = Self { setting, managers, lost, clients };
+        let mut view = Self { constants: setting, replicas, lost, clients };
         for (node, local) in nodes {
             match local {
-                Local::Manager(manager) if manager.is_lost() => {
+                NodeState::Replica(manager) if manager.is_lost() => {
                     view.lost.push((ReplicaId(node as u16), manager));
                 }
-                Local::Manager(manager) if manager.waits_for_copy() => {}
-                Local::Manager(manager) => view.managers.push((ReplicaId(node as u16), manager)),
-                Local::Client(client) => view.clients.push(client),
+                NodeState::Replica(manager) if manager.is_joining() => {}
+                NodeState::Replica(manager) => {
+                    view.replicas.push((ReplicaId(node as u16), manager))
+                }
+                NodeState::Client(client) => view.clients.push(client),
             }
         }
         view
@@ -67,9 +72,9 @@ impl<'a> View<'a> {
     /// Every ordered pair of different replicas, without those that are parted.
     pub fn manager_pairs(
         &self,
-    ) -> impl Iterator<Item = ((ReplicaId, &'a ManagerLocal), (ReplicaId, &'a ManagerLocal))> + '_
+    ) -> impl Iterator<Item = ((ReplicaId, &'a ReplicaNodeState), (ReplicaId, &'a ReplicaNodeState))> + '_
     {
-        let all = || self.managers.iter().copied();
+        let all = || self.replicas.iter().copied();
         all().flat_map(move |a| {
             all().filter(move |b| a.0 != b.0 && !self.are_parted(a, *b)).map(move |b| (a, b))
         })
@@ -77,16 +82,22 @@ impl<'a> View<'a> {
 
     /// Returns whether one replica is replaced and the other has recorded this, so that they ignore each
     /// other.
-    fn are_parted(&self, a: (ReplicaId, &ManagerLocal), b: (ReplicaId, &ManagerLocal)) -> bool {
-        let between = |old: ReplicaId, other: &ManagerLocal| {
-            self.setting.replaced == Some(old) && other.life == Life::Recorded
+    fn are_parted(
+        &self,
+        a: (ReplicaId, &ReplicaNodeState),
+        b: (ReplicaId, &ReplicaNodeState),
+    ) -> bool {
+        let between = |old: ReplicaId, other: &ReplicaNodeState| {
+            self.constants.replaced == Some(old) && other.member_state == MemberState::Reconfigured
         };
         between(a.0, b.1) || between(b.0, a.1)
     }
 
     /// Returns all ordered pairs of different replicas, including lost ones.
-    pub fn all_pairs(&self) -> impl Iterator<Item = (&'a ManagerLocal, &'a ManagerLocal)> + '_ {
-        let all = || self.managers.iter().chain(&self.lost).copied();
+    pub fn all_pairs(
+        &self,
+    ) -> impl Iterator<Item = (&'a ReplicaNodeState, &'a ReplicaNodeState)> + '_ {
+        let all = || self.replicas.iter().chain(&self.lost).copied();
         all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a.1, b.1)))
     }
 
@@ -94,7 +105,7 @@ impl<'a> View<'a> {
     pub fn lost_beyond(&self) -> Option<(ReplicaId, u64)> {
         self.lost.iter().find_map(|(lost, ghost)| {
             let made = ghost.records().filter(|r| r.origin == *lost).count() as u64;
-            let held = self.managers.iter().map(|(_, m)| m.state.replica.replica_ts().get(*lost));
+            let held = self.replicas.iter().map(|(_, m)| m.state.replica.replica_ts().get(*lost));
             let held = held.max().unwrap_or(0);
             (made > held).then_some((*lost, held))
         })
@@ -103,30 +114,30 @@ impl<'a> View<'a> {
     /// Returns whether this timestamp contains a permanently lost update, or one that a client has invented.
     pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
         let is_unmade =
-            |(id, m): &(ReplicaId, &ManagerLocal)| ts.get(*id) > m.state.replica.count_of(*id);
+            |(id, m): &(ReplicaId, &ReplicaNodeState)| ts.get(*id) > m.state.replica.count_of(*id);
         let mut origins =
-            self.managers.iter().filter(|(id, _)| self.setting.membership.is_writable(*id));
-        let is_invented = !self.setting.honest && origins.any(is_unmade);
+            self.replicas.iter().filter(|(id, _)| self.constants.membership.is_writable(*id));
+        let is_invented = !self.constants.honest_clients && origins.any(is_unmade);
         is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
     /// Every client with every replica.
     pub fn meetings(
         &self,
-    ) -> impl Iterator<Item = (&'a ClientLocal, ReplicaId, &'a ManagerLocal)> + '_ {
+    ) -> impl Iterator<Item = (&'a ClientNodeState, ReplicaId, &'a ReplicaNodeState)> + '_ {
         let clients = self.clients.iter().copied();
-        clients.flat_map(|c| self.managers.iter().map(move |(i, m)| (c, *i, *m)))
+        clients.flat_map(|c| self.replicas.iter().map(move |(i, m)| (c, *i, *m)))
     }
 }
 
-impl ManagerLocal {
+impl ReplicaNodeState {
     /// The operations that ran here, in order.
     pub fn order(&self) -> &[Tag] {
         &self.state.replica.value().order
     }
 
     /// The operations that ran here.
-    pub fn ran(&self) -> Tags {
+    pub fn applied(&self) -> Tags {
         self.order().iter().copied().collect()
     }
 

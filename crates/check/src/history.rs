@@ -8,9 +8,8 @@ use crate::{
     json,
 };
 use chinwag_history::{
-    History, Judgement, Question, Verdict, Violation,
+    ConsistencyModel, History, Report, Verdict, Violation, check,
     formats::{self, FILE_BYTES_MAX, Format},
-    judge,
 };
 use serde_json::{Value, json};
 use std::{
@@ -75,7 +74,7 @@ fn judged(
     drop(text);
     let read = started.elapsed().as_secs_f64();
     let started = Instant::now();
-    let judgement = judge(&history, &questions(&args.ask));
+    let judgement = check(&history, &questions(&args.ask));
     let judged = started.elapsed().as_secs_f64();
     say_size(&history, format, read, judged, console);
     say_answers(&judgement, console);
@@ -97,18 +96,19 @@ const HISTORY: Wanted = Wanted {
     bytes_max: FILE_BYTES_MAX,
 };
 
-fn questions(asked: &[Asked]) -> Vec<Question> {
+fn questions(asked: &[Asked]) -> Vec<ConsistencyModel> {
     if asked.is_empty() {
-        return Question::ALL.to_vec();
+        return ConsistencyModel::ALL.to_vec();
     }
     let of = |asked: &Asked| match asked {
-        Asked::Cc => &Question::ALL[..1],
-        Asked::Cm => &Question::ALL[1..2],
-        Asked::Ccv => &Question::ALL[2..3],
-        Asked::Sessions => &Question::ALL[3..],
+        Asked::Cc => &ConsistencyModel::ALL[..1],
+        Asked::Cm => &ConsistencyModel::ALL[1..2],
+        Asked::Ccv => &ConsistencyModel::ALL[2..3],
+        Asked::Sessions => &ConsistencyModel::ALL[3..],
     };
-    let is_asked = |question: &Question| asked.iter().any(|asked| of(asked).contains(question));
-    Question::ALL.into_iter().filter(is_asked).collect()
+    let is_asked =
+        |question: &ConsistencyModel| asked.iter().any(|asked| of(asked).contains(question));
+    ConsistencyModel::ALL.into_iter().filter(is_asked).collect()
 }
 
 fn say_size(history: &History, format: Format, read: f64, judged: f64, console: &Console) {
@@ -128,7 +128,7 @@ fn say_size(history: &History, format: Format, read: f64, judged: f64, console: 
     console.say("");
 }
 
-fn say_answers(judgement: &Judgement, console: &Console) {
+fn say_answers(judgement: &Report, console: &Console) {
     let mut shown: Vec<&Violation> = Vec::new();
     for (question, verdict) in &judgement.answers {
         let text = match verdict {
@@ -155,7 +155,7 @@ fn say_answers(judgement: &Judgement, console: &Console) {
 }
 
 /// Each different violation as text and as SVG.
-fn write(judgement: &Judgement, stem: &str, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
+fn write(judgement: &Report, stem: &str, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
     let Some(dir) = &common.trace_dir else { return Ok(Vec::new()) };
     fs::create_dir_all(dir).map_err(|error| Complaint(format!("{}: {error}", dir.display())))?;
     let mut seen: Vec<&Violation> = Vec::new();
@@ -181,7 +181,7 @@ fn write(judgement: &Judgement, stem: &str, common: &Common) -> Result<Vec<PathB
 fn told(
     file: &str,
     history: &History,
-    judgement: &Judgement,
+    judgement: &Report,
     format: Format,
     seconds: f64,
     exit: Exit,

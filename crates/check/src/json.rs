@@ -11,7 +11,7 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Expectation, Finding, Report},
-    model::Expected,
+    model::ExpectedVerdict,
     properties::{Kind, PROPERTIES},
     render::Run,
 };
@@ -51,9 +51,9 @@ pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), Compl
 pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
     let reports = || all.iter().filter_map(|one| one.report.as_ref());
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
-        let seen = summary::first_seen(all, p.sentence);
+        let seen = summary::first_seen(all, p.name);
         json!({
-            "property": p.sentence,
+            "property": p.name,
             "model": seen.map(|(model, _)| model.name),
             "depth": seen.map(|(_, depth)| depth),
         })
@@ -73,11 +73,12 @@ pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
 
 fn model(one: &Verified) -> Value {
     let (expected, refutes) = match one.model.expected {
-        Expected::Holds => ("holds", None),
-        Expected::Refuted(sentence) => ("refuted", Some(sentence)),
+        ExpectedVerdict::Holds => ("holds", None),
+        ExpectedVerdict::Violated(sentence) => ("refuted", Some(sentence)),
     };
-    let pinned = (one.model.pinned != (0, 0))
-        .then(|| json!({ "unique": one.model.pinned.0, "depth": one.model.pinned.1 }));
+    let pinned = (one.model.expected_size != (0, 0)).then(
+        || json!({ "unique": one.model.expected_size.0, "depth": one.model.expected_size.1 }),
+    );
     let mut told = json!({
         "name": one.model.name,
         "purpose": one.model.purpose,
@@ -143,7 +144,7 @@ pub fn studied(lab: &Lab, all: &[Studied], kills: &[(&str, Vec<&str>)], exit: Ex
         let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));
         json!({
             "name": one.mutant.name,
-            "assumption": one.mutant.slip,
+            "assumption": one.mutant.assumption,
             "model": one.model,
             "expected": one.named.unwrap_or("survives"),
             "problem": one.problem,

@@ -9,7 +9,7 @@ use chinwag_models::{
     engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
     model::Model,
     mutants::Mutant,
-    party::Disk,
+    node::DriverMutation,
     search::{search, shortest},
     system::System,
 };
@@ -137,8 +137,8 @@ impl Lab {
 
 /// The tables of a model, with a bug in it or not.
 pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
-    let (rules, disk): (&'static Rules, Disk) =
-        mutant.map_or((&STANDARD, Disk::Honest), |m| (m.rules, m.disk));
+    let (rules, disk): (&'static Rules, DriverMutation) =
+        mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
     let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.studied_in(model));
     let system = System::new(&model, rules, disk);
     let rules = system.rules();

@@ -7,11 +7,11 @@ use crate::{
     subject::subject,
 };
 use chinwag_models::{
-    model::Expected,
-    mutants::{BUGS, Bug, Fate, Mutant},
+    explain,
+    model::ExpectedVerdict,
+    mutants::{BUGS, Bug, Expected, Mutant},
     properties::{Kind, PROPERTIES, promises},
     reachability::shown_by,
-    story,
 };
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.
@@ -20,22 +20,22 @@ pub fn list(console: &Console, _: &Common) -> Ended {
     for model in subject().models {
         let deep = if model.deep { " (deep)" } else { "" };
         console.say(&format!("  {}{deep}: {}", model.name, model.purpose));
-        console.say(&format!("      {}", story::describe_bounds(model, None)));
-        if let Expected::Refuted(sentence) = model.expected {
+        console.say(&format!("      {}", explain::describe_bounds(model, None)));
+        if let ExpectedVerdict::Violated(sentence) = model.expected {
             console.say(&format!("      refutes: {sentence}"));
         }
         let reaches = shown_by(model.name);
         if !reaches.is_empty() {
             console.say(&format!("      reaches: {}", reaches.join("; ")));
         }
-        if model.pinned != (0, 0) {
-            let (unique, depth) = model.pinned;
+        if model.expected_size != (0, 0) {
+            let (unique, depth) = model.expected_size;
             console.say(&format!("      expected: {} states, depth {depth}", count(unique)));
         }
     }
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
-    let witnesses = witnesses.map(|p| p.sentence).collect();
-    let promised: Vec<_> = promises().map(|p| p.sentence).collect();
+    let witnesses = witnesses.map(|p| p.name).collect();
+    let promised: Vec<_> = promises().map(|p| p.name).collect();
     for (heading, sentences) in [("Properties", promised), ("Reachability checks", witnesses)] {
         console.say("");
         console.say(&console.ink(Ink::Bold, heading));
@@ -46,19 +46,19 @@ pub fn list(console: &Console, _: &Common) -> Ended {
     console.say("");
     console.say(&console.ink(Ink::Bold, "Seeded bugs"));
     for bug in BUGS {
-        let (title, fate) = match *bug {
-            Bug::Model(Mutant { name, slip, fate, .. }) => {
-                let fate = match fate {
-                    Fate::Dies { model, by } => format!("found in {model} by: {by}"),
-                    Fate::Equivalent(argument) => format!("harmless: {argument}"),
+        let (title, expected) = match *bug {
+            Bug::Model(Mutant { name, assumption: slip, expected, .. }) => {
+                let expected = match expected {
+                    Expected::Killed { model, by } => format!("found in {model} by: {by}"),
+                    Expected::Equivalent(argument) => format!("harmless: {argument}"),
                 };
-                (format!("{name}: {slip}"), fate)
+                (format!("{name}: {slip}"), expected)
             }
             Bug::Test(name, _) => (name.into(), "found by `cargo test`, not by `check`".into()),
             Bug::Simulator(name, _) => (name.into(), "found by `simulate`, not by `check`".into()),
         };
         console.say(&format!("  {title}"));
-        console.say(&console.ink(Ink::Dim, &format!("      {fate}")));
+        console.say(&console.ink(Ink::Dim, &format!("      {expected}")));
     }
     Ok(Exit::AsExpected)
 }

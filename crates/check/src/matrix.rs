@@ -52,9 +52,8 @@ pub fn kills(all: &[Studied]) -> Vec<(&'static str, Vec<&'static str>)> {
     };
     // One property judges only the properties that users write. A service of `models/src/tests/user.rs` violates
     // it.
-    let is_of_a_bug =
-        |promise: &properties::Promise| promise.sentence != properties::OF_THE_SERVICE;
-    properties::promises().filter(is_of_a_bug).map(|promise| of(promise.sentence)).collect()
+    let is_of_a_bug = |promise: &properties::Invariant| promise.name != properties::OF_THE_SERVICE;
+    properties::promises().filter(is_of_a_bug).map(|promise| of(promise.name)).collect()
 }
 
 /// Prints the seeded bugs that each property finds.

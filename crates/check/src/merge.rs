@@ -81,13 +81,13 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
     };
     let shard: Shard = text("shard")?.parse()?;
     let work = all.entry(text("work")?.to_owned()).or_default();
-    if work.of != 0 && work.of != shard.of {
+    if work.of != 0 && work.of != shard.total {
         return Err(format!("it is shard {shard}, and the others are of {}", work.of));
     }
     if !work.shards.insert(shard) {
         return Err(format!("shard {shard} is there twice"));
     }
-    work.of = shard.of;
+    work.of = shard.total;
     work.exits.push(report["exit"].as_u64().unwrap_or(Exit::Internal as u64));
     let list = |key: &str| report[key].as_array().cloned().unwrap_or_default();
     for model in list("models") {
@@ -114,7 +114,7 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
 impl Work {
     /// Situations and properties that must occur in at least one shard.
     fn judge(&mut self) {
-        let missing = (1..=self.of).map(|number| Shard { number, of: self.of });
+        let missing = (1..=self.of).map(|number| Shard { number, total: self.of });
         let missing: Vec<_> = missing.filter(|shard| !self.shards.contains(shard)).collect();
         if !missing.is_empty() {
             let names: Vec<_> = missing.iter().take(10).map(Shard::to_string).collect();

@@ -12,8 +12,8 @@ use crate::{
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
     engine::End,
-    model::{Expected, Model},
-    mutants::{Fate, MUTANTS, Mutant},
+    model::{ExpectedVerdict, Model},
+    mutants::{Expected, MUTANTS, Mutant},
 };
 use std::time::Instant;
 
@@ -64,8 +64,8 @@ fn trace(lab: &Lab, one: &Studied, common: &Common) -> Result<usize, Complaint> 
 /// Shows how one seeded bug is found, or that it survives.
 pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
     let mutant = names::mutant(name)?;
-    match mutant.fate {
-        Fate::Dies { model, by } => {
+    match mutant.expected {
+        Expected::Killed { model, by } => {
             let shown = show::show(model, Some(by), Some(mutant.name), common, console)?;
             Ok(match shown {
                 Exit::Violation => Exit::AsExpected, // The bug is expected to be found.
@@ -73,10 +73,10 @@ pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
                 other => other,
             })
         }
-        Fate::Equivalent(argument) => {
+        Expected::Equivalent(argument) => {
             let lab = Lab::open(common);
             let one = study(&lab, mutant, Wanted::default());
-            console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.slip));
+            console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.assumption));
             console.paragraph(&format!("This change is harmless: {argument}"));
             let found = format!("{} states in {}", count(one.states), seconds(one.seconds));
             let (ink, words) = match (&one.problem, one.cut) {
@@ -102,16 +102,16 @@ fn study(lab: &Lab, mutant: &'static Mutant, wanted: Wanted) -> Studied {
         states: 0,
         seconds: 0.0,
     };
-    let mut one = match mutant.fate {
+    let mut one = match mutant.expected {
         _ if blank.cut => blank,
-        Fate::Dies { model, by } => {
+        Expected::Killed { model, by } => {
             let one = Studied { model, named: Some(by), ..blank };
             match catalogue::find(model) {
                 Some(model) => dies(lab, one, model, by, wanted),
                 None => Studied { problem: Some(format!("there is no model \"{model}\"")), ..one },
             }
         }
-        Fate::Equivalent(_) => survives(lab, blank),
+        Expected::Equivalent(_) => survives(lab, blank),
     };
     one.seconds = started.elapsed().as_secs_f64();
     one
@@ -147,8 +147,8 @@ fn dies(lab: &Lab, mut one: Studied, model: &Model, by: &str, wanted: Wanted) ->
 
 /// Checks that no property finds the bug in any small model that is expected to hold.
 fn survives(lab: &Lab, mut one: Studied) -> Studied {
-    let small = |m: &&Model| !m.deep && m.pinned.0 <= SURVIVAL_STATES_MAX;
-    for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == Expected::Holds) {
+    let small = |m: &&Model| !m.deep && m.expected_size.0 <= SURVIVAL_STATES_MAX;
+    for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == ExpectedVerdict::Holds) {
         let tables = lab::tables(model, Some(one.mutant));
         let wanted = Wanted { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };
         match lab.search(&tables, one.mutant.name, wanted) {

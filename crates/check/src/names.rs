@@ -31,7 +31,7 @@ pub fn mutant_if(name: Option<&str>) -> Result<Option<&'static Mutant>, Complain
 /// Every property of a system, the engine's own included.
 pub fn properties(system: &System) -> Vec<PropertyInfo> {
     let silence = PropertyInfo {
-        name: properties::SILENCE.sentence,
+        name: properties::SILENCE.name,
         expectation: Expectation::Finally,
         bit: SILENCE,
     };

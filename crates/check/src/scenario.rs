@@ -9,9 +9,9 @@ use crate::{
 };
 use chinwag_models::{
     mutants::Mutant,
-    recording::Judged,
+    recording::Verdict,
     render,
-    scenario::{By, Mismatch, PROTOCOL, Played, Script, Whose},
+    scenario::{Mismatch, PROTOCOL, Played, ProtocolVariant, Script, Whose},
 };
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -99,11 +99,11 @@ fn play(
         let why = "the scenario already names a seeded bug: leave out --mutant";
         return Err(complain(why.to_owned()));
     }
-    script.played(mutant.map_or(PROTOCOL, By::from), &stem(file)).map_err(complain)
+    script.played(mutant.map_or(PROTOCOL, ProtocolVariant::from), &stem(file)).map_err(complain)
 }
 
 fn is_good(played: &Played) -> bool {
-    played.recording.judged == Judged::Good
+    played.recording.verdict == Verdict::AsExpected
 }
 
 fn say(file: &Path, played: &Played, console: &Console) {

@@ -12,11 +12,11 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Expectation, PropertyInfo, Tables, Trace},
-    model::{Expected, Model},
+    explain::{self, About},
+    model::{ExpectedVerdict, Model},
     mutants::Mutant,
     render::{self, Run},
     scenario,
-    story::{self, About},
     system::System,
 };
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ impl Shown {
         command: &str,
     ) -> Self {
         let model = &system.model;
-        let run = story::tell(system, trace, &About { mutant, property, replay: command });
+        let run = explain::tell(system, trace, &About { mutant, property, replay: command });
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
         let scenario = scenario::export(system, trace, mutant, property);
@@ -145,8 +145,10 @@ pub fn show(
     let tables = lab::tables(model, mutant);
     let property = match (words, model.expected) {
         (Some(words), _) => Way::Found(names::property(tables.system(), words)?),
-        (None, Expected::Refuted(words)) => Way::Found(names::property(tables.system(), words)?),
-        (None, Expected::Holds) => first_violated(&lab, model, mutant)?,
+        (None, ExpectedVerdict::Violated(words)) => {
+            Way::Found(names::property(tables.system(), words)?)
+        }
+        (None, ExpectedVerdict::Holds) => first_violated(&lab, model, mutant)?,
     };
     let property = match property {
         Way::Found(property) => property,
@@ -200,7 +202,7 @@ pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
 
 /// Returns the exit code for a run. A violation is a failure unless the model expects it.
 fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
-    let expected = model.expected == Expected::Refuted(property.name);
+    let expected = model.expected == ExpectedVerdict::Violated(property.name);
     if run.is_counterexample() && !expected { Exit::Violation } else { Exit::AsExpected }
 }
 

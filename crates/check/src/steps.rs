@@ -3,27 +3,30 @@
 use chinwag::protocol::Timer;
 use chinwag_models::{
     engine::{Envelope, Receivers, System as _},
-    story::{self, Action, Snapshot},
-    system::{Happens, System},
+    explain::{self, Action, Snapshot},
+    system::{NodeEvent, System},
 };
 
 /// Describes an action in one line.
 pub fn describe(system: &System, action: &Action) -> String {
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-    let way = |envelope: &Envelope<_>| story::describe_envelope(envelope, &names);
+    let way = |envelope: &Envelope<_>| explain::describe_envelope(envelope, &names);
     match action {
         Action::Deliver { envelope, node } => {
             way(&Envelope { to: Receivers::Node(*node), ..envelope.clone() })
         }
-        Action::Fire { node, event: Happens::Timer(Timer::Gossip { to }) } => {
+        Action::Fire { node, event: NodeEvent::Timer(Timer::Gossip { to }) } => {
             format!("{} gossips to {to:?}", names[*node])
         }
-        Action::Fire { node, event: Happens::Timer(Timer::Retry { number }) } => {
+        Action::Fire { node, event: NodeEvent::Timer(Timer::Retry { number }) } => {
             format!("{} repeats #{number}", names[*node])
         }
-        Action::Fire { node, event: Happens::Crash } => format!("{} crashes", names[*node]),
-        Action::Fire { node, event: event @ (Happens::Turn(_) | Happens::Timer(Timer::Order)) } => {
-            format!("{} {}", names[*node], story::does(event))
+        Action::Fire { node, event: NodeEvent::Crash } => format!("{} crashes", names[*node]),
+        Action::Fire {
+            node,
+            event: event @ (NodeEvent::Membership(_) | NodeEvent::Timer(Timer::Order)),
+        } => {
+            format!("{} {}", names[*node], explain::does(event))
         }
         Action::Drop(envelope) => format!("lost: {}", way(envelope)),
         Action::LoseAll => "everything under way is lost".to_owned(),

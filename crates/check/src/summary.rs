@@ -12,7 +12,7 @@ use crate::{
 };
 use chinwag_models::{
     engine::{Expectation, Report},
-    model::{Expected, Model},
+    model::{ExpectedVerdict, Model},
     mutants::Mutant,
     properties::{Kind, PROPERTIES},
 };
@@ -55,7 +55,7 @@ impl Vacuous {
 }
 
 fn unseen_anywhere(all: &[Verified]) -> Vec<&'static str> {
-    let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| p.sentence);
+    let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| p.name);
     witnesses.filter(|sentence| first_seen(all, sentence).is_none()).collect()
 }
 
@@ -65,7 +65,7 @@ fn untested_anywhere(all: &[Verified]) -> Vec<&'static str> {
         let judged = |r: &&Report| r.finding(promise).is_some_and(|found| found.checked);
         reports().filter(judged).any(|report| vacuity::is_put_to_the_test(report, promise))
     };
-    let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.sentence);
+    let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.name);
     promises.filter(|promise| !tested(promise)).collect()
 }
 
@@ -123,7 +123,7 @@ fn witnesses(console: &Console, all: &[Verified], unseen: &[&str], cli: &Cli) {
         "Reachability checks: situations that must occur, and where each occurred first",
     ));
     for property in PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes) {
-        let sentence = property.sentence;
+        let sentence = property.name;
         let seen = match where_seen(all, sentence, unseen) {
             (Some(ink), words) => console.ink(ink, &words),
             (None, words) => words,
@@ -208,7 +208,7 @@ pub fn verdict(
             paragraphs: not_as_expected(all, vacuous),
         },
     };
-    if let Some(Mutant { name, slip, .. }) = mutant {
+    if let Some(Mutant { name, assumption: slip, .. }) = mutant {
         verdict.head = match exit {
             Exit::AsExpected => "NOT FOUND.",
             Exit::Violation => "FOUND.",
@@ -260,7 +260,7 @@ fn not_as_expected(all: &[Verified], vacuous: &Vacuous) -> Vec<String> {
 }
 
 fn as_expected(all: &[Verified]) -> String {
-    let refuted = all.iter().filter(|one| one.model.expected != Expected::Holds).count();
+    let refuted = all.iter().filter(|one| one.model.expected != ExpectedVerdict::Holds).count();
     let held = all.len() - refuted;
     let mut words = format!(
         "Every property holds in every reachable state of {}, and also after the last fault",

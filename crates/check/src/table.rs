@@ -9,7 +9,7 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Report},
-    model::{Expected, Model},
+    model::{ExpectedVerdict, Model},
     mutants::Mutant,
 };
 
@@ -79,7 +79,7 @@ pub fn line(console: &Console, one: &Verified) {
         &verdict,
     ]));
     problems(console, one);
-    if let Expected::Refuted(sentence) = one.model.expected
+    if let ExpectedVerdict::Violated(sentence) = one.model.expected
         && let Some(depth) = report.finding(sentence).and_then(|found| found.depth)
     {
         let how = format!("    refutes \"{sentence}\" in {depth} steps: check show {name}");
@@ -120,10 +120,10 @@ pub fn outcome(one: &Verified, report: &Report) -> (Ink, String) {
         return (Ink::Warn, format!("nothing found before: {}", bound(report.end)));
     }
     let words = match one.model.expected {
-        Expected::Holds => "holds, as expected",
-        Expected::Refuted(_) => "refuted, as expected",
+        ExpectedVerdict::Holds => "holds, as expected",
+        ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
-    match one.model.pinned {
+    match one.model.expected_size {
         (0, 0) if !subject().is_users => (Ink::Warn, format!("{words} (no expected count)")),
         _ => (Ink::Good, words.into()),
     }

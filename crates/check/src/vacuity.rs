@@ -3,8 +3,8 @@
 use crate::verified::Verified;
 use chinwag_models::{
     engine::Report,
-    model::{Model, Net},
-    party::Line,
+    model::{Model, NetworkModel},
+    node::ClientAction,
     properties::{Premise, SILENCE, premise_of},
 };
 
@@ -14,7 +14,7 @@ pub fn is_put_to_the_test(report: &Report, promise: &str) -> bool {
         Some(Premise::Seen(witness)) => report.finding(witness).is_some_and(|w| w.depth.is_some()),
         Some(Premise::Happens(kind)) => happened(report, kind),
         // Every search that judges it follows fair continuations.
-        None => promise == SILENCE.sentence,
+        None => promise == SILENCE.name,
     }
 }
 
@@ -36,23 +36,24 @@ fn unused(model: &Model, report: &Report) -> Vec<&'static str> {
 
 /// Lists the kinds of actions that a model allows, by the names of the engine's counters.
 fn allowed(model: &Model) -> Vec<&'static str> {
-    let lines: Vec<Line> = model.lines().into_iter().flatten().collect();
-    let says = |what: fn(&Line) -> bool| lines.iter().any(what);
-    let updates = says(|line| matches!(line, Line::Update(_) | Line::Independent(_)));
-    let queries = says(|line| matches!(line, Line::Query | Line::Ask));
+    let lines: Vec<ClientAction> = model.client_scripts().into_iter().flatten().collect();
+    let says = |what: fn(&ClientAction) -> bool| lines.iter().any(what);
+    let updates =
+        says(|line| matches!(line, ClientAction::Update(_) | ClientAction::Independent(_)));
+    let queries = says(|line| matches!(line, ClientAction::Query | ClientAction::AsyncQuery));
     let has_peers = model.writable + model.read_only > 1;
     let kinds = [
         ("update", updates),
         ("update reply", updates),
         ("query", queries),
         ("query reply", queries),
-        ("tell", says(|line| matches!(line, Line::Tell(_)))),
+        ("tell", says(|line| matches!(line, ClientAction::Tell(_)))),
         ("gossip timer", updates && has_peers),
         ("gossip", updates && has_peers),
         ("pull", model.pulls),
         ("retry", model.retries > 0),
         ("crash", model.restarts > 0 || model.crashes.iter().any(|times| *times > 0)),
-        ("lose", model.net == Net::Lossy),
+        ("lose", model.network == NetworkModel::Lossy),
     ];
     kinds.into_iter().filter(|(_, is_allowed)| *is_allowed).map(|(kind, _)| kind).collect()
 }
@@ -63,7 +64,7 @@ mod tests {
     use crate::lab;
     use chinwag_models::{
         engine::{Options, search},
-        model::PLAIN,
+        model::DEFAULTS,
     };
 
     fn unused_in(model: &Model) -> Vec<&'static str> {
@@ -72,13 +73,19 @@ mod tests {
 
     #[test]
     fn allowed_event_that_never_occurs_is_reported() {
-        let idle = Model { retries: 1, pulls: true, scripts: &[""], ..PLAIN };
+        let idle = Model { retries: 1, pulls: true, scripts: &[""], ..DEFAULTS };
         assert_eq!(unused_in(&idle), ["pull", "retry"]);
     }
 
     #[test]
     fn event_that_occurs_is_not_reported() {
-        let busy = Model { retries: 1, crashes: &[1], net: Net::Lossy, scripts: &["uq"], ..PLAIN };
+        let busy = Model {
+            retries: 1,
+            crashes: &[1],
+            network: NetworkModel::Lossy,
+            scripts: &["uq"],
+            ..DEFAULTS
+        };
         assert_eq!(unused_in(&busy), [""; 0]);
     }
 }

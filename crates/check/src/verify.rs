@@ -14,7 +14,7 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Finding, Report},
-    model::{Expected, Model},
+    model::{ExpectedVerdict, Model},
     mutants::Mutant,
     reachability::shown_by,
     render::Run,
@@ -26,8 +26,8 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
     let chosen = chosen(cli)?;
     let mutant = names::mutant_if(cli.mutant.as_deref())?;
     let work = work(&chosen, mutant);
-    let shard = cli.shard.unwrap_or(Shard::WHOLE);
-    let models = (0..).zip(chosen).filter(|(place, _)| shard.has(*place));
+    let shard = cli.shard.unwrap_or(Shard::ALL);
+    let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     let lab = Lab::open(&cli.common);
     table::heading(console, &models, mutant, cli);
@@ -44,7 +44,7 @@ pub fn verify(cli: &Cli, console: &Console) -> Ended {
     let must_reach = cli.only.is_empty() && mutant.is_none() && !subject().is_users;
     // The test for vacuity needs all models, without a bug.
     let vacuous =
-        if must_reach && shard == Shard::WHOLE { Vacuous::find(&all) } else { Vacuous::default() };
+        if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
     let verdict = summary::verdict(&all, &vacuous, mutant, exit);
     summary::summary(console, &lab, &all, &vacuous, cli, &verdict);
@@ -100,7 +100,7 @@ fn verify_model(lab: &Lab, model: &'static Model, mutant: Option<&'static Mutant
         return Verified { model, report: None, problems, panicked };
     }
     // A refuted model is searched to its end all the same: its counts are pinned like any other's.
-    let keep_going = model.expected != Expected::Holds;
+    let keep_going = model.expected != ExpectedVerdict::Holds;
     let tables = lab::tables(model, mutant);
     match lab.search(&tables, model.name, Wanted { keep_going, states_max: None }) {
         Ok(report) => {
@@ -136,8 +136,8 @@ fn violations(model: &Model, report: &Report) -> Vec<String> {
 
 fn refuted(model: &Model) -> Option<&'static str> {
     match model.expected {
-        Expected::Holds => None,
-        Expected::Refuted(sentence) => Some(sentence),
+        ExpectedVerdict::Holds => None,
+        ExpectedVerdict::Violated(sentence) => Some(sentence),
     }
 }
 
@@ -160,12 +160,12 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
         ));
     }
     let now = (report.unique, report.depth);
-    if model.pinned != (0, 0) && model.pinned != now {
+    if model.expected_size != (0, 0) && model.expected_size != now {
         problems.push(format!(
             "COUNTS CHANGED: expected {:?}, found {now:?}. The protocol or the model behaves differently. \
              If this is intended, explain it in the commit and copy the output of --print-expected into the \
              catalogue",
-            model.pinned
+            model.expected_size
         ));
     }
     problems

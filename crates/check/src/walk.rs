@@ -14,8 +14,8 @@ use crate::{
 };
 use chinwag_models::{
     engine::{self, Evaluation, Expectation, Interned, PropertyInfo, Tables},
+    explain::Action,
     mutants::Mutant,
-    story::Action,
     system::System,
 };
 use stateright::Model as _;

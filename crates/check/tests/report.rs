@@ -42,7 +42,7 @@ fn report_is_self_contained_and_matches_the_summary() {
     let page = fs::read_to_string(dir.join("report.html")).expect("the page was written");
     assert_well_formed(&page);
     for name in names {
-        let pinned = catalogue::find(name).expect("the catalogue has it").pinned.0;
+        let pinned = catalogue::find(name).expect("the catalogue has it").expected_size.0;
         assert!(page.contains(&format!("<b>{name}</b>")), "{name} is missing");
         let states = pinned.to_string();
         let grouped = format!(

@@ -7,7 +7,7 @@ use chinwag::{
     net,
     services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
 };
-use chinwag_history::{Outcome, Question, Recorder, judge};
+use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{sync::Mutex, thread, time::Duration};
@@ -169,7 +169,7 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
         });
     }
 
-    let judgement = judge(&history.into_inner().unwrap().finish().unwrap(), &Question::ALL);
+    let judgement = check(&history.into_inner().unwrap().finish().unwrap(), &ConsistencyModel::ALL);
     assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
     load.report();
 }

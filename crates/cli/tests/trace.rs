@@ -11,7 +11,7 @@ use chinwag::{
     telemetry::{Recorder, TraceHeader, TraceInput, TraceStep, trace_file_name},
     wire::ClusterId,
 };
-use chinwag_models::trace::{self, Boot, Conformance, End, Summary, Trace, Witnessed};
+use chinwag_models::trace::{self, Boot, Conformance, End, Instrumented, Summary, Trace};
 use std::{
     collections::BTreeMap,
     fs,
@@ -89,7 +89,7 @@ fn recording_with_kills_conforms_to_the_model() {
 
 /// Records three processes, one of which is killed, with some updates and queries. The recording is short
 /// enough to try all alterations.
-fn small() -> Trace<Witnessed<OrSet>> {
+fn small() -> Trace<Instrumented<OrSet>> {
     let mut cluster = start::<OrSet>(300, true);
     let mut client = cluster.client::<OrSet>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
@@ -107,8 +107,8 @@ fn small() -> Trace<Witnessed<OrSet>> {
     Trace::read(&path).unwrap()
 }
 
-type Small = Trace<Witnessed<OrSet>>;
-type SmallStep = TraceStep<Witnessed<OrSet>>;
+type Small = Trace<Instrumented<OrSet>>;
+type SmallStep = TraceStep<Instrumented<OrSet>>;
 
 /// Renumbers the steps, so that the checker can find an alteration only by the content of the steps.
 fn renumber(trace: &mut Small, boot: usize) {

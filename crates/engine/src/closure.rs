@@ -20,7 +20,7 @@ pub struct DeadFlaw<S: System> {
     /// The node.
     pub node: usize,
     /// The node state in which the message is called dead.
-    pub local: S::Local,
+    pub local: S::NodeState,
     /// The sender of the message.
     pub src: usize,
     /// The message.
@@ -35,7 +35,7 @@ pub enum DeadReason<S: System> {
     /// Delivering the message has this effect.
     HasEffect(Transition<S>),
     /// A step of the node leads to this state, in which it is not called dead.
-    Revives(S::Local),
+    Revives(S::NodeState),
 }
 
 /// Checks `is_dead` over all local steps and all messages that a search met.

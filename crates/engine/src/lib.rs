@@ -54,6 +54,6 @@ pub use system::{
     Transition,
 };
 pub use tables::Tables;
-pub use taken::{Cause, Taken};
+pub use taken::{LocalTransition, Trigger};
 pub use teller::{replay, replay_to};
 pub use trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace};

@@ -261,7 +261,7 @@ impl<'t, S: System> Reader<'t, S> {
     }
 
     /// The node states of a state.
-    pub fn locals(&self, state: &Flat) -> Vec<&'t S::Local> {
+    pub fn locals(&self, state: &Flat) -> Vec<&'t S::NodeState> {
         let tables = self.tables;
         state.nodes.iter().map(|place| &tables.places.get(*place).local).collect()
     }

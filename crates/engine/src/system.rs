@@ -16,7 +16,7 @@ pub const SILENCE: u32 = 127;
 /// remembers the results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The whole state of one node, ghosts and state-dependent budgets ("at most two crashes") included.
-    type Local: Clone + Eq + Hash + Debug + Send + Sync + 'static;
+    type NodeState: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// A message between nodes.
     type Message: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// An internal step of one node: a timer, a retry, a crash.
@@ -33,16 +33,16 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     fn deliver(
         &self,
         node: usize,
-        local: &Self::Local,
+        local: &Self::NodeState,
         src: usize,
         message: &Self::Message,
     ) -> Option<Transition<Self>>;
 
     /// The internal steps a node may take now.
-    fn events(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
+    fn events(&self, node: usize, local: &Self::NodeState) -> Vec<Self::Event>;
 
     /// Runs one of these internal steps.
-    fn fire(&self, node: usize, local: &Self::Local, event: &Self::Event) -> Transition<Self>;
+    fn fire(&self, node: usize, local: &Self::NodeState, event: &Self::Event) -> Transition<Self>;
 
     /// Whether the node ignores this message in this state and in all its later ones.
     ///
@@ -51,7 +51,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     fn is_dead(
         &self,
         node: usize,
-        local: &Self::Local,
+        local: &Self::NodeState,
         src: usize,
         message: &Self::Message,
     ) -> bool;
@@ -79,7 +79,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
 
     /// Whether the effect of this message is useless to its sender from now on, and to all others, such as
     /// the answer to an answered query. Reduction: such a message leaves the network.
-    fn is_moot(&self, _src: usize, _local: &Self::Local, _message: &Self::Message) -> bool {
+    fn is_moot(&self, _src: usize, _local: &Self::NodeState, _message: &Self::Message) -> bool {
         false
     }
 
@@ -90,7 +90,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     fn is_eager(
         &self,
         node: usize,
-        local: &Self::Local,
+        local: &Self::NodeState,
         src: usize,
         message: &Self::Message,
     ) -> bool;
@@ -100,19 +100,25 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     ///
     /// Every node takes all of its steps before the next message is delivered. So a node that repeats a
     /// step forever does not block the others.
-    fn fair(&self, node: usize, local: &Self::Local) -> Vec<Self::Event>;
+    fn fair(&self, node: usize, local: &Self::NodeState) -> Vec<Self::Event>;
 
     /// Judges one node.
-    fn judge_node(&self, node: usize, local: &Self::Local) -> Evaluation;
+    fn judge_node(&self, node: usize, local: &Self::NodeState) -> Evaluation;
 
     /// Judges two nodes, `a < b`.
-    fn judge_pair(&self, a: usize, la: &Self::Local, b: usize, lb: &Self::Local) -> Evaluation;
+    fn judge_pair(
+        &self,
+        a: usize,
+        la: &Self::NodeState,
+        b: usize,
+        lb: &Self::NodeState,
+    ) -> Evaluation;
 
     /// Judges an idle state: no message in flight changes anything, and `fair` is empty for every node.
-    fn judge_idle(&self, locals: &[&Self::Local]) -> Evaluation;
+    fn judge_idle(&self, locals: &[&Self::NodeState]) -> Evaluation;
 
     /// Judges the state in which a fair continuation ends.
-    fn judge_end(&self, locals: &[&Self::Local]) -> Evaluation;
+    fn judge_end(&self, locals: &[&Self::NodeState]) -> Evaluation;
 
     /// The properties and the bits of [`Evaluation`] they use. Constant.
     fn properties(&self) -> &[PropertyInfo];
@@ -137,14 +143,14 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
 #[derive(Debug)]
 pub struct Transition<S: System> {
     /// The node's next state.
-    pub local: S::Local,
+    pub local: S::NodeState,
     /// The sent messages. Their order has no effect.
     pub sends: Vec<(Receivers, S::Message)>,
 }
 
 impl<S: System> Transition<S> {
     /// A step that sends nothing.
-    pub fn quiet(local: S::Local) -> Self {
+    pub fn quiet(local: S::NodeState) -> Self {
         Transition { local, sends: Vec::new() }
     }
 }

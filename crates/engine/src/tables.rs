@@ -38,7 +38,7 @@ pub(super) type FactMap = HashMap<u64, Fact, BuildHasherDefault<KeyHasher>>;
 /// A node state, with the node it is a state of.
 pub(super) struct Place<S: System> {
     pub node: usize,
-    pub local: S::Local,
+    pub local: S::NodeState,
     pub stamp: u64,
     pub events: OnceLock<Box<[Fired<S>]>>,
     pub fair: OnceLock<Box<[Fired<S>]>>,
@@ -257,7 +257,7 @@ impl<S: System> Tables<S> {
     }
 
     /// The number of a node state.
-    pub(super) fn place(&self, node: usize, local: S::Local) -> u32 {
+    pub(super) fn place(&self, node: usize, local: S::NodeState) -> u32 {
         let stamp = self.stamp(&(0u8, node, &local));
         self.places.intern(
             stamp,

@@ -6,19 +6,19 @@ use super::{
 };
 
 /// A local step of a node.
-pub struct Taken<'a, S: System> {
+pub struct LocalTransition<'a, S: System> {
     /// The node.
     pub node: usize,
     /// The state of the node before the step.
-    pub before: &'a S::Local,
+    pub before: &'a S::NodeState,
     /// The cause.
-    pub cause: Cause<'a, S>,
+    pub cause: Trigger<'a, S>,
     /// The state of the node after the step; nothing if a message was ignored.
-    pub after: Option<&'a S::Local>,
+    pub after: Option<&'a S::NodeState>,
 }
 
 /// The cause of a step.
-pub enum Cause<'a, S: System> {
+pub enum Trigger<'a, S: System> {
     /// A message arrives.
     Message(&'a Envelope<S::Message>),
     /// An internal step.
@@ -28,13 +28,13 @@ pub enum Cause<'a, S: System> {
 impl<S: System> Tables<S> {
     /// Calls `show` for every computed local step: each combination of a node state with a message or an
     /// internal step, also if it changed nothing.
-    pub fn each_step(&self, mut show: impl FnMut(Taken<'_, S>)) {
+    pub fn each_step(&self, mut show: impl FnMut(LocalTransition<'_, S>)) {
         for map in self.fact_maps() {
             for (key, fact) in map.iter() {
                 let place = self.places.get((key >> 32) as u32);
                 let post = self.posts.get(*key as u32);
                 if post.receivers >> place.node & 1 == 1 {
-                    let cause = Cause::Message(&post.envelope);
+                    let cause = Trigger::Message(&post.envelope);
                     show(self.taken(place, cause, fact.step()));
                 }
             }
@@ -43,7 +43,7 @@ impl<S: System> Tables<S> {
             let fired = place.events.get().into_iter().flat_map(|events| events.iter());
             let fair = place.fair.get().into_iter().flat_map(|events| events.iter());
             for fired in fired.chain(fair) {
-                show(self.taken(place, Cause::Event(&fired.event), Some(fired.step)));
+                show(self.taken(place, Trigger::Event(&fired.event), Some(fired.step)));
             }
         }
     }
@@ -51,11 +51,11 @@ impl<S: System> Tables<S> {
     fn taken<'a>(
         &'a self,
         before: &'a Place<S>,
-        cause: Cause<'a, S>,
+        cause: Trigger<'a, S>,
         step: Option<u32>,
-    ) -> Taken<'a, S> {
+    ) -> LocalTransition<'a, S> {
         let after = step.map(|step| &self.places.get(self.steps.get(step).next).local);
-        Taken { node: before.node, before: &before.local, cause, after }
+        LocalTransition { node: before.node, before: &before.local, cause, after }
     }
 
     /// Every memoised local step as (node state before, node state after), each once.

@@ -18,7 +18,7 @@ pub fn replay<S: System>(
     tables: &Tables<S>,
     actions: &[Action<S::Message, S::Event>],
 ) -> Result<Trace<S>, ReplayError> {
-    let mut teller = Teller::new(tables);
+    let mut teller = Replayer::new(tables);
     teller.choose_all(actions)?;
     Ok(teller.finish())
 }
@@ -31,7 +31,7 @@ pub fn replay_to<S: System>(
     actions: &[Action<S::Message, S::Event>],
     target: Target,
 ) -> Result<Trace<S>, ReplayError> {
-    let mut teller = Teller::new(tables);
+    let mut teller = Replayer::new(tables);
     teller.choose_all(actions)?;
     if !target.is_met_by(teller.verdict) {
         teller.continue_fairly(target);
@@ -41,7 +41,7 @@ pub fn replay_to<S: System>(
 
 /// Takes the steps with these numbers, and if the target is met only later, a fair continuation.
 pub(super) fn tell<S: System>(tables: &Tables<S>, choices: &[u16], target: Target) -> Trace<S> {
-    let mut teller = Teller::new(tables);
+    let mut teller = Replayer::new(tables);
     for choice in choices {
         teller.examiner.reader.jumps(&teller.state, &mut teller.jumps);
         let jump = teller.jumps[usize::from(*choice)];
@@ -54,7 +54,7 @@ pub(super) fn tell<S: System>(tables: &Tables<S>, choices: &[u16], target: Targe
 }
 
 /// Takes steps and describes them.
-struct Teller<'t, S: System> {
+struct Replayer<'t, S: System> {
     tables: &'t Tables<S>,
     examiner: Examiner<'t, S>,
     state: Flat,
@@ -66,12 +66,12 @@ struct Teller<'t, S: System> {
     is_endless: bool,
 }
 
-impl<'t, S: System> Teller<'t, S> {
+impl<'t, S: System> Replayer<'t, S> {
     fn new(tables: &'t Tables<S>) -> Self {
         let mut examiner = Examiner::new(Reader::brief(tables));
         let state = examiner.reader.start();
         let start = Arc::new(snapshot(tables, &state));
-        let mut teller = Teller {
+        let mut teller = Replayer {
             tables,
             examiner,
             state,
@@ -159,7 +159,7 @@ impl<'t, S: System> Teller<'t, S> {
     }
 
     fn finish(self) -> Trace<S> {
-        let Teller { start, steps, verdict, is_endless, .. } = self;
+        let Replayer { start, steps, verdict, is_endless, .. } = self;
         Trace { start, steps, verdict, is_endless }
     }
 }

@@ -73,7 +73,7 @@ pub enum Stage {
 #[derive(Debug)]
 pub struct Snapshot<S: System> {
     /// The state of every node.
-    pub locals: Vec<S::Local>,
+    pub locals: Vec<S::NodeState>,
     /// The messages in flight, in the order of the numbers the engine gave them.
     pub in_flight: Vec<Envelope<S::Message>>,
 }

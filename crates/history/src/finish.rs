@@ -3,7 +3,9 @@
 
 use super::{
     names::{key_name, session_name, value_name},
-    record::{Begun, History, Mistake, NONE, OPERATIONS_MAX, Op, Outcome, Recorder, Txn, Writer},
+    record::{
+        Begun, History, HistoryError, NONE, OPERATIONS_MAX, Op, Outcome, Recorder, Txn, Writer,
+    },
 };
 use hashbrown::HashMap;
 use std::{ops::Range, sync::Arc};
@@ -20,11 +22,11 @@ impl Recorder {
     ///
     /// Fails if it has more than [`OPERATIONS_MAX`] operations, or if a value was written to a key twice:
     /// then nobody can tell which of the writes was read, and to decide is NP-hard.
-    pub fn finish(mut self) -> Result<History, Mistake> {
+    pub fn finish(mut self) -> Result<History, HistoryError> {
         if self.ops.len() > OPERATIONS_MAX {
             let what =
                 format!("{} operations; at most {OPERATIONS_MAX} are judged", self.ops.len());
-            return Err(Mistake { line: 0, what });
+            return Err(HistoryError { line: 0, what });
         }
         self.set_up()?;
         let mut sources = self.sources()?;
@@ -71,7 +73,7 @@ impl Recorder {
 
     /// Returns the writer of each value. A successful write has priority over a failed one, because the
     /// failed one was repeated.
-    fn sources(&self) -> Result<Sources, Mistake> {
+    fn sources(&self) -> Result<Sources, HistoryError> {
         let mut sources: Sources = HashMap::new();
         for begun in 0..self.begun.len() {
             for op in self.range(begun).filter(|op| self.ops[*op].is_write) {
@@ -88,7 +90,7 @@ impl Recorder {
         Ok(sources)
     }
 
-    fn twice(&self, first: usize, second: usize, op: usize) -> Mistake {
+    fn twice(&self, first: usize, second: usize, op: usize) -> HistoryError {
         let begun = [self.begun[first], self.begun[second]];
         let by = |begun: Begun| {
             let session = session_name(&self.sessions.texts[begun.session as usize]);
@@ -107,7 +109,7 @@ impl Recorder {
             by(begun[0]),
             by(begun[1])
         );
-        Mistake { line: begun[1].line as usize, what }
+        HistoryError { line: begun[1].line as usize, what }
     }
 
     fn written(&self, op: usize) -> String {
@@ -118,7 +120,7 @@ impl Recorder {
     }
 
     /// Turns writes that only set up the store into reads of the initial value, which say nothing there.
-    fn set_up(&mut self) -> Result<(), Mistake> {
+    fn set_up(&mut self) -> Result<(), HistoryError> {
         let initial = self.initial.as_ref().filter(|initial| initial.is_certain);
         let Some(initial) = initial.and_then(|initial| self.values.ids.get(&*initial.value)) else {
             return Ok(());
@@ -138,7 +140,7 @@ impl Recorder {
                      transactions of a session may write it, and nothing else",
                     self.written(op)
                 );
-                return Err(Mistake { line: line as usize, what });
+                return Err(HistoryError { line: line as usize, what });
             }
         }
         for op in self.ops.iter_mut().filter(|op| op.value == initial) {

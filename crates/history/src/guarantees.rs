@@ -19,7 +19,7 @@ use super::{
     causal::Conflicts,
     explain::{Derived, Explainer, Stale},
     order::Order,
-    question::Question,
+    question::ConsistencyModel,
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
@@ -32,11 +32,11 @@ use hashbrown::HashMap;
 pub const GUARANTEE_STEPS_MAX: u64 = 500_000_000;
 
 /// The four guarantees.
-pub const GUARANTEES: [Question; 4] = [
-    Question::ReadYourWrites,
-    Question::MonotonicReads,
-    Question::MonotonicWrites,
-    Question::WritesFollowReads,
+pub const GUARANTEES: [ConsistencyModel; 4] = [
+    ConsistencyModel::ReadYourWrites,
+    ConsistencyModel::MonotonicReads,
+    ConsistencyModel::MonotonicWrites,
+    ConsistencyModel::WritesFollowReads,
 ];
 
 /// Finds a violation of each guarantee, in the order of [`GUARANTEES`]. Also returns whether all reads were
@@ -70,9 +70,9 @@ pub fn guarantees(
         let asked = Asked { order, read, observed: &observed };
         for (place, found) in found.iter_mut().enumerate().filter(|(_, found)| found.is_none()) {
             let past = match GUARANTEES[place] {
-                Question::ReadYourWrites => asked.own_write(),
-                Question::MonotonicReads => asked.own_read(&mut steps),
-                Question::MonotonicWrites => asked.write_before_write(),
+                ConsistencyModel::ReadYourWrites => asked.own_write(),
+                ConsistencyModel::MonotonicReads => asked.own_read(&mut steps),
+                ConsistencyModel::MonotonicWrites => asked.write_before_write(),
                 _ => asked.read_before_write(&mut steps),
             };
             *found = past.map(|past| asked.violation(past));

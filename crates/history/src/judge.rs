@@ -6,7 +6,7 @@ use super::{
     guarantees::{GUARANTEES, guarantees},
     memory::{MEMORY_TRANSACTIONS_MAX, Memory, memory},
     order::{CLOCK_BYTES_MAX, Links, Order, clock_bytes},
-    question::Question,
+    question::ConsistencyModel,
     reads::{Fault, Read, resolve},
     record::History,
     violation::Violation,
@@ -26,12 +26,12 @@ pub enum Verdict {
 
 /// The answers, in the order of the questions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Report {
     /// Question and answer.
-    pub answers: Vec<(Question, Verdict)>,
+    pub answers: Vec<(ConsistencyModel, Verdict)>,
 }
 
-impl Judgement {
+impl Report {
     /// Is anything violated?
     pub fn is_violated(&self) -> bool {
         self.answers.iter().any(|(_, verdict)| matches!(verdict, Verdict::Violated(_)))
@@ -43,13 +43,13 @@ impl Judgement {
     }
 
     /// The answer to a question, if it was asked.
-    pub fn verdict(&self, question: Question) -> Option<&Verdict> {
+    pub fn verdict(&self, question: ConsistencyModel) -> Option<&Verdict> {
         self.answers.iter().find(|(asked, _)| *asked == question).map(|(_, verdict)| verdict)
     }
 }
 
 /// Answers questions about a history exactly, or reports the limit that prevents an answer.
-pub fn judge(history: &History, questions: &[Question]) -> Judgement {
+pub fn check(history: &History, questions: &[ConsistencyModel]) -> Report {
     let (reads, faults) = resolve(history);
     let links = Links::of(history, &reads);
     let explain = |fault: &Fault| Explainer::new(history, &reads).fault(*fault);
@@ -77,20 +77,22 @@ pub fn judge(history: &History, questions: &[Question]) -> Judgement {
             ordered(&order, &faults, questions)
         }
     };
-    Judgement { answers }
+    Report { answers }
 }
 
 fn all(
-    questions: &[Question],
-    mut answer: impl FnMut(Question) -> Verdict,
-) -> Vec<(Question, Verdict)> {
+    questions: &[ConsistencyModel],
+    mut answer: impl FnMut(ConsistencyModel) -> Verdict,
+) -> Vec<(ConsistencyModel, Verdict)> {
     questions.iter().map(|question| (*question, answer(*question))).collect()
 }
 
 /// Without an order, only a read of an older value than its own transaction wrote breaks a guarantee.
-fn if_cyclic(question: Question, cycle: &Violation, missed: Option<&Violation>) -> Verdict {
+fn if_cyclic(question: ConsistencyModel, cycle: &Violation, missed: Option<&Violation>) -> Verdict {
     match (question, missed) {
-        (Question::ReadYourWrites, Some(missed)) => Verdict::Violated(Box::new(missed.clone())),
+        (ConsistencyModel::ReadYourWrites, Some(missed)) => {
+            Verdict::Violated(Box::new(missed.clone()))
+        }
         _ if GUARANTEES.contains(&question) => Verdict::Undecided(
             "the causal order has a cycle, so no value is older than another".to_owned(),
         ),
@@ -108,10 +110,11 @@ fn causal_cycle(history: &History, reads: &[Read], links: &Links, cyclic: &[u32]
 fn ordered(
     order: &Order<'_>,
     faults: &[Fault],
-    questions: &[Question],
-) -> Vec<(Question, Verdict)> {
+    questions: &[ConsistencyModel],
+) -> Vec<(ConsistencyModel, Verdict)> {
     let explain = |fault: &Fault| Explainer::new(order.history, order.reads).fault(*fault);
-    let asked = |wanted: &[Question]| questions.iter().any(|question| wanted.contains(question));
+    let asked =
+        |wanted: &[ConsistencyModel]| questions.iter().any(|question| wanted.contains(question));
     let conflicts = Conflicts::of(order);
     let broken = faults.first().map(explain).or_else(|| causal(order, &conflicts));
     let initial: Vec<Read> = faults.iter().filter_map(|f| f.of_initial(order.history)).collect();
@@ -127,16 +130,18 @@ fn ordered(
     let mut sessions = GUARANTEES.into_iter().zip(sessions);
     let violated = |violation| Verdict::Violated(Box::new(violation));
     all(questions, |question| match (question, &broken) {
-        (Question::Causal, None) => Verdict::Holds,
+        (ConsistencyModel::Causal, None) => Verdict::Holds,
         (
-            Question::Causal | Question::CausalMemory | Question::CausalConvergence,
+            ConsistencyModel::Causal
+            | ConsistencyModel::CausalMemory
+            | ConsistencyModel::CausalConvergence,
             Some(violation),
         ) => violated(violation.clone()),
-        (Question::CausalMemory, None) => causal_memory(order),
-        (Question::CausalConvergence, None) if conflicts.too_many => {
+        (ConsistencyModel::CausalMemory, None) => causal_memory(order),
+        (ConsistencyModel::CausalConvergence, None) if conflicts.too_many => {
             Verdict::Undecided(format!("reads order more than {MUSTS_MAX} pairs of writes"))
         }
-        (Question::CausalConvergence, None) => {
+        (ConsistencyModel::CausalConvergence, None) => {
             convergence(order, &conflicts).map_or(Verdict::Holds, violated)
         }
         _ => match sessions.find(|(asked, _)| *asked == question).and_then(|(_, found)| found) {

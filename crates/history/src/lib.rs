@@ -42,11 +42,11 @@ mod walk;
 
 pub use causal::MUSTS_MAX;
 pub use guarantees::GUARANTEE_STEPS_MAX;
-pub use judge::{Judgement, Verdict, judge};
+pub use judge::{Report, Verdict, check};
 pub use memory::{MEMORY_STEPS_MAX, MEMORY_TRANSACTIONS_MAX};
 pub use order::CLOCK_BYTES_MAX;
-pub use question::Question;
-pub use record::{History, Mistake, OPERATIONS_MAX, Outcome, Recorder};
+pub use question::ConsistencyModel;
+pub use record::{History, HistoryError, OPERATIONS_MAX, Outcome, Recorder};
 pub use tester::{Access, HistoryTester, Store};
 pub use violation::{Link, Operation, Pattern, Reason, Violation, Why, letter};
 pub use walk::WALK_STEPS_MAX;

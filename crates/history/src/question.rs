@@ -2,7 +2,7 @@
 
 /// A question about a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Question {
+pub enum ConsistencyModel {
     /// Causal consistency, CC: each transaction is explained by some order of its causal past.
     Causal,
     /// Causal memory, CM: as CC, and one order explains all transactions of a session.
@@ -20,28 +20,28 @@ pub enum Question {
     WritesFollowReads,
 }
 
-impl Question {
+impl ConsistencyModel {
     /// All, in the order in which they are answered.
-    pub const ALL: [Question; 7] = [
-        Question::Causal,
-        Question::CausalMemory,
-        Question::CausalConvergence,
-        Question::ReadYourWrites,
-        Question::MonotonicReads,
-        Question::MonotonicWrites,
-        Question::WritesFollowReads,
+    pub const ALL: [ConsistencyModel; 7] = [
+        ConsistencyModel::Causal,
+        ConsistencyModel::CausalMemory,
+        ConsistencyModel::CausalConvergence,
+        ConsistencyModel::ReadYourWrites,
+        ConsistencyModel::MonotonicReads,
+        ConsistencyModel::MonotonicWrites,
+        ConsistencyModel::WritesFollowReads,
     ];
 
     /// Returns the readable name.
     pub fn name(self) -> &'static str {
         match self {
-            Question::Causal => "causal consistency (CC)",
-            Question::CausalMemory => "causal memory (CM)",
-            Question::CausalConvergence => "causal convergence (CCv)",
-            Question::ReadYourWrites => "read your writes",
-            Question::MonotonicReads => "monotonic reads",
-            Question::MonotonicWrites => "monotonic writes",
-            Question::WritesFollowReads => "writes follow reads",
+            ConsistencyModel::Causal => "causal consistency (CC)",
+            ConsistencyModel::CausalMemory => "causal memory (CM)",
+            ConsistencyModel::CausalConvergence => "causal convergence (CCv)",
+            ConsistencyModel::ReadYourWrites => "read your writes",
+            ConsistencyModel::MonotonicReads => "monotonic reads",
+            ConsistencyModel::MonotonicWrites => "monotonic writes",
+            ConsistencyModel::WritesFollowReads => "writes follow reads",
         }
     }
 }

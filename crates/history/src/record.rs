@@ -30,14 +30,14 @@ pub enum Outcome {
 
 /// The reason why a history, or a file that should contain one, cannot be judged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
+pub struct HistoryError {
     /// The line of the file, counted from 1; 0 if there is no file, or no line to name.
     pub line: usize,
     /// The reason, with the remedy.
     pub what: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for HistoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
             0 => write!(f, "{}", self.what),
@@ -46,19 +46,19 @@ impl fmt::Display for Mistake {
     }
 }
 
-impl std::error::Error for Mistake {}
+impl std::error::Error for HistoryError {}
 
 /// A history while it is written down, one transaction after the other.
 ///
 /// ```
-/// use chinwag_history::{Outcome, Question, Recorder, judge};
+/// use chinwag_history::{Outcome, ConsistencyModel, Recorder, check};
 /// let mut recorder = Recorder::new();
 /// recorder.begin("ann", Outcome::Committed, 0).write("x", "1");
 /// recorder.begin("bob", Outcome::Committed, 0).read("x", Some("1"));
 /// recorder.begin("bob", Outcome::Committed, 0).read("x", None);
 /// let history = recorder.finish()?;
-/// assert!(judge(&history, &Question::ALL).is_violated());
-/// # Ok::<(), chinwag_history::Mistake>(())
+/// assert!(check(&history, &ConsistencyModel::ALL).is_violated());
+/// # Ok::<(), chinwag_history::HistoryError>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {

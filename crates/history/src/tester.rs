@@ -1,8 +1,8 @@
 //! The checker as one of stateright's testers, for models of stores.
 
 use super::{
-    judge::{Verdict, judge},
-    question::Question,
+    judge::{Verdict, check},
+    question::ConsistencyModel,
     record::{Outcome, Recorder},
 };
 use serde::Serialize;
@@ -55,17 +55,17 @@ where
     }
 }
 
-/// Tests histories of a [`Store`], or of stateright's [`Register`], for one [`Question`]; near-linear,
+/// Tests histories of a [`Store`], or of stateright's [`Register`], for one [`ConsistencyModel`]; near-linear,
 /// where `chinwag_models::consistency::CausalConsistencyTester` is exponential but
 /// judges any object.
 ///
 /// Each write of a key needs a value of its own, which is not the initial one.
 ///
 /// ```
-/// use chinwag_history::{HistoryTester, Question};
+/// use chinwag_history::{HistoryTester, ConsistencyModel};
 /// use stateright::semantics::{ConsistencyTester, register::{Register, RegisterOp::*, RegisterRet::*}};
 /// # fn main() -> Result<(), String> {
-/// let mut tester = HistoryTester::new(Question::Causal, Some('a'));
+/// let mut tester = HistoryTester::new(ConsistencyModel::Causal, Some('a'));
 /// ConsistencyTester::<_, Register<char>>::on_invret(&mut tester, 0, Write('b'), WriteOk)?;
 /// ConsistencyTester::<_, Register<char>>::on_invret(&mut tester, 0, Read, ReadOk('a'))?;
 /// assert!(!ConsistencyTester::<_, Register<char>>::is_consistent(&tester));
@@ -73,7 +73,7 @@ where
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HistoryTester<ThreadId, K, V> {
-    question: Question,
+    question: ConsistencyModel,
     initial: Option<V>,
     sessions: BTreeMap<ThreadId, Session<K, V>>,
     is_valid: bool,
@@ -101,12 +101,12 @@ where
     V: Clone + Debug + PartialEq,
 {
     /// Creates a tester for this question. A read of `initial` or of `None` is a read of the initial value.
-    pub fn new(question: Question, initial: Option<V>) -> Self {
+    pub fn new(question: ConsistencyModel, initial: Option<V>) -> Self {
         Self { question, initial, sessions: BTreeMap::new(), is_valid: true }
     }
 
     /// Returns the verdict for the history so far, or an error if its values are not unique.
-    pub fn verdict(&self) -> Result<Verdict, super::Mistake> {
+    pub fn verdict(&self) -> Result<Verdict, super::HistoryError> {
         let mut recorder = Recorder::new();
         for (thread, session) in &self.sessions {
             let name = format!("{thread:?}");
@@ -120,7 +120,7 @@ where
             }
         }
         let history = recorder.finish()?;
-        let mut judgement = judge(&history, &[self.question]);
+        let mut judgement = check(&history, &[self.question]);
         Ok(judgement.answers.remove(0).1)
     }
 

@@ -30,11 +30,4 @@ pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use recorded::events;
 pub use registers::{Registers, Sibling};
-pub use trace::{Happened, Refused, TraceEvent};
-
-// All tests of this package are one program, because each program compiles the generic code again.
-#[cfg(test)]
-extern crate self as chinwag_oracle;
-#[cfg(test)]
-#[path = "../tests/mod.rs"]
-mod tests;
+pub use trace::{Refused, TraceEvent, TraceEventKind};

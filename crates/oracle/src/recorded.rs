@@ -1,6 +1,6 @@
 //! Translates the recording of a host over UDP into events for the proved checker.
 
-use crate::trace::{Happened, TraceEvent};
+use crate::trace::{TraceEvent, TraceEventKind};
 use chinwag::{
     protocol::{Effects, Hashable, Input, Message},
     telemetry::{TraceInput, TraceStep},
@@ -42,13 +42,13 @@ fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
             // The host sends these pulls and not the protocol, because it asks all peers for missing records
             // at its start.
             sends.retain(|(_, message)| !matches!(message, Message::Pull { .. }));
-            Happened::Start
+            TraceEventKind::Start
         }
         TraceInput::Message { from, message } => {
-            Happened::Input(Input::Message(*from, message.clone()))
+            TraceEventKind::Input(Input::Message(*from, message.clone()))
         }
-        TraceInput::Timer(timer) => Happened::Input(Input::Timer(*timer)),
-        TraceInput::GiveUp { queries } => Happened::GiveUp(queries.clone()),
+        TraceInput::Timer(timer) => TraceEventKind::Input(Input::Timer(*timer)),
+        TraceInput::GiveUp { queries } => TraceEventKind::GiveUp(queries.clone()),
         TraceInput::Refused { .. } => return None,
     };
     let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };

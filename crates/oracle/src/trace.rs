@@ -25,7 +25,7 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Debug)]
 pub struct TraceEvent<S: Hashable> {
     /// The cause of the event.
-    pub happened: Happened<S>,
+    pub happened: TraceEventKind<S>,
     /// The requested effects. The checker compares the journal, messages and events, but not the timers.
     pub effects: Effects<S>,
     /// Timestamps after the event: of the replica, of the value, and of the discarded records.
@@ -34,7 +34,7 @@ pub struct TraceEvent<S: Hashable> {
 
 /// The cause of an event.
 #[derive(Clone, Debug)]
-pub enum Happened<S: Hashable> {
+pub enum TraceEventKind<S: Hashable> {
     /// The replica started, for the first time or after a crash.
     Start,
     /// An input arrived.
@@ -142,7 +142,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
     ) -> Result<Self, Error> {
         let inputs = || {
             trace.iter().flat_map(|(_, events)| events).filter_map(|e| match &e.happened {
-                Happened::Input(input) => Some(input),
+                TraceEventKind::Input(input) => Some(input),
                 _ => None,
             })
         };
@@ -234,14 +234,14 @@ impl<'a, S: Hashable> Checker<'a, S> {
         Ok(true)
     }
 
-    fn input(&self, me: u16, happened: &Happened<S>) -> Option<Value> {
+    fn input(&self, me: u16, happened: &TraceEventKind<S>) -> Option<Value> {
         let input = match happened {
-            Happened::Start => return Some(Value::made(Tag::STARTS, [])),
-            Happened::GiveUp(ids) => {
+            TraceEventKind::Start => return Some(Value::made(Tag::STARTS, [])),
+            TraceEventKind::GiveUp(ids) => {
                 let ids: Vec<Id> = ids.iter().map(|id| self.names.id(*id)).collect();
                 return Some(Value::made(Tag::GIVES_UP, [ids.encode()]));
             }
-            Happened::Input(input) => input,
+            TraceEventKind::Input(input) => input,
         };
         Some(match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {

@@ -13,8 +13,8 @@ mod cases;
 
 use cases::*;
 use changes::{Change, changed};
-use chinwag_models::mutants::{Fate, MUTANTS, rules_of};
-use chinwag_oracle::{Happened, Mismatch, Oracle, Refused, TraceEvent};
+use chinwag_models::mutants::{Expected, MUTANTS, rules_of};
+use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.
@@ -284,7 +284,11 @@ fn gossip_that_nobody_sent_is_rejected() {
         let replica = &rm.1.replica;
         let after: [&Timestamp; 3] =
             [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        TraceEvent { happened: Happened::Input(input), effects, after: after.map(Clone::clone) }
+        TraceEvent {
+            happened: TraceEventKind::Input(input),
+            effects,
+            after: after.map(Clone::clone),
+        }
     };
     let made = takes(&mut rm0, update(CLIENT, 1, 0, [0; 3]));
     let mut sender = rm0.clone();
@@ -350,7 +354,8 @@ fn corpus_lists_every_control_of_coq() {
 /// others are in this corpus.
 #[test]
 fn every_control_of_the_solvers_is_covered() {
-    let mutants = MUTANTS.iter().filter(|mutant| matches!(mutant.fate, Fate::Dies { .. }));
+    let mutants =
+        MUTANTS.iter().filter(|mutant| matches!(mutant.expected, Expected::Killed { .. }));
     let slug = |name: &str| format!("control-{}", name.replace('\'', "").replace(' ', "-"));
     let bugs: BTreeSet<_> = mutants.map(|mutant| slug(mutant.name)).collect();
     let index = text("proofs/smt/obligations.md");

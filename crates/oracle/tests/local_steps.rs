@@ -5,9 +5,9 @@ use super::support;
 use chinwag::protocol::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
-    model::{Model, Serves},
-    mutants::{Fate, MUTANTS, Mutant},
-    party::Disk,
+    model::{Model, ServiceKind},
+    mutants::{Expected, MUTANTS, Mutant},
+    node::DriverMutation,
 };
 use chinwag_oracle::{Mismatch, Oracle};
 use std::{
@@ -60,13 +60,13 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
 
 /// The proofs do not cover immediate updates.
 fn has_immediate(model: &Model) -> bool {
-    matches!(model.serves, Serves::Bank(letters) if letters.contains('i'))
+    matches!(model.service, ServiceKind::Bank(letters) if letters.contains('i'))
 }
 
 /// Returns the selected models, the largest first.
 fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
     let mut models: Vec<_> = CATALOGUE.iter().filter(|m| !has_immediate(m) && fits(m)).collect();
-    models.sort_by_key(|model| std::cmp::Reverse(model.pinned.0));
+    models.sort_by_key(|model| std::cmp::Reverse(model.expected_size.0));
     models
 }
 
@@ -74,15 +74,15 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
-    let small = models(|m| m.pinned.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
+    let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
     assert_eq!((small.len(), compare_all(&small)), (53, (82_443, 20_316_547)));
 }
 
-/// Run it with `cargo test --release -p chinwag-oracle --lib -- --ignored larger`.
+/// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
 #[test]
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {
-    let larger = models(|model| model.pinned.0 > SMALL_STATES_MAX && !model.deep);
+    let larger = models(|model| model.expected_size.0 > SMALL_STATES_MAX && !model.deep);
     assert_eq!((larger.len(), compare_all(&larger)), (6, (28_131, 63_964_187)));
 }
 
@@ -90,7 +90,7 @@ fn steps_in_the_larger_models_equal_the_proved_ones() {
 #[test]
 #[ignore = "minutes, optimised"]
 fn steps_in_the_deep_models_equal_the_proved_ones() {
-    let deep = models(|model| model.pinned.0 <= DEEP_STATES_MAX && model.deep);
+    let deep = models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.deep);
     assert_eq!((deep.len(), compare_all(&deep)), (4, (8_452, 303_206_716)));
 }
 
@@ -134,9 +134,9 @@ const OF_FRONT_ENDS: [&str; 13] = [
 /// Returns the model that reveals a seeded bug, and the part that differs there.
 fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
     // Some bugs of the vote show only after many steps.
-    let own = match mutant.fate {
-        Fate::Dies { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
-        Fate::Equivalent(_) => None,
+    let own = match mutant.expected {
+        Expected::Killed { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
+        Expected::Equivalent(_) => None,
     };
     // A short search of the bug's own model finds most bugs.
     let likely = own
@@ -159,12 +159,12 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_observable_seeded_bug_of_a_replica_is_found() {
     let oracle = oracle();
-    let of_immediate = |mutant: &Mutant| match mutant.fate {
-        Fate::Dies { model, .. } => catalogue::find(model).is_some_and(has_immediate),
-        Fate::Equivalent(_) => false,
+    let of_immediate = |mutant: &Mutant| match mutant.expected {
+        Expected::Killed { model, .. } => catalogue::find(model).is_some_and(has_immediate),
+        Expected::Equivalent(_) => false,
     };
     let of_managers = |mutant: &&Mutant| {
-        mutant.disk == Disk::Honest
+        mutant.driver == DriverMutation::None
             && !OF_FRONT_ENDS.contains(&mutant.name)
             && !of_immediate(mutant)
     };
@@ -179,7 +179,7 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
             None => drop(missed.insert(mutant.name)),
         }
     }
-    let equivalent = MUTANTS.iter().filter(|m| matches!(m.fate, Fate::Equivalent(_)));
+    let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
     assert_eq!(found, 65);
 }

@@ -199,7 +199,7 @@ fn play<S: Numbered>(
 }
 
 /// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
-/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --lib random`.
+/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test all random`.
 fn agrees<S: Numbered>(
     times: u32,
     settings: BoxedStrategy<Setting>,

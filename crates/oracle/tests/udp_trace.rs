@@ -15,7 +15,7 @@ use chinwag::{
     telemetry::{Recorder, TraceHeader},
 };
 use chinwag_models::trace::{Trace, check};
-use chinwag_oracle::{Guard, Happened, Oracle, Refused, TraceEvent, events};
+use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, events};
 use std::{
     env, fs,
     path::Path,
@@ -124,7 +124,7 @@ fn put(clients: &mut [UdpClient<Store>], number: usize) {
 }
 
 /// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
-fn run(directory: &Path) -> Trace<chinwag_models::trace::Witnessed<Store>> {
+fn run(directory: &Path) -> Trace<chinwag_models::trace::Instrumented<Store>> {
     let config = config();
     let stop = AtomicBool::new(false);
     let stop_rm1 = AtomicBool::new(false);
@@ -236,7 +236,7 @@ fn read(directory: &Path) -> Events {
 fn trimmed(trace: &Events) -> usize {
     let all = || trace.iter().flat_map(|(_, events)| events);
     let arrived = all().filter_map(|event| match &event.happened {
-        Happened::Input(Input::Message(Sender::Replica(_), Message::Gossip(gossip))) => {
+        TraceEventKind::Input(Input::Message(Sender::Replica(_), Message::Gossip(gossip))) => {
             Some(gossip)
         }
         _ => None,
@@ -302,7 +302,7 @@ fn udp_recording_conforms_to_the_proved_system() {
 
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.happened, Happened::Start)).count(), 4);
+    assert_eq!(starts.filter(|e| matches!(e.happened, TraceEventKind::Start)).count(), 4);
     assert_eq!(oracle.accepts(membership, &trace), Ok(count + UPDATES));
     let trimmed = trimmed(&trace);
     assert!(trimmed > 0, "the driver left records out of gossip");
@@ -324,7 +324,7 @@ fn recording_with_kills_conforms_to_the_proved_system() {
     let trace = read(directory.path());
 
     let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.happened, Happened::Start)).count(), 6);
+    assert_eq!(starts.filter(|e| matches!(e.happened, TraceEventKind::Start)).count(), 6);
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     assert_eq!(oracle.accepts(trace[0].0.membership, &trace), Ok(count + UPDATES));
     rejects_altered_recordings(&oracle, directory.path());

@@ -1,7 +1,7 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
-    mutations::Slip,
+    mutations::Mutation,
     outcome::{End, RunResult},
     plan::Plan,
     run::run,
@@ -102,7 +102,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
 pub fn run_seeds(
     (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
     generate: impl Fn(u64) -> Plan + Sync,
-    (slip, threads): (Option<Slip>, usize),
+    (slip, threads): (Option<Mutation>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
 ) -> Summary {
@@ -121,7 +121,7 @@ pub fn run_seeds(
                     if before > others {
                         return;
                     }
-                    if !shard.has(before) {
+                    if !shard.contains(before) {
                         continue;
                     }
                     let seed = seeds.start() + before;
@@ -165,7 +165,7 @@ pub struct Search {
 
 /// Searches for a seeded bug, seed by seed.
 pub fn search(
-    (name, slip, equivalent): (&'static str, Slip, Option<&'static str>),
+    (name, slip, equivalent): (&'static str, Mutation, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
     generate: impl Fn(u64) -> Plan,
 ) -> Search {

@@ -6,7 +6,7 @@ use crate::{
     disk::SimDisk,
     driver::Driver,
     fault::{Fault, Kind},
-    mutations::{self, DiskSlip, HostSlip, Slip},
+    mutations::{self, DiskMutation, HostMutation, Mutation},
     network::{Endpoint, Network},
     node::{ClusterConfig, INBOX_MAX, Node, Suspect},
     outcome::{Counts, End},
@@ -90,7 +90,12 @@ pub struct Cluster<C: Checker> {
 
 impl<C: Checker> Cluster<C> {
     /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
-    pub fn new(plan: &Plan, slip: Option<Slip>, logs_events: bool, record: Option<&Path>) -> Self {
+    pub fn new(
+        plan: &Plan,
+        slip: Option<Mutation>,
+        logs_events: bool,
+        record: Option<&Path>,
+    ) -> Self {
         let Settings { replicas, writable, ack_replicas, batch, clients, fragment, .. } =
             plan.settings;
         let membership =
@@ -158,7 +163,8 @@ impl<C: Checker> Cluster<C> {
     }
 
     fn begin(&mut self) {
-        let slip = if let Some(Slip::Disk(slip)) = self.config.slip { Some(slip) } else { None };
+        let slip =
+            if let Some(Mutation::Disk(slip)) = self.config.slip { Some(slip) } else { None };
         if let Some(newcomer) = self.nodes.get_mut(usize::from(self.config.membership.replicas)) {
             newcomer.absent = true;
         }
@@ -255,7 +261,7 @@ impl<C: Checker> Cluster<C> {
     /// Hands a datagram to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
-        if let Some(Slip::Wire(slip)) = self.config.slip {
+        if let Some(Mutation::Wire(slip)) = self.config.slip {
             let Some(changed) = mutations::change::<C::Service>(slip, &codec, bytes) else {
                 return;
             };
@@ -336,7 +342,7 @@ impl<C: Checker> Cluster<C> {
                     host.handle_input(time, Input::Datagram { from: *from, bytes })?;
                 }
             }
-            if !matches!(slip, Some(Slip::Host(HostSlip::NoTimers))) {
+            if !matches!(slip, Some(Mutation::Host(HostMutation::NoTimers))) {
                 host.handle_input(time, Input::Tick)?;
             }
             host.commit(time)
@@ -351,7 +357,7 @@ impl<C: Checker> Cluster<C> {
         self.counts.unreadable += unreadable;
         match done {
             Ok(mut output) => {
-                if matches!(slip, Some(Slip::Host(HostSlip::FirstDatagramOnly))) {
+                if matches!(slip, Some(Mutation::Host(HostMutation::FirstDatagramOnly))) {
                     output.datagrams.truncate(1);
                 }
                 for (to, bytes) in output.datagrams {
@@ -404,14 +410,14 @@ pub fn node_address(id: ReplicaId) -> SocketAddr {
 
 /// Returns whether a seeded bug makes the host ignore this datagram.
 fn is_ignored<S: chinwag::Service>(
-    slip: Option<Slip>,
+    slip: Option<Mutation>,
     codec: &Codec,
     bytes: &[u8],
 ) -> Result<bool, HostError> {
-    let Some(Slip::Host(slip)) = slip else { return Ok(false) };
+    let Some(Mutation::Host(slip)) = slip else { return Ok(false) };
     match (slip, codec.decode::<S>(bytes)) {
-        (HostSlip::IgnoresKnown, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
-        (HostSlip::StopsAtGarbage, Err(_)) => {
+        (HostMutation::IgnoresPeerReports, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
+        (HostMutation::StopsAtGarbage, Err(_)) => {
             Err(StateError::Unreadable { what: "datagram", why: "it is garbage".into() }.into())
         }
         _ => Ok(false),

@@ -1,6 +1,6 @@
 //! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
-use crate::mutations::{DiskSlip, StorageSlip};
+use crate::mutations::{DiskMutation, StorageMutation};
 use chinwag::{
     ReplicaId, Service,
     protocol::{Change, Membership},
@@ -21,7 +21,7 @@ pub struct SimDisk {
     /// Whether a false sync was reported, so that confirmed data may be lost.
     pub has_faked_sync: bool,
     /// The seeded bug, if any.
-    pub slip: Option<DiskSlip>,
+    pub slip: Option<DiskMutation>,
     /// Whether there is written data for which no sync was reported.
     pub dirty: bool,
     /// Whether there is written data that was not really synced.
@@ -84,8 +84,8 @@ impl Disk for SimDisk {
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.syncs += 1;
         let mutations = match self.slip {
-            Some(DiskSlip::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
-            Some(DiskSlip::NamesAreNotSynced) | None => false,
+            Some(DiskMutation::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
+            Some(DiskMutation::SkipsDirectorySync) | None => false,
         };
         self.has_faked_sync |= self.lies;
         if self.lies || mutations {
@@ -112,7 +112,7 @@ impl Disk for SimDisk {
 
     fn sync_directory(&mut self) -> io::Result<()> {
         self.has_faked_sync |= self.lies;
-        if self.lies || self.slip == Some(DiskSlip::NamesAreNotSynced) {
+        if self.lies || self.slip == Some(DiskMutation::SkipsDirectorySync) {
             Ok(())
         } else {
             let done = self.disk.sync_directory();
@@ -135,7 +135,7 @@ pub struct SimStorage<S: Service> {
     /// The deployed storage.
     pub file: FileStorage<SimDisk>,
     /// The seeded bug, if any.
-    pub slip: Option<StorageSlip>,
+    pub slip: Option<StorageMutation>,
     /// The replica and its group.
     pub me: (ReplicaId, Membership),
     /// The written changes.
@@ -179,7 +179,7 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn load(&mut self) -> Result<Saved, StorageError> {
-        if self.slip == Some(StorageSlip::RecoversByRewriting) {
+        if self.slip == Some(StorageMutation::RecoversByRewriting) {
             self.write_anew().map_err(|error| StorageError::Io {
                 doing: "write it anew",
                 path: PathBuf::from("journal"),
@@ -188,9 +188,9 @@ impl<S: Service> Storage for SimStorage<S> {
         }
         let mut saved = self.file.load()?;
         match self.slip {
-            Some(StorageSlip::DropsTheLastBatch) => drop(saved.batches.pop()),
-            Some(StorageSlip::ForgetsTheImage) => saved.snapshot = None,
-            Some(StorageSlip::ForgetsTheJournal) if saved.snapshot.is_some() => {
+            Some(StorageMutation::DropsTheLastBatch) => drop(saved.batches.pop()),
+            Some(StorageMutation::IgnoresCheckpoint) => saved.snapshot = None,
+            Some(StorageMutation::IgnoresJournal) if saved.snapshot.is_some() => {
                 saved.batches.clear()
             }
             _ => {}
@@ -200,14 +200,14 @@ impl<S: Service> Storage for SimStorage<S> {
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         match self.slip {
-            Some(StorageSlip::ReservesNothing) => Ok(()),
+            Some(StorageMutation::ReservesNothing) => Ok(()),
             _ => self.file.reserve(bytes),
         }
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
         match self.slip {
-            Some(StorageSlip::ReservesNothing) => Ok(()),
+            Some(StorageMutation::ReservesNothing) => Ok(()),
             _ => self.file.reserve_for_update(bytes),
         }
     }
@@ -217,11 +217,11 @@ impl<S: Service> Storage for SimStorage<S> {
             self.written.borrow_mut().push(changes);
         }
         match self.slip {
-            Some(StorageSlip::ForgetsGossip) => {
+            Some(StorageMutation::SkipsGossipRecords) => {
                 let kept = self.without_gossip(batch);
                 if kept.is_empty() { Ok(()) } else { self.file.append(&kept) }
             }
-            Some(StorageSlip::WritesLater) => {
+            Some(StorageMutation::WritesLater) => {
                 let before = self.late.replace(batch.to_vec());
                 before.map_or(Ok(()), |before| self.file.append(&before))
             }
@@ -231,7 +231,7 @@ impl<S: Service> Storage for SimStorage<S> {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         match self.slip {
-            Some(StorageSlip::NeverSyncs) => {
+            Some(StorageMutation::NeverSyncs) => {
                 self.file.disk().dirty = false;
                 Ok(())
             }
@@ -242,7 +242,7 @@ impl<S: Service> Storage for SimStorage<S> {
     fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
         match self.slip {
             // The storage keeps the journal and never writes the image.
-            Some(StorageSlip::SkipsCheckpoints) => Ok(()),
+            Some(StorageMutation::SkipsCheckpoints) => Ok(()),
             _ => {
                 let before = (self.file.disk().dirty, self.file.disk().truly_dirty);
                 let done = self.file.checkpoint(snapshot);

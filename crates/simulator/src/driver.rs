@@ -1,6 +1,6 @@
 //! The deployed session of a simulated client, and the messages of this client to other clients.
 
-use crate::{mutations::Slip, node::ClusterConfig};
+use crate::{mutations::Mutation, node::ClusterConfig};
 use chinwag::{
     Route, Service, Timestamp,
     protocol::{ClientId, Event, FrontEndState, Message, Request},
@@ -123,7 +123,7 @@ impl<S: Service> Driver<S> {
 fn open<S: Service>(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session<S> {
     let session = Session::new(setup, seen);
     match config.slip {
-        Some(Slip::Rules(mutant)) => session.with_rules(mutant.rules),
+        Some(Mutation::Rules(mutant)) => session.with_rules(mutant.rules),
         _ => session,
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     user_services,
 };
 use chinwag::wire::DurabilityLevel;
-use chinwag_models::model::Serves;
+use chinwag_models::model::ServiceKind;
 
 /// Duration of faults and requests in a run of few updates.
 const SMALL_MS: u64 = 12_000;
@@ -70,8 +70,13 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         large: u64::from(large),
     };
     let settings = with_fragments(seed, settings);
-    let serves =
-        [Serves::Transcript, Serves::Counter, Serves::Set, Serves::Registers, Serves::Board];
+    let serves = [
+        ServiceKind::Transcript,
+        ServiceKind::Counter,
+        ServiceKind::Set,
+        ServiceKind::Registers,
+        ServiceKind::Board,
+    ];
     let level = match random.below(10) {
         0 => DurabilityLevel::Interval,
         1 => DurabilityLevel::Os,

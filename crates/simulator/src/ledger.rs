@@ -7,8 +7,8 @@ use chinwag::{
     services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
-    application::{Act, Application, Op, Operations, name},
-    model::Serves,
+    application::{Application, Op, Operations, Payload, name},
+    model::ServiceKind,
 };
 use serde::{Deserialize, Serialize};
 
@@ -155,30 +155,30 @@ impl Service for Ledger {
 }
 
 /// Returns the update with this tag.
-pub fn entry(serves: Serves, tag: u32) -> Entry {
+pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
     let word = |tag: u32| format!("{}{}", name((tag % 26) as u8), tag % 50);
     let act = match serves {
-        Serves::Transcript | Serves::NaiveBank => Act::Note,
-        Serves::Bank(letters) => Operations::Bank(letters).get(tag as u8).act,
-        Serves::Counter => Act::Count(i64::from(tag) + 1),
-        Serves::Set if tag % 3 == 2 => Act::Set(OrSetOp::Remove(word(tag - 1))),
-        Serves::Set => Act::Set(OrSetOp::Add(word(tag))),
-        Serves::Registers => {
+        ServiceKind::Transcript | ServiceKind::NaiveBank => Payload::Noop,
+        ServiceKind::Bank(letters) => Operations::Bank(letters).get(tag as u8).payload,
+        ServiceKind::Counter => Payload::Count(i64::from(tag) + 1),
+        ServiceKind::Set if tag % 3 == 2 => Payload::Set(OrSetOp::Remove(word(tag - 1))),
+        ServiceKind::Set => Payload::Set(OrSetOp::Add(word(tag))),
+        ServiceKind::Registers => {
             let key = if tag.is_multiple_of(9) { "x".to_owned() } else { word(tag) };
-            Act::Register(StoreOp::Put { key, value: tag.to_string() })
+            Payload::Register(StoreOp::Put { key, value: tag.to_string() })
         }
-        Serves::User(all) => Act::User(all[tag as usize % all.len()]),
-        Serves::Board => {
+        ServiceKind::User(all) => Payload::User(all[tag as usize % all.len()]),
+        ServiceKind::Board => {
             let first = RequestId { front_end: ClientId(0), serial: Default::default() };
             let text = tag.to_string();
-            Act::Post(if tag.is_multiple_of(2) {
+            Payload::Post(if tag.is_multiple_of(2) {
                 Post::new(text)
             } else {
                 Post::reply(first, text)
             })
         }
     };
-    Entry { tag, op: Op { tag: 0, act } }
+    Entry { tag, op: Op { tag: 0, payload: act } }
 }
 
 /// Returns a hash of a text.

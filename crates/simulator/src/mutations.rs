@@ -1,8 +1,8 @@
 //! Selects the seeded bugs of `chinwag_models::mutants` that the simulator can find, and applies those of
 //! the wire format.
 
-pub use chinwag_models::mutants::deployed::{
-    ClientSlip, DiskSlip, HostSlip, Slip, StorageSlip, WireSlip,
+pub use chinwag_models::mutants::runtime::{
+    ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
 };
 
 use chinwag::{
@@ -11,29 +11,34 @@ use chinwag::{
     wire::{Codec, Packet},
 };
 use chinwag_models::{
-    mutants::{Fate, MUTANTS, Mutant, simulated},
-    party::Disk,
-    properties::is_of_a_step,
+    mutants::{Expected, MUTANTS, Mutant, simulated},
+    node::DriverMutation,
+    properties::is_step_property,
 };
 
 /// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
-pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
+pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     // `check` checks bugs that are visible in a single step. The simulator checks only the consequences of
     // steps.
-    let shows = |m: &&Mutant| !matches!(m.fate, Fate::Dies { by, .. } if is_of_a_step(by));
+    let shows =
+        |m: &&Mutant| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));
     let from_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
-        let slip = match mutant.disk {
-            Disk::Honest => Slip::Rules(mutant),
-            Disk::Hasty => Slip::Storage(StorageSlip::WritesLater),
-            Disk::Lying => Slip::Storage(StorageSlip::NeverSyncs),
-            Disk::Forgetful => Slip::Storage(StorageSlip::ForgetsGossip),
+        let slip = match mutant.driver {
+            DriverMutation::None => Mutation::Rules(mutant),
+            DriverMutation::SendsBeforeSync => Mutation::Storage(StorageMutation::WritesLater),
+            DriverMutation::LosesSyncedWrites => Mutation::Storage(StorageMutation::NeverSyncs),
+            DriverMutation::SkipsGossipRecords => {
+                Mutation::Storage(StorageMutation::SkipsGossipRecords)
+            }
             // Only the replicas of the models can have these.
-            Disk::Drops(_) | Disk::NoBarrier | Disk::Optimistic => return None,
+            DriverMutation::Drops(_)
+            | DriverMutation::SkipsBarrier
+            | DriverMutation::RepliesBeforeVote => return None,
         };
-        let why = match mutant.fate {
-            Fate::Equivalent(why) => Some(why),
+        let why = match mutant.expected {
+            Expected::Equivalent(why) => Some(why),
             _ if mutant.name == "drops queries that must wait" => Some("every client asks again"),
-            Fate::Dies { .. } => None,
+            Expected::Killed { .. } => None,
         };
         Some((mutant.name, slip, why))
     });
@@ -41,7 +46,7 @@ pub fn all() -> Vec<(&'static str, Slip, Option<&'static str>)> {
 }
 
 /// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
-pub fn change<S: Service>(slip: WireSlip, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
+pub fn change<S: Service>(slip: WireMutation, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
     let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
@@ -49,49 +54,53 @@ pub fn change<S: Service>(slip: WireSlip, codec: &Codec, bytes: Vec<u8>) -> Opti
     codec.encode(sender, &Packet::Message(changed)).ok()
 }
 
-fn change_message<S: Service>(slip: WireSlip, message: Message<S>, zero: &Timestamp) -> Message<S> {
+fn change_message<S: Service>(
+    slip: WireMutation,
+    message: Message<S>,
+    zero: &Timestamp,
+) -> Message<S> {
     match (slip, message) {
-        (WireSlip::AllComplete, Message::Gossip(mut gossip)) => {
+        (WireMutation::AllComplete, Message::Gossip(mut gossip)) => {
             gossip.complete = true;
             Message::Gossip(gossip)
         }
-        (WireSlip::NoneComplete, Message::Gossip(mut gossip)) => {
+        (WireMutation::NoneComplete, Message::Gossip(mut gossip)) => {
             gossip.complete &= gossip.log.is_empty();
             Message::Gossip(gossip)
         }
-        (WireSlip::NeverAsks, Message::Gossip(mut gossip)) => {
+        (WireMutation::NoAckRequests, Message::Gossip(mut gossip)) => {
             gossip.asks = false;
             Message::Gossip(gossip)
         }
-        (WireSlip::SkipsARecord, Message::Gossip(mut gossip)) => {
+        (WireMutation::SkipsARecord, Message::Gossip(mut gossip)) => {
             if gossip.log.len() > 1 {
                 gossip.log.remove(0);
             }
             Message::Gossip(gossip)
         }
-        (WireSlip::NoDependencies, Message::Update(mut update)) => {
+        (WireMutation::NoDependencies, Message::Update(mut update)) => {
             update.prev = zero.clone();
             Message::Update(update)
         }
-        (WireSlip::NoDependencies, Message::Query { id, query, .. }) => {
+        (WireMutation::NoDependencies, Message::Query { id, query, .. }) => {
             Message::Query { id, prev: zero.clone(), query }
         }
-        (WireSlip::AcknowledgesItself, Message::Update(mut update)) => {
+        (WireMutation::AcknowledgesItself, Message::Update(mut update)) => {
             update.acknowledged =
                 Serial { number: update.id.serial.number + 1, ..update.id.serial };
             Message::Update(update)
         }
-        (WireSlip::NoReplyTimestamp, Message::UpdateReply { id, decided, .. }) => {
+        (WireMutation::NoReplyTimestamp, Message::UpdateReply { id, decided, .. }) => {
             Message::UpdateReply { id, ts: zero.clone(), decided }
         }
-        (WireSlip::NoAnswerTimestamp, Message::QueryReply { id, answer, .. }) => {
+        (WireMutation::NoAnswerTimestamp, Message::QueryReply { id, answer, .. }) => {
             Message::QueryReply { id, ts: zero.clone(), answer }
         }
-        (WireSlip::ShortNumbers, Message::Update(mut update)) => {
+        (WireMutation::ShortNumbers, Message::Update(mut update)) => {
             update.id = short(update.id);
             Message::Update(update)
         }
-        (WireSlip::SwapsEntries, Message::UpdateReply { id, ts, decided }) if ts.len() > 1 => {
+        (WireMutation::SwapsEntries, Message::UpdateReply { id, ts, decided }) if ts.len() > 1 => {
             let entries: Vec<_> = ts.counts().collect();
             let swapped = [entries[1], entries[0]].into_iter().chain(entries[2..].to_vec());
             Message::UpdateReply { id, ts: swapped.collect(), decided }

@@ -3,7 +3,7 @@
 use crate::{
     cluster::node_address,
     disk::{SimDisk, SimStorage, Written},
-    mutations::{ClientSlip, HostSlip, Slip},
+    mutations::{ClientMutation, HostMutation, Mutation},
 };
 use chinwag::{
     ReplicaId, Service,
@@ -95,7 +95,7 @@ pub struct ClusterConfig {
     /// The limit of the log, if any.
     pub log_records_max: Option<NonZeroU64>,
     /// The seeded bug, if any.
-    pub slip: Option<Slip>,
+    pub slip: Option<Mutation>,
 }
 
 impl ClusterConfig {
@@ -107,8 +107,8 @@ impl ClusterConfig {
     }
 
     /// Returns the seeded bug of the clients' sessions, if any.
-    pub fn client_slip(&self) -> Option<ClientSlip> {
-        if let Some(Slip::Client(slip)) = self.slip { Some(slip) } else { None }
+    pub fn client_slip(&self) -> Option<ClientMutation> {
+        if let Some(Mutation::Client(slip)) = self.slip { Some(slip) } else { None }
     }
 
     /// Returns the codec before or after the replacement.
@@ -167,8 +167,8 @@ impl ClusterConfig {
             config.codec = config.codec.cutting(self.fragment);
         }
         match self.slip {
-            Some(Slip::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),
-            Some(Slip::Host(HostSlip::NoGrace)) => config.grace = Duration::ZERO,
+            Some(Mutation::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),
+            Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}
         }
         config
@@ -285,7 +285,7 @@ impl<S: Service> Node<S> {
         let disk = if first.is_none() { self.record_replacement(cluster, disk)? } else { disk };
         let identity = cluster.identity(self.id, self.is_reconfigured);
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
-        let slip = if let Some(Slip::Storage(slip)) = cluster.slip { Some(slip) } else { None };
+        let slip = if let Some(Mutation::Storage(slip)) = cluster.slip { Some(slip) } else { None };
         let storage = SimStorage {
             file,
             slip,

@@ -5,16 +5,16 @@ mod text;
 
 use crate::fault::{Fault, Kind};
 use chinwag::{ReplicaId, wire::DurabilityLevel};
-use chinwag_models::model::Serves;
+use chinwag_models::model::ServiceKind;
 
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
 
 /// A bank account with deposits and withdrawals.
-pub const BANK: Serves = Serves::Bank("dwdww");
+pub const BANK: ServiceKind = ServiceKind::Bank("dwdww");
 
 /// A bank account that also pays interest.
-pub const INTEREST: Serves = Serves::Bank("dwdiwww");
+pub const INTEREST: ServiceKind = ServiceKind::Bank("dwdiwww");
 
 /// The largest number of replicas.
 pub const REPLICAS_MAX: u16 = 9;
@@ -37,7 +37,7 @@ pub struct Plan {
     /// The numeric settings: see [`Settings::NAMES`].
     pub settings: Settings,
     /// The service that is replicated.
-    pub serves: Serves,
+    pub serves: ServiceKind,
     /// The durability of acknowledged updates.
     pub level: DurabilityLevel,
     /// The operations of clients, by time.

@@ -6,7 +6,7 @@ use crate::{
     End, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
     generate,
-    mutations::{self, Slip},
+    mutations::{self, Mutation},
     recorded, run, shrink, user_services,
 };
 use chinwag::command::Services;
@@ -166,7 +166,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     if cli.seeds == 1 && cli.json.is_none() {
         return one(&cli.generate(first), slip, cli);
     }
-    let shard = cli.shard.unwrap_or(Shard::WHOLE);
+    let shard = cli.shard.unwrap_or(Shard::ALL);
     let begun = Instant::now();
     let limit = cli.timeout.map(Duration::from_secs);
     let summary = campaign::run_seeds(
@@ -188,7 +188,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     Ok(if summary.not_run > 0 { 3 } else { 0 })
 }
 
-fn named(part: &str) -> Result<Slip, Failure> {
+fn named(part: &str) -> Result<Mutation, Failure> {
     let all = mutations::all();
     let exact = all.iter().find(|(name, ..)| *name == part);
     let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
@@ -208,7 +208,7 @@ fn seed_from_clock() -> u64 {
 }
 
 /// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
-fn one(plan: &Plan, slip: Option<Slip>, cli: &Cli) -> Result<u8, Failure> {
+fn one(plan: &Plan, slip: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
     let outcome = match &cli.record {
         Some(directory) => {
             fresh(directory, plan)?;
@@ -299,7 +299,7 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
     let told = json!({
         "format": "chinwag-simulate/1",
         "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
-        "shard": cli.shard.unwrap_or(Shard::WHOLE).to_string(),
+        "shard": cli.shard.unwrap_or(Shard::ALL).to_string(),
         "exit": exit,
         "runs": summary.runs,
         "not_run": summary.not_run,

@@ -6,7 +6,7 @@ use crate::{
     checker::incremental::IncrementalChecker,
     checker::{Checker, Phase},
     cluster::Cluster,
-    mutations::Slip,
+    mutations::Mutation,
     plan::Plan,
 };
 use std::{panic, path::Path};
@@ -26,7 +26,7 @@ const LATEST_MS: u64 = 260_000;
 const EVENTS_MAX: [u64; 2] = [1_000_000, 20_000_000];
 
 /// Runs a plan, with or without a seeded bug. If `logs_events` is set, the outcome contains the events as text.
-pub fn run(plan: &Plan, slip: Option<Slip>, logs_events: bool) -> RunResult {
+pub fn run(plan: &Plan, slip: Option<Mutation>, logs_events: bool) -> RunResult {
     match plan.settings.large {
         1 => run_with::<IncrementalChecker>(plan, slip, logs_events, None),
         _ => run_with::<FullChecker>(plan, slip, logs_events, None),
@@ -35,13 +35,18 @@ pub fn run(plan: &Plan, slip: Option<Slip>, logs_events: bool) -> RunResult {
 
 /// Runs a plan of few updates, and records the steps of every replica to this directory in the format of
 /// real replicas. `check conformance` and `check explore` read it.
-pub fn recorded(plan: &Plan, slip: Option<Slip>, logs_events: bool, directory: &Path) -> RunResult {
+pub fn recorded(
+    plan: &Plan,
+    slip: Option<Mutation>,
+    logs_events: bool,
+    directory: &Path,
+) -> RunResult {
     run_with::<FullChecker>(plan, slip, logs_events, Some(directory))
 }
 
 fn run_with<C: Checker>(
     plan: &Plan,
-    slip: Option<Slip>,
+    slip: Option<Mutation>,
     logs_events: bool,
     record: Option<&Path>,
 ) -> RunResult {

@@ -1,13 +1,12 @@
 //! Runs a scenario of `models/scenarios` on simulated hosts, beside the model. Hosts, journal and wire format
-//! are the deployed ones, and the disk is simulated. `chinwag_models::scenario` defines the language, and
-//! runs scenarios over UDP (`Live`).
+//! are the deployed ones, and the disk is simulated. `chinwag_models::scenario` defines the language.
 //!
 //! The scenario decides when each message arrives. A message is passed on as the bytes of its datagram. A
 //! crash is a power loss after which no unsynced data remains.
 
 use crate::{
     disk::{SimDisk, SimStorage},
-    mutations::StorageSlip,
+    mutations::StorageMutation,
     node::{ClusterConfig, EXTENT},
 };
 use chinwag::{
@@ -19,10 +18,10 @@ use chinwag::{
 };
 use chinwag_models::{
     application::Application,
-    party::Sent,
+    node::Outgoing,
     scenario::{
-        Follower,
-        follower::{self, Beside, GOSSIP_INTERVAL, GRACE, STEP, told},
+        SystemUnderTest,
+        lockstep::{self, GOSSIP_INTERVAL, GRACE, HostCluster, STEP, context},
     },
 };
 use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
@@ -37,7 +36,7 @@ type SimHost = Host<Application, SimStorage<Application>>;
 pub struct Followers {
     hosts: Vec<Member>,
     now: Duration,
-    slip: Option<StorageSlip>,
+    slip: Option<StorageMutation>,
     /// The number of datagrams that the hosts have sent.
     pub datagrams: usize,
     /// The number of power losses.
@@ -51,7 +50,7 @@ struct Member {
     backup: SimDisk,
 }
 
-impl Follower for &mut Followers {
+impl SystemUnderTest for &mut Followers {
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
         let cluster = cluster_config(node);
         let config = HostConfig {
@@ -68,10 +67,10 @@ impl Follower for &mut Followers {
         &mut self,
         id: ReplicaId,
         input: &Input<Application>,
-        sends: &[Sent],
+        sends: &[Outgoing],
         state: &ManagerState<Application>,
     ) -> Result<(), String> {
-        follower::step(*self, id, input, sends, state)
+        lockstep::step(*self, id, input, sends, state)
     }
 
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
@@ -80,7 +79,7 @@ impl Follower for &mut Followers {
         let left = host.storage_mut().file.disk().lose_power(1, || false);
         let config = config.clone();
         self.hosts[id.index()].host = self.open(&config, left, None)?;
-        follower::compare(*self, id, state)
+        lockstep::compare(*self, id, state)
     }
 
     /// Saves a copy of the synced data.
@@ -95,17 +94,17 @@ impl Follower for &mut Followers {
         let config = HostConfig { grace: GRACE, ..config.clone() };
         let copy = backup.clone();
         self.hosts[id.index()].host = self.open(&config, copy, None)?;
-        follower::compare(*self, id, state)
+        lockstep::compare(*self, id, state)
     }
 
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String> {
-        follower::lost(*self, id, input)
+        lockstep::lost(*self, id, input)
     }
 }
 
 impl Followers {
     /// Creates hosts with a seeded bug.
-    pub fn with_slip(slip: StorageSlip) -> Self {
+    pub fn with_slip(slip: StorageMutation) -> Self {
         Self { slip: Some(slip), ..Self::default() }
     }
 
@@ -117,12 +116,12 @@ impl Followers {
         disk: SimDisk,
         first: Option<u64>,
     ) -> Result<SimHost, String> {
-        let now = self.pass_time();
+        let now = self.advance_clock();
         let id = config.node.id;
         let membership = config.node.membership;
         let cluster = cluster_config(&config.node);
-        let file =
-            FileStorage::on(disk, &cluster.identity(id, false), first).map_err(told("a disk"))?;
+        let file = FileStorage::on(disk, &cluster.identity(id, false), first)
+            .map_err(context("a disk"))?;
         let storage = SimStorage {
             file: file.with_extent(EXTENT),
             slip: self.slip,
@@ -132,8 +131,8 @@ impl Followers {
             service: PhantomData,
         };
         let host = Host::open(config.clone(), storage, (), now);
-        let mut host = host.map_err(told("the start of a host"))?;
-        host.commit(now).map_err(told("the journal"))?;
+        let mut host = host.map_err(context("the start of a host"))?;
+        host.commit(now).map_err(context("the journal"))?;
         for peer in membership.members() {
             host.set_peer(peer, address(peer.0));
         }
@@ -141,14 +140,14 @@ impl Followers {
     }
 }
 
-impl Beside for Followers {
+impl HostCluster for Followers {
     type Storage = SimStorage<Application>;
 
     fn codec(&self) -> Codec {
         self.hosts[0].config.codec
     }
 
-    fn pass_time(&mut self) -> Duration {
+    fn advance_clock(&mut self) -> Duration {
         self.now += STEP;
         self.now
     }
@@ -157,7 +156,7 @@ impl Beside for Followers {
         &mut self.hosts[id.index()].host
     }
 
-    fn carry_in(
+    fn deliver_to_host(
         &mut self,
         _: ReplicaId,
         from: usize,
@@ -166,7 +165,7 @@ impl Beside for Followers {
         Ok((bytes, address(from as u16)))
     }
 
-    fn carry_out(
+    fn deliver_from_host(
         &mut self,
         _: ReplicaId,
         to: SocketAddr,

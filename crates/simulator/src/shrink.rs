@@ -2,7 +2,7 @@
 //! network, as long as the same property is violated (delta debugging, Zeller and Hildebrandt, TSE 2002).
 
 use crate::{
-    mutations::Slip,
+    mutations::Mutation,
     outcome::End,
     plan::{Action, Plan},
     run::run,
@@ -15,7 +15,7 @@ const SEEDS: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(
 pub const RUNS_MAX: u64 = 600;
 
 /// Returns the smallest plan that violates the same property, and the number of runs.
-pub fn shrink(plan: &Plan, slip: Option<Slip>) -> (Plan, u64) {
+pub fn shrink(plan: &Plan, slip: Option<Mutation>) -> (Plan, u64) {
     let End::Violated(what) = run(plan, slip, false).end else { return (plan.clone(), 1) };
     let mut shrinker = Shrinker { best: plan.clone(), slip, what: property_name(&what), runs: 1 };
     loop {
@@ -34,7 +34,7 @@ fn property_name(what: &str) -> String {
 
 struct Shrinker {
     best: Plan,
-    slip: Option<Slip>,
+    slip: Option<Mutation>,
     what: String,
     runs: u64,
 }

@@ -1,10 +1,10 @@
 //! Services of other programs: the simulated clients send the operations of their models.
 
 use chinwag::command::{Services, Syntax, WithService};
-use chinwag_models::{model::Serves, user};
+use chinwag_models::{model::ServiceKind, user};
 use std::sync::OnceLock;
 
-static OPERATIONS: OnceLock<Vec<Serves>> = OnceLock::new();
+static OPERATIONS: OnceLock<Vec<ServiceKind>> = OnceLock::new();
 
 /// From now on, simulates the services of a program. Each run uses the operations of one model.
 pub fn install<P: Services>() -> Result<(), String> {
@@ -23,23 +23,23 @@ pub fn install<P: Services>() -> Result<(), String> {
 
 /// Returns the operations of a model of the user's service. Numbers above the last model begin again with the
 /// first.
-pub fn operations(model: u64) -> Option<Serves> {
+pub fn operations(model: u64) -> Option<ServiceKind> {
     let all = OPERATIONS.get()?;
     Some(all[(model % all.len() as u64) as usize])
 }
 
 /// Returns the number of the model that has these operations.
-pub fn number(serves: Serves) -> usize {
+pub fn number(serves: ServiceKind) -> usize {
     OPERATIONS.get().and_then(|all| all.iter().position(|one| *one == serves)).unwrap_or_default()
 }
 
 struct Operations;
 
 impl WithService for Operations {
-    type Output = Vec<Result<Serves, String>>;
+    type Output = Vec<Result<ServiceKind, String>>;
 
     fn run<S: Syntax>(self) -> Self::Output {
-        let operations = |model| Ok(user::model(model)?.serves);
+        let operations = |model| Ok(user::model(model)?.service);
         S::models().into_iter().map(operations).collect()
     }
 }

@@ -1,7 +1,11 @@
 //! The scenarios of `models/scenarios` on simulated hosts, beside the model.
 
-use chinwag_models::scenario::{PROTOCOL, Script, Stop};
-use chinwag_simulator::{mutations::StorageSlip, scenario::Followers};
+use chinwag::{
+    ReplicaId,
+    protocol::{Destination, Effects, Input, Membership, Message, Replica, ReplicaManager, Timer},
+};
+use chinwag_models::scenario::{PROTOCOL, Script, StopReason, SystemUnderTest};
+use chinwag_simulator::{mutations::StorageMutation, scenario::Followers};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// The number of scenarios.
@@ -27,7 +31,7 @@ fn scenarios() -> BTreeMap<String, Script> {
 /// Returns the difference between the simulated hosts and the model, if any.
 fn difference(script: &Script, hosts: &mut Followers) -> Option<String> {
     match script.run(PROTOCOL, hosts) {
-        Ok((_, Some(Stop::Differs(why)))) | Err(why) => Some(why),
+        Ok((_, Some(StopReason::Diverged(why)))) | Err(why) => Some(why),
         Ok(_) => None,
     }
 }
@@ -52,7 +56,7 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
 fn crashes_reveal_a_host_that_never_syncs() {
     let mut found = Vec::new();
     for (name, script) in scenarios() {
-        let mut hosts = Followers::with_slip(StorageSlip::NeverSyncs);
+        let mut hosts = Followers::with_slip(StorageMutation::NeverSyncs);
         if difference(&script, &mut hosts).is_some() {
             found.push(name);
         }
@@ -60,4 +64,34 @@ fn crashes_reveal_a_host_that_never_syncs() {
     // A backup contains only synced data.
     let [counter, gossip, phantom] = CRASHES;
     assert_eq!(found, [counter, gossip, "c18_restored_from_a_backup", phantom]);
+}
+
+#[test]
+fn hosts_reject_a_scenario_with_a_replacement() {
+    let script = Script::read("replicas 3\nreplaces\n").expect("it can be read");
+
+    let why = script.run(PROTOCOL, &mut Followers::default()).expect_err("only the model replaces");
+
+    assert_eq!(why, "line 2: replaces: scenarios on real hosts do not support replacement");
+}
+
+#[test]
+fn host_that_differs_from_the_model_is_found() {
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
+    let empty = || node.start(Replica::empty(2), &mut Effects::default());
+    let mut hosts = Followers::default();
+    let input = Input::Timer(Timer::Gossip { to: ReplicaId(1) });
+    let mut host = &mut hosts;
+    host.begin(&node).expect("a simulated host starts");
+    assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));
+
+    let told = Message::Tell { ts: node.membership.zero(), body: Vec::new() };
+    let sends = [(Destination::Replica(ReplicaId(1)), told)];
+    let why = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
+    assert!(why.starts_with("the host of rm0 sent [], and the model ["), "{why}");
+
+    let mut other = empty();
+    other.pending_acks[1] = true;
+    let why = host.restart(node.id, &other).expect_err("it owes nothing");
+    assert!(why.starts_with("rm0 is ManagerState"), "{why}");
 }

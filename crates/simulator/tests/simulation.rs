@@ -1,7 +1,7 @@
 //! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
 use crate::support::{self, OnlyModels};
-use chinwag_models::{recording::Judged, trace};
+use chinwag_models::{recording::Verdict, trace};
 use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
 use std::path::Path;
 
@@ -266,7 +266,7 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     // The last entry is the step itself, with the recorded and the computed result side by side.
     let last = recording.run.steps.last().expect("it has steps");
     assert!(last.violates.as_ref().is_some_and(|why| why.contains("different result")), "{last:?}");
-    assert_eq!(recording.judged, Judged::Bad);
+    assert_eq!(recording.verdict, Verdict::Unexpected);
     assert_eq!(recording.beside.columns, ["recorded", "computed"]);
     let (what, [was, is]) = &recording.beside.rows[0];
     assert_eq!((what.as_str(), was.as_str()), ("journalled", "nothing"));

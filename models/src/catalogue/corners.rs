@@ -1,6 +1,6 @@
 //! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
 
-use crate::model::{Asks, Links, Model, Net, PLAIN, Serves};
+use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind};
 use chinwag::protocol::Limits;
 
 /// Limits of one, and three requests in progress.
@@ -20,10 +20,10 @@ pub const FULL: Model = Model {
     name: "full",
     purpose: "room for one blocked update, and for one record in each gossip message",
     scripts: &["uu", "uu"],
-    asks: Asks::Route(&[&[0, 1], &[0, 1]]),
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
     limits: NARROW,
-    pinned: (47_245, 31),
-    ..PLAIN
+    expected_size: (47_245, 31),
+    ..DEFAULTS
 };
 
 /// Blocked queries beyond the limit.
@@ -31,12 +31,12 @@ pub const FULL_QUERIES: Model = Model {
     name: "full-queries",
     purpose: "room for one blocked query, and clients that repeat their queries",
     scripts: &["uq", "uq"],
-    asks: Asks::Route(&[&[0, 1], &[0, 1]]),
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
     limits: NARROW,
     retries: 1,
     pulls: true,
-    pinned: (119_988, 26),
-    ..PLAIN
+    expected_size: (119_988, 26),
+    ..DEFAULTS
 };
 
 /// More requests than a client may have in progress.
@@ -44,10 +44,10 @@ pub const BUSY: Model = Model {
     name: "busy",
     purpose: "a client with more independent updates than may be in progress at once",
     scripts: &["aiii"],
-    asks: Asks::Home(&[0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     limits: NARROW,
-    pinned: (97_321, 25),
-    ..PLAIN
+    expected_size: (97_321, 25),
+    ..DEFAULTS
 };
 
 /// Several requests in progress, which can all get lost.
@@ -55,10 +55,10 @@ pub const TIMEOUT: Model = Model {
     name: "patience",
     purpose: "several requests of one client in progress, each repeated until its reply arrives",
     scripts: &["ii"],
-    asks: Asks::Home(&[0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     retries: 2,
-    pinned: (32_865, 23),
-    ..PLAIN
+    expected_size: (32_865, 23),
+    ..DEFAULTS
 };
 
 /// Timestamps that do not fit inline.
@@ -66,12 +66,12 @@ pub const WIDE: Model = Model {
     name: "wide",
     purpose: "two replicas that remain after five replacements: long timestamps",
     writable: 7,
-    gone: &[1, 2, 3, 4, 5],
+    replaced_before: &[1, 2, 3, 4, 5],
     scripts: &["uu"],
-    asks: Asks::Home(&[0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    pinned: (17_197, 27),
-    ..PLAIN
+    expected_size: (17_197, 27),
+    ..DEFAULTS
 };
 
 /// A replica with several gossip partners.
@@ -80,12 +80,12 @@ pub const FAN: Model = Model {
     purpose: "a full batch for two partners, and a missing update that only one partner has",
     writable: 3,
     scripts: &["uu"],
-    asks: Asks::Route(&[&[2, 0]]),
+    replica_choice: ReplicaChoice::Route(&[&[2, 0]]),
     links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
     batch: 1,
     pulls: true,
-    pinned: (4_797, 22),
-    ..PLAIN
+    expected_size: (4_797, 22),
+    ..DEFAULTS
 };
 
 /// No gossip at all.
@@ -94,8 +94,8 @@ pub const ALONE: Model = Model {
     purpose: "a single replica, which empties its log without a peer",
     writable: 1,
     scripts: &["uu", "q"],
-    pinned: (27, 6),
-    ..PLAIN
+    expected_size: (27, 6),
+    ..DEFAULTS
 };
 
 /// A read-only replica refuses every copy of an update.
@@ -106,10 +106,10 @@ pub const REFUSED_TWICE: Model = Model {
     read_only: 1,
     retries: 1,
     scripts: &["u"],
-    asks: Asks::Home(&[1]),
+    replica_choice: ReplicaChoice::Home(&[1]),
     copies: 2,
-    pinned: (182, 10),
-    ..PLAIN
+    expected_size: (182, 10),
+    ..DEFAULTS
 };
 
 /// Read-only replicas keep no records for each other.
@@ -120,8 +120,8 @@ pub const TWO_READERS: Model = Model {
     read_only: 2,
     scripts: &["u"],
     crashes: &[0, 1],
-    pinned: (132, 11),
-    ..PLAIN
+    expected_size: (132, 11),
+    ..DEFAULTS
 };
 
 /// Fragments of gossip that contains a timestamp table.
@@ -129,11 +129,11 @@ pub const RELAYS: Model = Model {
     name: "relays",
     purpose: "two replicas that relay knowledge about others, in fragments",
     scripts: &["uu", "u"],
-    asks: Asks::Home(&[0, 1]),
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
     links: Links::Ring,
     records_per_gossip_max: 1,
-    pinned: (12_343, 31),
-    ..PLAIN
+    expected_size: (12_343, 31),
+    ..DEFAULTS
 };
 
 /// A blocked update, and later updates from the same replica that are not blocked.
@@ -141,10 +141,10 @@ pub const OVERTAKEN: Model = Model {
     name: "overtaken",
     purpose: "an update that depends on an update which does not exist yet",
     scripts: &["u", "u", "u"],
-    asks: Asks::Home(&[0, 1, 1]),
-    liar: true,
-    pinned: (5_791, 21),
-    ..PLAIN
+    replica_choice: ReplicaChoice::Home(&[0, 1, 1]),
+    forges_dependencies: true,
+    expected_size: (5_791, 21),
+    ..DEFAULTS
 };
 
 /// A query that is blocked until the next update.
@@ -152,10 +152,10 @@ pub const ORACLE: Model = Model {
     name: "early-query",
     purpose: "a query that depends on an update which does not exist yet",
     scripts: &["u", "q"],
-    asks: Asks::Home(&[0, 0]),
-    liar: true,
-    pinned: (32, 8),
-    ..PLAIN
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    forges_dependencies: true,
+    expected_size: (32, 8),
+    ..DEFAULTS
 };
 
 /// A replacement and fragments.
@@ -164,12 +164,12 @@ pub const REPLACE_FRAGMENTS: Model = Model {
     purpose: "a replica is replaced while gossip travels in fragments",
     writable: 3,
     scripts: &["uu"],
-    asks: Asks::Home(&[1]),
+    replica_choice: ReplicaChoice::Home(&[1]),
     replaces: true,
     records_per_gossip_max: 1,
-    serves: Serves::Registers,
-    pinned: (24_516, 26),
-    ..PLAIN
+    service: ServiceKind::Registers,
+    expected_size: (24_516, 26),
+    ..DEFAULTS
 };
 
 /// A client that loses its state.
@@ -177,10 +177,10 @@ pub const REBORN: Model = Model {
     name: "restarted-client",
     purpose: "a client that restarts without its state while old replies are in flight",
     scripts: &["uuq"],
-    asks: Asks::Home(&[0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     restarts: 1,
-    pinned: (500, 16),
-    ..PLAIN
+    expected_size: (500, 16),
+    ..DEFAULTS
 };
 
 /// Messages between clients at any time.
@@ -188,8 +188,8 @@ pub const INTERRUPTED: Model = Model {
     name: "interrupted",
     purpose: "a client is told about an update while its own requests are in progress",
     scripts: &["ut1", "au"],
-    pinned: (2_568, 17),
-    ..PLAIN
+    expected_size: (2_568, 17),
+    ..DEFAULTS
 };
 
 /// The second replacement.
@@ -197,11 +197,11 @@ pub const REPLACE_AGAIN: Model = Model {
     name: "replace-again",
     purpose: "a second replacement in the same cluster",
     writable: 4,
-    gone: &[0],
+    replaced_before: &[0],
     scripts: &["u"],
     replaces: true,
-    pinned: (3_002, 20),
-    ..PLAIN
+    expected_size: (3_002, 20),
+    ..DEFAULTS
 };
 
 /// One replica has two records of an update, and can apply neither of them.
@@ -211,10 +211,10 @@ pub const TWINS: Model = Model {
     writable: 3,
     scripts: &["uu"],
     copies: 2,
-    net: Net::Copies,
+    network: NetworkModel::CountsCopies,
     links: Links::Only(&[(1, 2)]),
-    pinned: (6_579, 22),
-    ..PLAIN
+    expected_size: (6_579, 22),
+    ..DEFAULTS
 };
 
 #[cfg(test)]

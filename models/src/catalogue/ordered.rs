@@ -1,15 +1,17 @@
 //! The models with ordered updates.
 
-use crate::model::{Asks, Expected, Links, Model, Net, PLAIN, Serves};
+use crate::model::{
+    DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind,
+};
 
 /// A deposit and two withdrawals.
 pub const BANK: Model = Model {
     name: "bank",
     purpose: "a bank account whose withdrawals have one order",
     scripts: &["uu", "u"],
-    serves: Serves::Bank("dww"),
-    pinned: (1_148_497, 35),
-    ..PLAIN
+    service: ServiceKind::Bank("dww"),
+    expected_size: (1_148_497, 35),
+    ..DEFAULTS
 };
 
 /// A second leader completes a vote that the first one began.
@@ -19,7 +21,7 @@ pub const CRASH: Model = Model {
     scripts: &["u", "u"],
     views: 2,
     crashes: &[1, 1],
-    pinned: (154_704, 25),
+    expected_size: (154_704, 25),
     ..BANK
 };
 
@@ -31,7 +33,7 @@ pub const THREE: Model = Model {
     scripts: &["u", "u"],
     links: Links::Only(&[]),
     views: 2,
-    pinned: (18_055, 24),
+    expected_size: (18_055, 24),
     ..BANK
 };
 
@@ -40,8 +42,8 @@ pub const INTEREST: Model = Model {
     name: "bank-interest",
     purpose: "interest, which has one place among all updates",
     scripts: &["u", "uu"],
-    serves: Serves::Bank("did"),
-    pinned: (34_125, 29),
+    service: ServiceKind::Bank("did"),
+    expected_size: (34_125, 29),
     ..BANK
 };
 
@@ -50,12 +52,12 @@ pub const SESSION: Model = Model {
     name: "bank-session",
     purpose: "a client withdraws and deposits at different replicas while the leader changes",
     scripts: &["uu", "u"],
-    serves: Serves::Bank("wdw"),
-    asks: Asks::Route(&[&[0, 1], &[1]]),
+    service: ServiceKind::Bank("wdw"),
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     views: 2,
     eager: true,
-    pinned: (1_060_328, 37),
-    ..PLAIN
+    expected_size: (1_060_328, 37),
+    ..DEFAULTS
 };
 
 /// The second leader hears of two different proposals.
@@ -63,11 +65,11 @@ pub const LEADERS: Model = Model {
     name: "bank-leaders",
     purpose: "three withdrawals at two leaders that reach only the third replica",
     scripts: &["ut1u", "wu"],
-    serves: Serves::Bank("w"),
-    asks: Asks::Home(&[0, 2]),
+    service: ServiceKind::Bank("w"),
+    replica_choice: ReplicaChoice::Home(&[0, 2]),
     broken_links: &[(0, 2), (2, 0)],
     eager: true,
-    pinned: (13_518, 40),
+    expected_size: (13_518, 40),
     ..THREE
 };
 
@@ -76,11 +78,11 @@ pub const RESTART: Model = Model {
     name: "bank-restart",
     purpose: "a leader that restarts between two withdrawals",
     scripts: &["u", "u"],
-    serves: Serves::Bank("w"),
-    asks: Asks::Home(&[0, 0]),
+    service: ServiceKind::Bank("w"),
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
     crashes: &[1],
-    pinned: (54_376, 28),
-    ..PLAIN
+    expected_size: (54_376, 28),
+    ..DEFAULTS
 };
 
 /// The leader repeats its messages, and gets a request from the client and from the other replica.
@@ -88,10 +90,10 @@ pub const LOSS: Model = Model {
     name: "bank-loss",
     purpose: "a deposit and a repeated withdrawal while messages are lost",
     scripts: &["uu"],
-    asks: Asks::Home(&[0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
-    net: Net::Lossy,
-    pinned: (884_584, 34),
+    network: NetworkModel::Lossy,
+    expected_size: (884_584, 34),
     ..BANK
 };
 
@@ -100,9 +102,9 @@ pub const INTEREST_CRASH: Model = Model {
     name: "interest-crash",
     purpose: "interest and a deposit while a replica with a barrier crashes",
     scripts: &["u", "u"],
-    asks: Asks::Home(&[1, 0]),
+    replica_choice: ReplicaChoice::Home(&[1, 0]),
     crashes: &[0, 1],
-    pinned: (6_588, 26),
+    expected_size: (6_588, 26),
     ..INTEREST
 };
 
@@ -111,13 +113,13 @@ pub const TAKEOVER: Model = Model {
     name: "interest-lost",
     purpose: "a replica takes over a payment of interest from a silent leader",
     scripts: &["u"],
-    serves: Serves::Bank("i"),
-    asks: Asks::Home(&[0]),
+    service: ServiceKind::Bank("i"),
+    replica_choice: ReplicaChoice::Home(&[0]),
     takeovers: true,
     views: 2,
     crashes: &[1],
-    pinned: (24_765, 34),
-    ..PLAIN
+    expected_size: (24_765, 34),
+    ..DEFAULTS
 };
 
 /// A majority of barriers is not enough.
@@ -126,10 +128,10 @@ pub const INTEREST_THREE: Model = Model {
     purpose: "interest and a deposit at three replicas",
     writable: 3,
     scripts: &["u", "u"],
-    asks: Asks::Home(&[2, 0]),
+    replica_choice: ReplicaChoice::Home(&[2, 0]),
     links: Links::Only(&[]),
     eager: true,
-    pinned: (1_537, 25),
+    expected_size: (1_537, 25),
     ..INTEREST
 };
 
@@ -138,11 +140,11 @@ pub const INTEREST_TWICE: Model = Model {
     name: "interest-twice",
     purpose: "a withdrawal between two payments of interest, and a deposit",
     scripts: &["uuu", "u"],
-    serves: Serves::Bank("iwid"),
-    asks: Asks::Home(&[0, 1]),
+    service: ServiceKind::Bank("iwid"),
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
-    pinned: (268_364, 42),
-    ..PLAIN
+    expected_size: (268_364, 42),
+    ..DEFAULTS
 };
 
 /// The repeated request reaches a replica that has the update, but does not know that its peer has it.
@@ -150,11 +152,11 @@ pub const INTEREST_AGAIN: Model = Model {
     name: "interest-again",
     purpose: "a payment of interest that its client repeats at another replica",
     scripts: &["u"],
-    serves: Serves::Bank("i"),
-    asks: Asks::Home(&[0]),
+    service: ServiceKind::Bank("i"),
+    replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
-    pinned: (368, 18),
-    ..PLAIN
+    expected_size: (368, 18),
+    ..DEFAULTS
 };
 
 /// The counterexample of the tutorial.
@@ -162,8 +164,8 @@ pub const NAIVE_BANK: Model = Model {
     name: "bank-naive",
     purpose: "a bank account with causal withdrawals: an unsuitable service",
     scripts: &["ut1u", "wu"],
-    serves: Serves::NaiveBank,
-    expected: Expected::Refuted("replicas with equal updates give equal answers"),
-    pinned: (11_703, 22),
-    ..PLAIN
+    service: ServiceKind::NaiveBank,
+    expected: ExpectedVerdict::Violated("replicas with equal updates give equal answers"),
+    expected_size: (11_703, 22),
+    ..DEFAULTS
 };

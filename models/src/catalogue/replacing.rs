@@ -1,6 +1,6 @@
 //! The models in which a replica is replaced.
 
-use crate::model::{Asks, Model, Net, PLAIN};
+use crate::model::{DEFAULTS, Model, NetworkModel, ReplicaChoice};
 
 /// The old replica is lost, restored and replaced at any moment.
 pub const ANY_MOMENT: Model = Model {
@@ -9,8 +9,8 @@ pub const ANY_MOMENT: Model = Model {
     writable: 3,
     scripts: &["uq", "u"],
     replaces: true,
-    pinned: (608_933, 28),
-    ..PLAIN
+    expected_size: (608_933, 28),
+    ..DEFAULTS
 };
 
 /// A replacement with lost messages.
@@ -18,8 +18,8 @@ pub const LOSS: Model = Model {
     name: "replace-loss",
     purpose: "the same with lost messages",
     scripts: &["uq"],
-    net: Net::Lossy,
-    pinned: (38_422, 25),
+    network: NetworkModel::Lossy,
+    expected_size: (38_422, 25),
     ..ANY_MOMENT
 };
 
@@ -28,9 +28,9 @@ pub const LATE: Model = Model {
     name: "replace-late",
     purpose: "the same with repeated requests, also after records and identifiers are discarded",
     scripts: &["uu"],
-    late: true,
-    net: Net::Echoes,
-    pinned: (150_090, 29),
+    tracks_late_duplicates: true,
+    network: NetworkModel::DuplicatesToSameReplica,
+    expected_size: (150_090, 29),
     ..ANY_MOMENT
 };
 
@@ -40,8 +40,8 @@ pub const TWO_STAY: Model = Model {
     purpose: "the same with two remaining replicas, which must both record the replacement",
     writable: 4,
     scripts: &["u"],
-    asks: Asks::Home(&[1]),
+    replica_choice: ReplicaChoice::Home(&[1]),
     deep: true,
-    pinned: (4_102_876, 40),
+    expected_size: (4_102_876, 40),
     ..ANY_MOMENT
 };

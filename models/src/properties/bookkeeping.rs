@@ -1,8 +1,8 @@
 //! Timestamps, logs, tables and the journal.
 
-use super::duties::kept;
+use super::step_properties::kept;
 use crate::{
-    party::{ManagerLocal, broken},
+    node::{ReplicaNodeState, violation},
     view::View,
 };
 use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
@@ -11,14 +11,14 @@ use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
 /// one row for each member, and the value agrees with the deduplication table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_in_good_shape(view: &View<'_>) -> bool {
-    let entries = usize::from(view.setting.membership.writable);
-    kept(view, broken::UNSOUND)
-        && view.managers.iter().all(|(_, m)| {
+    let entries = usize::from(view.constants.membership.writable);
+    kept(view, violation::UNSOUND)
+        && view.replicas.iter().all(|(_, m)| {
             let replica = &m.state.replica;
             let table = &m.state.known_by_peer;
             replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
-                && table.len() == usize::from(view.setting.membership.replicas)
+                && table.len() == usize::from(view.constants.membership.replicas)
                 && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
                 && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         })
@@ -27,11 +27,12 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
 /// No timestamp counts updates that its replica has not recorded.
 /// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn nothing_from_the_future(view: &View<'_>) -> bool {
-    let issued = |k: ReplicaId, m: &ManagerLocal, ts: &Timestamp| {
-        !view.setting.membership.is_writable(k) || ts.get(k) <= m.state.replica.replica_ts().get(k)
+    let issued = |k: ReplicaId, m: &ReplicaNodeState, ts: &Timestamp| {
+        !view.constants.membership.is_writable(k)
+            || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
-    let honest = view.setting.honest;
-    let managers = view.manager_pairs().all(|((_, a), (k, m))| {
+    let honest = view.constants.honest_clients;
+    let replicas = view.manager_pairs().all(|((_, a), (k, m))| {
         let replica = &a.state.replica;
         let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
         issued(k, m, replica.replica_ts())
@@ -40,14 +41,14 @@ pub fn nothing_from_the_future(view: &View<'_>) -> bool {
             && log
     });
     let clients = view.meetings().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
-    managers && clients
+    replicas && clients
 }
 
 /// The timestamp of a record contains the updates that its client had seen, and the record itself. It
 /// contains nothing else, except for ordered updates if a barrier was raised.
 /// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
 pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         m.records().all(|r| {
             let RecordKey { origin, seq } = r.key();
             r.update.prev.get(origin) < seq && r.is_stamped()
@@ -73,7 +74,7 @@ pub fn stamps_are_unique(view: &View<'_>) -> bool {
 /// The value contains only updates that are or were in the log.
 /// See `docs/properties.md#the-value-contains-only-received-updates`.
 pub fn value_within_log(view: &View<'_>) -> bool {
-    view.managers
+    view.replicas
         .iter()
         .all(|(_, m)| m.state.replica.replica_ts().covers(m.state.replica.value_ts()))
 }
@@ -82,7 +83,7 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 /// collection has not passed, and the blocked ones.
 /// See `docs/properties.md#the-log-has-no-gaps`.
 pub fn log_has_no_holes(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let held = replica.replica_ts();
         let gone = replica.discarded();
@@ -101,7 +102,7 @@ pub fn log_has_no_holes(view: &View<'_>) -> bool {
 /// No timestamp decreases, except after a crash.
 /// See `docs/properties.md#timestamps-never-decrease`.
 pub fn timestamps_grow(view: &View<'_>) -> bool {
-    kept(view, broken::MONOTONE)
+    kept(view, violation::MONOTONE)
 }
 
 /// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
@@ -117,7 +118,7 @@ pub fn knowledge_is_true(view: &View<'_>) -> bool {
 /// for each other.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
-    let membership = view.setting.membership;
+    let membership = view.constants.membership;
     view.manager_pairs().all(|((i, a), (j, b))| {
         let matters = membership.is_writable(i) || membership.is_writable(j);
         !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
@@ -127,51 +128,51 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 /// Discarded records are applied.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
 pub fn discarded_has_run(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
-        let ran = m.ran();
+    view.replicas.iter().all(|(_, m)| {
+        let ran = m.applied();
         let replica = &m.state.replica;
         let gone = |r: &&crate::view::Record| replica.record(r.key()).is_none();
         m.records()
             .filter(gone)
-            .all(|r| ran.has(r.update.op.tag) && replica.value_ts().covers(&r.ts))
+            .all(|r| ran.contains(r.update.op.tag) && replica.value_ts().covers(&r.ts))
     })
 }
 
 /// A reply covers every record of its update that the replying replica holds.
 /// See `docs/properties.md#a-reply-covers-every-record-of-its-update`.
 pub fn replies_cover(view: &View<'_>) -> bool {
-    kept(view, broken::REPLY)
+    kept(view, violation::REPLY)
 }
 
 /// A read-only replica takes no update: it has no entry to count it in.
 /// See `docs/properties.md#a-read-only-replica-records-no-updates`.
 pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
-    kept(view, broken::READ_ONLY)
+    kept(view, violation::READ_ONLY)
 }
 
 /// All updates in a sent message are on disk.
 /// See `docs/properties.md#nothing-is-sent-before-it-is-durable`.
 pub fn durable_before_sent(view: &View<'_>) -> bool {
-    kept(view, broken::DURABLE)
+    kept(view, violation::DURABLE)
 }
 
 /// The journal reproduces the replica from an empty one.
 /// See `docs/properties.md#the-journal-reproduces-the-replica`.
 pub fn journal_accounts(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| m.disk == m.state.replica)
+    view.replicas.iter().all(|(_, m)| m.disk == m.state.replica)
 }
 
 /// The replica replies to every update, and to every query whose dependencies it has applied, without
 /// contact to others.
 /// See `docs/properties.md#an-isolated-replica-still-serves-clients`.
 pub fn alone_it_serves(view: &View<'_>) -> bool {
-    kept(view, broken::AVAILABLE)
+    kept(view, violation::AVAILABLE)
 }
 
 /// However often an update is requested of one replica, it makes one record of it.
 /// See `docs/properties.md#a-replica-records-an-update-once`.
 pub fn one_record_each(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(i, m)| {
+    view.replicas.iter().all(|(i, m)| {
         let own = || m.records().filter(|r| r.origin == *i).map(|r| r.update.id);
         own().collect::<std::collections::BTreeSet<_>>().len() == own().count()
     })
@@ -180,13 +181,13 @@ pub fn one_record_each(view: &View<'_>) -> bool {
 /// The log is a set: nothing is written twice.
 /// See `docs/properties.md#a-record-is-journalled-once`.
 pub fn journalled_once(view: &View<'_>) -> bool {
-    kept(view, broken::TWICE)
+    kept(view, violation::TWICE)
 }
 
 /// No record of a forgotten identifier comes in.
 /// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
 pub fn forgotten_stays_away(view: &View<'_>) -> bool {
-    kept(view, broken::FORGOTTEN)
+    kept(view, violation::FORGOTTEN)
 }
 
 /// When a replica forgets an identifier, it has received every record of that update.

@@ -2,7 +2,7 @@
 
 use crate::{
     application::{FENCE, Tags},
-    party::Cause,
+    node::Dependencies,
     view::{Record, View},
 };
 use chinwag::{ReplicaId, Timestamp};
@@ -10,15 +10,15 @@ use chinwag::{ReplicaId, Timestamp};
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
 /// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
 pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        let ran = m.ran();
+        let ran = m.applied();
         let covered = || m.records().filter(|r| replica.value_ts().covers(&r.ts));
-        let mut merged = view.setting.membership.zero();
+        let mut merged = view.constants.membership.zero();
         for r in covered() {
             merged.merge(&r.ts);
         }
-        covered().all(|r| ran.has(r.update.op.tag)) && merged == *replica.value_ts()
+        covered().all(|r| ran.contains(r.update.op.tag)) && merged == *replica.value_ts()
     })
 }
 
@@ -29,7 +29,7 @@ pub fn timestamps_are_closed(view: &View<'_>) -> bool {
     let closed = |ts: &Timestamp, r: &Record| ts.get(r.origin) != r.key().seq || ts.covers(&r.ts);
     // Behind a barrier, a client learns a position before the dependencies of that position are decided.
     let is_causal = |r: &&Record| r.origin != ReplicaId::SEQUENCER;
-    !view.setting.honest
+    !view.constants.honest_clients
         || view
             .manager_pairs()
             .all(|((_, a), (_, b))| b.records().all(|r| closed(a.state.replica.value_ts(), r)))
@@ -61,16 +61,16 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
 /// Causal order, judged by the actions of the clients and without timestamps.
 /// See `docs/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
 pub fn execution_respects_what_clients_saw(view: &View<'_>) -> bool {
-    ran_after(view, |cause| cause.own.or(cause.read).or(cause.told))
+    ran_after(view, |cause| cause.own.union(cause.read).union(cause.told))
 }
 
 /// Returns whether every replica applied the updates of each client after the updates in `past`.
-pub(super) fn ran_after(view: &View<'_>, past: fn(&Cause) -> Tags) -> bool {
+pub(super) fn ran_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) -> bool {
     view.meetings().all(|(client, _, manager)| {
-        client.causes.iter().all(|cause| {
+        client.dependencies.iter().all(|cause| {
             let order = manager.order();
             let Some(at) = order.iter().position(|tag| *tag == cause.tag) else { return true };
-            past(cause).within(order[..at].iter().copied().collect())
+            past(cause).is_subset(order[..at].iter().copied().collect())
         })
     })
 }
@@ -78,15 +78,15 @@ pub(super) fn ran_after(view: &View<'_>, past: fn(&Cause) -> Tags) -> bool {
 /// No replica applies an operation twice, however often it was sent.
 /// See `docs/properties.md#an-update-is-applied-at-most-once`.
 pub fn at_most_once(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| m.ran().0.count_ones() as usize == m.order().len())
+    view.replicas.iter().all(|(_, m)| m.applied().0.count_ones() as usize == m.order().len())
 }
 
 /// A record that does not wait any more belongs to an operation that ran.
 /// See `docs/properties.md#no-update-is-mistaken-for-another`.
 pub fn no_false_duplicate(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
-        let ran = m.ran();
+    view.replicas.iter().all(|(_, m)| {
+        let ran = m.applied();
         let waiting = Tags::from_iter(m.state.replica.pending().map(|r| r.update.op.tag));
-        m.records().all(|r| ran.has(r.update.op.tag) || waiting.has(r.update.op.tag))
+        m.records().all(|r| ran.contains(r.update.op.tag) || waiting.contains(r.update.op.tag))
     })
 }

@@ -3,7 +3,7 @@
 
 use crate::{
     application::{Application, Tags},
-    party::ManagerLocal,
+    node::ReplicaNodeState,
     view::View,
 };
 use chinwag::{
@@ -14,7 +14,7 @@ use chinwag::{
 /// After a step, no update or query with met dependencies is still blocked.
 /// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
 pub fn nothing_ready_waits(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let value_ts = m.state.replica.value_ts();
         let waits = |r: &LogRecord<_>| {
@@ -31,8 +31,8 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.replica;
         let y = &b.state.replica;
-        let same = || x.value().value == y.value().value || !view.setting.lawful;
-        x.value_ts() != y.value_ts() || a.ran() == b.ran() && same()
+        let same = || x.value().value == y.value().value || !view.constants.commutative;
+        x.value_ts() != y.value_ts() || a.applied() == b.applied() && same()
     })
 }
 
@@ -40,15 +40,15 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
 /// See `docs/properties.md#replicas-with-equal-updates-give-equal-answers`.
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
-        let show = |m: &ManagerLocal| m.state.replica.value().value.show();
-        a.ran() != b.ran() || show(a) == show(b)
+        let show = |m: &ReplicaNodeState| m.state.replica.value().value.show();
+        a.applied() != b.applied() || show(a) == show(b)
     })
 }
 
 /// The value of each replica has the properties that the service itself demands.
 /// See `docs/properties.md#values-have-the-properties-of-their-service`.
 pub fn services_own(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
+    view.replicas.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
 /// When no message is in flight and nobody has a reason to send one, all replicas have received and applied
@@ -58,20 +58,22 @@ pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.manager_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.replica;
         let y = &b.state.replica;
-        x.replica_ts() == y.replica_ts() && x.value_ts() == y.value_ts() && a.ran() == b.ran()
+        x.replica_ts() == y.replica_ts()
+            && x.value_ts() == y.value_ts()
+            && a.applied() == b.applied()
     })
 }
 
 /// Every replica has applied every update, except lost updates and those that depend on them.
 /// See `docs/properties.md#every-update-is-eventually-applied-everywhere`.
 pub fn all_executed_everywhere(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let waiting: Tags = replica.pending().map(|r| r.update.op.tag).collect();
-        let abandoned = view.clients.iter().fold(Tags::default(), |all, c| all.or(c.abandoned));
-        let known = m.ran().or(waiting).or(lost_updates(view)).or(abandoned);
+        let abandoned = view.clients.iter().fold(Tags::default(), |all, c| all.union(c.abandoned));
+        let known = m.applied().union(waiting).union(lost_updates(view)).union(abandoned);
         replica.pending().all(|r| view.waits_for_lost(&r.update.prev))
-            && view.setting.asked.within(known)
+            && view.constants.updates.is_subset(known)
     })
 }
 
@@ -79,16 +81,16 @@ pub fn all_executed_everywhere(view: &View<'_>) -> bool {
 /// depend on lost ones.
 fn lost_updates(view: &View<'_>) -> Tags {
     let held = |r: &&crate::view::Record| {
-        view.managers.iter().any(|(_, m)| m.received.contains_key(&r.key()))
+        view.replicas.iter().any(|(_, m)| m.received.contains_key(&r.key()))
     };
     let alone = view.lost.iter().flat_map(|(_, ghost)| ghost.records()).filter(|r| !held(r));
     let alone: Tags = alone.map(|r| r.update.op.tag).collect();
     let mut asked_for = Tags::default();
     for c in &view.clients {
-        asked_for = asked_for.or(c.own);
+        asked_for = asked_for.union(c.own);
     }
     let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
-    let stuck = blocked().any(|c| c.must.is_some());
+    let stuck = blocked().any(|c| c.required.is_some());
     // An ordered update gets no position without its dependencies, and later requests wait for its reply.
     let is_ordered = |request: &Request<Application>| match request {
         Request::Update(op) | Request::Independent(op) => Application::order(op) != Order::Causal,
@@ -96,16 +98,16 @@ fn lost_updates(view: &View<'_>) -> Tags {
     };
     let unordered =
         blocked().filter(|c| c.state.in_flight.values().any(|sent| is_ordered(&sent.request)));
-    let alone = unordered.fold(alone, |all, c| all.or(Tags(c.own.0 & !c.stamped.0)));
-    let unasked = Tags(view.setting.asked.0 & !asked_for.0);
-    alone.or(if stuck { unasked } else { Tags::default() })
+    let alone = unordered.fold(alone, |all, c| all.union(Tags(c.own.0 & !c.acknowledged.0)));
+    let unasked = Tags(view.constants.updates.0 & !asked_for.0);
+    alone.union(if stuck { unasked } else { Tags::default() })
 }
 
 /// Every client has finished its requests, except clients that wait for a lost update which they have seen.
 /// See `docs/properties.md#every-query-is-eventually-answered`.
 pub fn all_answered(view: &View<'_>) -> bool {
     view.clients.iter().all(|c| {
-        c.must.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
+        c.required.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
             || view.waits_for_lost(&c.state.ts)
     })
 }
@@ -113,7 +115,7 @@ pub fn all_answered(view: &View<'_>) -> bool {
 /// All logs are empty, except for records that depend on a lost update.
 /// See `docs/properties.md#logs-are-eventually-empty`.
 pub fn logs_drain(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let stuck = replica.pending().filter(|r| view.waits_for_lost(&r.update.prev));
         replica.log().eq(stuck)
@@ -124,7 +126,7 @@ pub fn logs_drain(view: &View<'_>) -> bool {
 /// record cannot leave a log.
 /// See `docs/properties.md#the-deduplication-table-eventually-holds-only-unacknowledged-updates`.
 pub fn executed_table_drains(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| {
+    view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let is_stuck = |client| replica.waiting_of(client).next().is_some();
         needless(replica).all(|id| is_stuck(id.front_end))
@@ -135,7 +137,7 @@ pub fn executed_table_drains(view: &View<'_>) -> bool {
 ///
 /// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
 /// identifier stays until the next update of this client, and does not count.
-pub fn needless_identifiers<S: Service>(replica: &Replica<S>) -> usize {
+pub fn acknowledged_identifiers<S: Service>(replica: &Replica<S>) -> usize {
     needless(replica).count()
 }
 

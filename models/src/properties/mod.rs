@@ -6,13 +6,13 @@
 mod bookkeeping;
 mod causality;
 mod convergence;
-mod duties;
 pub(crate) mod ordered;
 mod premises;
 mod sessions;
+mod step_properties;
 mod witnesses;
 
-pub use convergence::needless_identifiers;
+pub use convergence::acknowledged_identifiers;
 pub use premises::{Premise, premise_of};
 
 use crate::view::View;
@@ -43,7 +43,7 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub struct Property {
     /// The property in words.
-    pub sentence: &'static str,
+    pub name: &'static str,
     /// The kind of the property.
     pub kind: Kind,
     /// The necessary part of the state.
@@ -55,7 +55,7 @@ pub struct Property {
 macro_rules! properties {
     ($($kind:ident $scope:ident $sentence:literal => $holds:path;)*) => {
         &[$(Property {
-            sentence: $sentence,
+            name: $sentence,
             kind: Kind::$kind,
             scope: Scope::$scope,
             holds: $holds,
@@ -107,24 +107,24 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a record is journalled once"                                                    => bookkeeping::journalled_once;
     Always Node "a late duplicate is never applied again"                                        => bookkeeping::forgotten_stays_away;
     Always Pair "a late duplicate is never recorded again"                                       => bookkeeping::forgotten_everywhere;
-    Always Node "an update acknowledges exactly the finished requests"                           => duties::acknowledges_exactly;
-    Always Node "a request stays the same until it is answered"                                  => duties::requests_stay_the_same;
-    Always Node "an open request goes to the next replica"                                       => duties::requests_go_where_they_should;
-    Always Node "a client gets each reply once"                                                  => duties::replies_are_reported_once;
-    Always Node "a request waits only for the replies that it depends on"                        => duties::requests_wait_for_replies_only;
-    Always Node "a session's timestamp covers exactly its replies"                               => duties::sessions_cover_their_replies;
-    Always Node "client requests never exceed a limit"                                           => duties::limits_are_kept;
-    Always Node "a timer runs for each peer and each open request"                               => duties::timers_run;
-    Always Node "a timer runs while a replica waits for the vote"                                => duties::vote_timer_runs;
-    Always Node "gossip carries exactly the records that a peer may lack"                        => duties::gossip_is_exact;
-    Always Node "fragments have the same content as their message"                               => duties::fragments_are_faithful;
-    Always Node "a replica accepts gossip up to the first gap"                                   => duties::gossip_is_heard;
-    Always Node "a replica that lost updates reports it"                                         => duties::loss_is_reported;
-    Always Node "a replica requests missing updates at once"                                     => duties::missing_updates_are_fetched;
-    Always Node "a full batch goes to every partner at once"                                     => duties::batches_are_sent;
-    Always Node "a log record is discarded once every replica is known to have it"               => duties::logs_are_collected;
-    Always Node "discarding a record removes the identifiers that it acknowledges"               => duties::acknowledged_ids_are_forgotten;
-    Always Node "each request gets the correct reply"                                            => duties::replies_are_due;
+    Always Node "an update acknowledges exactly the finished requests"                           => step_properties::acknowledges_exactly;
+    Always Node "a request stays the same until it is answered"                                  => step_properties::requests_stay_the_same;
+    Always Node "an open request goes to the next replica"                                       => step_properties::requests_go_where_they_should;
+    Always Node "a client gets each reply once"                                                  => step_properties::replies_are_reported_once;
+    Always Node "a request waits only for the replies that it depends on"                        => step_properties::requests_wait_for_replies_only;
+    Always Node "a session's timestamp covers exactly its replies"                               => step_properties::sessions_cover_their_replies;
+    Always Node "client requests never exceed a limit"                                           => step_properties::limits_are_kept;
+    Always Node "a timer runs for each peer and each open request"                               => step_properties::timers_run;
+    Always Node "a timer runs while a replica waits for the vote"                                => step_properties::vote_timer_runs;
+    Always Node "gossip carries exactly the records that a peer may lack"                        => step_properties::gossip_is_exact;
+    Always Node "fragments have the same content as their message"                               => step_properties::fragments_are_faithful;
+    Always Node "a replica accepts gossip up to the first gap"                                   => step_properties::gossip_is_heard;
+    Always Node "a replica that lost updates reports it"                                         => step_properties::loss_is_reported;
+    Always Node "a replica requests missing updates at once"                                     => step_properties::missing_updates_are_fetched;
+    Always Node "a full batch goes to every partner at once"                                     => step_properties::batches_are_sent;
+    Always Node "a log record is discarded once every replica is known to have it"               => step_properties::logs_are_collected;
+    Always Node "discarding a record removes the identifiers that it acknowledges"               => step_properties::acknowledged_ids_are_forgotten;
+    Always Node "each request gets the correct reply"                                            => step_properties::replies_are_due;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
     Always End  "every update is eventually applied everywhere"                                  => convergence::all_executed_everywhere;
     Always End  "client histories are causally consistent"                                       => crate::histories::histories_are_causal;
@@ -156,27 +156,27 @@ pub const PROPERTIES: &[Property] = properties! {
 };
 
 /// The property that the engine judges itself, because a run that violates it has no final state.
-pub const SILENCE: Promise = Promise { sentence: "gossip terminates" };
+pub const SILENCE: Invariant = Invariant { name: "gossip terminates" };
 
 /// The property that judges the `always(..)` of users' models.
 pub const OF_THE_SERVICE: &str = "values have the properties of their service";
 
 /// A property and its explanation.
 #[derive(Clone, Copy, Debug)]
-pub struct Promise {
+pub struct Invariant {
     /// The property in words.
-    pub sentence: &'static str,
+    pub name: &'static str,
 }
 
 /// Everything that is promised, [`SILENCE`] last.
-pub fn promises() -> impl Iterator<Item = Promise> {
+pub fn promises() -> impl Iterator<Item = Invariant> {
     let table = PROPERTIES.iter().filter(|property| property.kind == Kind::Always);
-    let table = table.map(|p| Promise { sentence: p.sentence });
+    let table = table.map(|p| Invariant { name: p.name });
     table.chain([SILENCE])
 }
 
 /// Is the property judged for each step by itself, by the handler's input and effects?
-pub fn is_of_a_step(sentence: &str) -> bool {
+pub fn is_step_property(sentence: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");
     index_of(sentence).is_some_and(|at| first <= Some(at) && Some(at) <= last)
@@ -184,5 +184,5 @@ pub fn is_of_a_step(sentence: &str) -> bool {
 
 /// The place of a property in the table.
 pub fn index_of(sentence: &str) -> Option<usize> {
-    PROPERTIES.iter().position(|p| p.sentence == sentence)
+    PROPERTIES.iter().position(|p| p.name == sentence)
 }

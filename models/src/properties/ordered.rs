@@ -1,9 +1,9 @@
 //! Properties of forced and immediate updates.
 
-use super::duties::kept;
+use super::step_properties::kept;
 use crate::{
     application::{Application, Tag, Tags, Value},
-    party::{ManagerLocal, broken},
+    node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
 use chinwag::{Order, ReplicaId, Service};
@@ -12,7 +12,7 @@ use chinwag::{Order, ReplicaId, Service};
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
-    kept(view, broken::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
+    kept(view, violation::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
 }
 
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
@@ -20,12 +20,12 @@ pub fn one_outcome(view: &View<'_>) -> bool {
 pub fn survive_a_loss(view: &View<'_>) -> bool {
     // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
     let mut voters =
-        view.managers.iter().filter(|(id, _)| !view.setting.membership.is_newcomer(*id));
-    kept(view, broken::UNCHOSEN) && voters.all(|(_, m)| unfounded_vote(m).is_none())
+        view.replicas.iter().filter(|(id, _)| !view.constants.membership.is_newcomer(*id));
+    kept(view, violation::UNCHOSEN) && voters.all(|(_, m)| unfounded_vote(m).is_none())
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.
-pub fn unfounded_vote(manager: &ManagerLocal) -> Option<&Record> {
+pub fn unfounded_vote(manager: &ReplicaNodeState) -> Option<&Record> {
     let replica = &manager.state.replica;
     let first = replica.votes().accepted.as_ref()?.records.first()?;
     (!replica.replica_ts().covers(&first.update.prev)).then_some(first)
@@ -34,18 +34,18 @@ pub fn unfounded_vote(manager: &ManagerLocal) -> Option<&Record> {
 /// At every replica, the granted withdrawals never exceed the deposits and their interest.
 /// See `docs/properties.md#no-balance-is-ever-negative`.
 pub fn no_overdraft(view: &View<'_>) -> bool {
-    let mut values = view.managers.iter().map(|(_, m)| &m.state.replica.value().value);
+    let mut values = view.replicas.iter().map(|(_, m)| &m.state.replica.value().value);
     !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
 }
 
 /// Each position of the total order has one update, with one decision, and replicas apply them in this order.
 /// See `docs/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
 pub fn same_order(view: &View<'_>) -> bool {
-    let alike = |a: &ManagerLocal, b: &ManagerLocal| {
+    let alike = |a: &ReplicaNodeState, b: &ReplicaNodeState| {
         let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
         ordered(a).all(same)
     };
-    let in_order = |m: &ManagerLocal| {
+    let in_order = |m: &ReplicaNodeState| {
         let positions =
             ordered(m).map(|r| m.order().iter().position(|tag| *tag == r.update.op.tag));
         let places: Vec<_> = positions.flatten().collect();
@@ -57,7 +57,7 @@ pub fn same_order(view: &View<'_>) -> bool {
 /// The same updates run before an immediate one on every replica.
 /// See `docs/properties.md#an-immediate-update-has-one-place-among-all-updates`.
 pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
-    let before = |m: &ManagerLocal, tag: Tag| {
+    let before = |m: &ReplicaNodeState, tag: Tag| {
         let place = m.order().iter().position(|other| *other == tag)?;
         Some(Tags::from_iter(m.order()[..place].iter().copied()))
     };
@@ -70,12 +70,12 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
 }
 
 /// The immediate updates that a replica has received.
-pub fn immediate(manager: &ManagerLocal) -> impl Iterator<Item = Tag> {
+pub fn immediate(manager: &ReplicaNodeState) -> impl Iterator<Item = Tag> {
     let is_immediate = |r: &&Record| Application::order(&r.update.op) == Order::Immediate;
     ordered(manager).filter(is_immediate).map(|r| r.update.op.tag)
 }
 
 /// The ordered updates that a replica has received, by position.
-pub fn ordered(manager: &ManagerLocal) -> impl Iterator<Item = &Record> {
+pub fn ordered(manager: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
     manager.records().filter(|record| record.origin == ReplicaId::SEQUENCER)
 }

@@ -177,7 +177,7 @@ mod tests {
         let times = |promise: &str| {
             PREMISES.iter().flat_map(|(_, promises)| *promises).filter(|p| **p == promise).count()
         };
-        let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.sentence);
+        let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
         let unplaced = of(Kind::Always).filter(|promise| times(promise) != 1);
         let unknown = PREMISES.iter().filter_map(|(premise, _)| match premise {
             Premise::Seen(witness) if of(Kind::Sometimes).all(|known| known != *witness) => {

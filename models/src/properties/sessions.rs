@@ -1,25 +1,25 @@
 //! The session guarantees. Most are judged when an answer arrives, by the actions of the client and without
 //! timestamps.
 
-use super::{causality::ran_after, duties::kept};
-use crate::{application::Tags, party::broken, view::View};
+use super::{causality::ran_after, step_properties::kept};
+use crate::{application::Tags, node::violation, view::View};
 
 /// Every answer contains the client's earlier updates.
 /// See `docs/properties.md#read-your-writes`.
 pub fn reads_own_writes(view: &View<'_>) -> bool {
-    kept(view, broken::OWN_WRITES)
+    kept(view, violation::OWN_WRITES)
 }
 
 /// Every answer contains all updates of earlier answers.
 /// See `docs/properties.md#monotonic-reads`.
 pub fn reads_are_monotonic(view: &View<'_>) -> bool {
-    kept(view, broken::READS)
+    kept(view, violation::READS)
 }
 
 /// Every answer contains the updates that other clients had mentioned.
 /// See `docs/properties.md#a-client-sees-updates-that-other-clients-told-it-about`.
 pub fn sees_what_it_was_told(view: &View<'_>) -> bool {
-    kept(view, broken::HEARSAY)
+    kept(view, violation::HEARSAY)
 }
 
 /// A client's updates run in its order, everywhere.
@@ -37,17 +37,17 @@ pub fn writes_follow_reads(view: &View<'_>) -> bool {
 /// The timestamp of an answer covers the dependencies of the query.
 /// See `docs/properties.md#a-read-reflects-everything-its-session-has-seen`.
 pub fn answers_are_fresh(view: &View<'_>) -> bool {
-    kept(view, broken::FRESH)
+    kept(view, violation::FRESH)
 }
 
 /// An answer contains all updates in its timestamp.
 /// See `docs/properties.md#an-answer-contains-the-updates-that-its-timestamp-covers`.
 pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
     view.meetings().all(|(client, _, manager)| {
-        client.last.as_ref().is_none_or(|seen| {
+        client.last_answer.as_ref().is_none_or(|seen| {
             let shown: Tags = seen.answer.order.iter().copied().collect();
             let covered = manager.records().filter(|r| seen.ts.covers(&r.ts));
-            covered.into_iter().all(|r| shown.has(r.update.op.tag))
+            covered.into_iter().all(|r| shown.contains(r.update.op.tag))
         })
     })
 }

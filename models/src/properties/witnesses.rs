@@ -3,25 +3,25 @@
 use super::ordered::{immediate, ordered};
 use crate::{
     application::Tags,
-    party::{Cause, ManagerLocal},
+    node::{Dependencies, ReplicaNodeState},
     view::{Record, View},
 };
 use chinwag::protocol::RecordKey;
 
 /// A replica has applied an update.
 pub fn an_update_ran(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| !m.order().is_empty())
+    view.replicas.iter().any(|(_, m)| !m.order().is_empty())
 }
 
 /// Two replicas have executed one update.
 pub fn an_update_ran_at_two(view: &View<'_>) -> bool {
     let both = |a: Tags, b: Tags| a.0 & b.0 != 0;
-    view.manager_pairs().any(|((_, a), (_, b))| both(a.ran(), b.ran()))
+    view.manager_pairs().any(|((_, a), (_, b))| both(a.applied(), b.applied()))
 }
 
 /// A timestamp table is not empty.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
-    let zero = view.setting.membership.zero();
+    let zero = view.constants.membership.zero();
     view.manager_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
 }
 
@@ -32,58 +32,62 @@ pub fn reads_what_it_wrote(view: &View<'_>) -> bool {
 
 /// A client that has seen something waits for another answer.
 pub fn reads_again(view: &View<'_>) -> bool {
-    let shown = |cause: &Cause| cause.read != Tags::default();
-    view.clients.iter().any(|c| c.must.as_ref().is_some_and(shown))
+    let shown = |cause: &Dependencies| cause.read != Tags::default();
+    view.clients.iter().any(|c| c.required.as_ref().is_some_and(shown))
 }
 
 /// A client waits for an answer that must contain an update which another client mentioned.
 pub fn asks_after_hearsay(view: &View<'_>) -> bool {
-    let told = |cause: &Cause| cause.told != Tags::default();
-    view.clients.iter().any(|c| c.must.as_ref().is_some_and(told))
+    let told = |cause: &Dependencies| cause.told != Tags::default();
+    view.clients.iter().any(|c| c.required.as_ref().is_some_and(told))
 }
 
 /// A client asked for an update after another of its own.
 pub fn writes_twice(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| c.causes.iter().any(|cause| cause.own != Tags::default()))
+    view.clients.iter().any(|c| c.dependencies.iter().any(|cause| cause.own != Tags::default()))
 }
 
 /// A client asked for an update after it had read another.
 pub fn writes_after_it_read(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| c.causes.iter().any(|cause| cause.read != Tags::default()))
+    view.clients.iter().any(|c| c.dependencies.iter().any(|cause| cause.read != Tags::default()))
 }
 
 /// An answer contained an update.
 pub fn an_answer_shows_an_update(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| c.last.as_ref().is_some_and(|seen| !seen.answer.order.is_empty()))
+    view.clients
+        .iter()
+        .any(|c| c.last_answer.as_ref().is_some_and(|seen| !seen.answer.order.is_empty()))
 }
 
 /// An update is logged and not stable.
 pub fn an_update_waits(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| m.state.replica.pending_count() > 0)
+    view.replicas.iter().any(|(_, m)| m.state.replica.pending_count() > 0)
 }
 
 /// A query is blocked.
 pub fn a_query_waits(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| !m.state.waiting.is_empty())
+    view.replicas.iter().any(|(_, m)| !m.state.waiting.is_empty())
 }
 
 /// Two replicas reflect the same updates and ran them in different orders.
 pub fn orders_differ(view: &View<'_>) -> bool {
-    view.manager_pairs().any(|((_, a), (_, b))| a.ran() == b.ran() && a.order() != b.order())
+    view.manager_pairs()
+        .any(|((_, a), (_, b))| a.applied() == b.applied() && a.order() != b.order())
 }
 
 /// Two replicas have applied the update at one position of the total order.
 pub fn an_ordered_update_ran_at_two(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
-        let has_run = |m: &ManagerLocal, r: &Record| m.ran().has(r.update.op.tag);
+        let has_run = |m: &ReplicaNodeState, r: &Record| m.applied().contains(r.update.op.tag);
         ordered(a).any(|r| has_run(a, r) && has_run(b, r))
     })
 }
 
 /// Two replicas have applied an immediate update.
 pub fn an_immediate_update_ran_at_two(view: &View<'_>) -> bool {
-    view.manager_pairs()
-        .any(|((_, a), (_, b))| immediate(a).any(|tag| a.ran().has(tag) && b.ran().has(tag)))
+    view.manager_pairs().any(|((_, a), (_, b))| {
+        immediate(a).any(|tag| a.applied().contains(tag) && b.applied().contains(tag))
+    })
 }
 
 /// Two replicas have each made a record of one update.
@@ -98,35 +102,35 @@ pub fn recorded_twice(view: &View<'_>) -> bool {
 
 /// A log has been collected.
 pub fn a_record_is_discarded(view: &View<'_>) -> bool {
-    view.managers
+    view.replicas
         .iter()
-        .any(|(_, m)| *m.state.replica.discarded() != view.setting.membership.zero())
+        .any(|(_, m)| *m.state.replica.discarded() != view.constants.membership.zero())
 }
 
 /// An identifier has left a deduplication table.
 pub fn an_identifier_is_forgotten(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| !m.forgotten.is_empty())
+    view.replicas.iter().any(|(_, m)| !m.forgotten.is_empty())
 }
 
 /// A copy of a request arrived after both collections, and was refused.
 pub fn a_late_duplicate(view: &View<'_>) -> bool {
-    view.managers.iter().any(|(_, m)| m.late)
+    view.replicas.iter().any(|(_, m)| m.late)
 }
 
 /// A client was told about an update that it has not read.
 pub fn told_before_read(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| !c.told.within(c.read.or(c.own)))
+    view.clients.iter().any(|c| !c.told.is_subset(c.read.union(c.own)))
 }
 
 /// A value timestamp counts n updates of a replica, and one of the first n has not run.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.manager_pairs().any(|((_, a), (_, b))| {
         let value_ts = a.state.replica.value_ts();
-        let ran = a.ran();
+        let ran = a.applied();
         value_ts.entries().any(|(origin, count)| {
             (1..=count).any(|seq| {
                 let record = b.received.get(&RecordKey { origin, seq });
-                record.is_some_and(|r| !ran.has(r.update.op.tag))
+                record.is_some_and(|r| !ran.contains(r.update.op.tag))
             })
         })
     })
@@ -134,5 +138,5 @@ pub fn covered_out_of_order(view: &View<'_>) -> bool {
 
 /// All replicas hold the same two updates or more, and there is nothing left to do.
 pub fn two_updates_are_everywhere(view: &View<'_>) -> bool {
-    view.managers.iter().all(|(_, m)| m.order().len() >= 2)
+    view.replicas.iter().all(|(_, m)| m.order().len() >= 2)
 }

@@ -1,19 +1,19 @@
 //! Records the steps of a scenario for people.
 
 use super::{
-    Follower,
+    SystemUnderTest,
     stage::{Chronicle, Packet, Stage},
 };
 use crate::{
+    explain::{self, label},
     model::{Links, Model},
-    party::Local,
+    node::NodeState,
     recording::{Flying, Moment},
     render::{Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
-    story::{self, label},
-    system::Happens,
+    system::NodeEvent,
 };
 
-impl<F: Follower> Stage<F> {
+impl<F: SystemUnderTest> Stage<F> {
     /// The cluster in one line.
     pub(super) fn in_short(&self) -> String {
         let Model { writable, read_only, links, batch, pulls, replaces, .. } = &self.model;
@@ -37,33 +37,33 @@ impl<F: Follower> Stage<F> {
         let name = self.node_name(node);
         let local = &self.locals[node];
         let (kind, name) = match local {
-            Local::Manager(_) => (LaneKind::Manager, name),
-            Local::Client(_) => {
-                let front_end = format!("fe{}", node - self.managers());
+            NodeState::Replica(_) => (LaneKind::Manager, name),
+            NodeState::Client(_) => {
+                let front_end = format!("fe{}", node - self.replicas());
                 let name = if name == front_end { name } else { format!("{name} ({front_end})") };
                 (LaneKind::FrontEnd, name)
             }
         };
-        let lane = Lane { name, kind, start: story::describe(local) };
+        let lane = Lane { name, kind, start: explain::describe(local) };
         if let Some(chronicle) = &mut self.chronicle {
-            chronicle.recording.join(lane, story::portrait(local));
+            chronicle.recording.join(lane, explain::portrait(local));
         }
     }
 
     /// Records a step of a party, with its state before and after.
-    pub(super) fn happened(&mut self, step: RunStep, before: &Local, sent: &[Packet]) {
+    pub(super) fn happened(&mut self, step: RunStep, before: &NodeState, sent: &[Packet]) {
         if self.chronicle.is_none() {
             return;
         }
         let after = &self.locals[step.lane];
-        let mut step = story::with_change(step, before, after);
+        let mut step = explain::with_change(step, before, after);
         step.sent.extend(sent.iter().map(|packet| SentMessage {
             id: packet.id,
             to: (packet.may.len() == 1).then_some(packet.to),
             label: label(&packet.message),
         }));
         let portrait =
-            if before == after { serde_json::Value::Null } else { story::portrait(after) };
+            if before == after { serde_json::Value::Null } else { explain::portrait(after) };
         self.note(step, portrait);
     }
 
@@ -106,8 +106,8 @@ impl<F: Follower> Stage<F> {
 }
 
 /// Describes an event of a replica.
-pub(super) fn befalls(node: usize, what: &Happens) -> RunStep {
-    RunStep { lane: node, action: story::does(what), kind: StepKind::Fault, ..RunStep::default() }
+pub(super) fn befalls(node: usize, what: &NodeEvent) -> RunStep {
+    RunStep { lane: node, action: explain::does(what), kind: StepKind::Fault, ..RunStep::default() }
 }
 
 /// A message as its receiver sees it.

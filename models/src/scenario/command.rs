@@ -1,6 +1,6 @@
 //! Parses the lines of a scenario into commands.
 
-use crate::{application::Tag, model::Serves, party::Turn, user_service};
+use crate::{application::Tag, model::ServiceKind, node::MembershipEvent, user_service};
 use chinwag::{ReplicaId, Timestamp};
 
 /// Maximum number of replicas in a scenario, and of copies of an update.
@@ -29,7 +29,7 @@ pub enum Command {
     /// The number of updates after which gossip is sent at once.
     Batch(u32),
     /// The service.
-    Service(Serves),
+    Service(ServiceKind),
     /// Enables the seeded bug with this name.
     Bug(String),
     /// Checks only this property.
@@ -100,7 +100,7 @@ pub enum Command {
     /// The first replica may be replaced by the last one, which is no member before.
     Replaces,
     /// An event in a replacement.
-    Turn(u16, Turn),
+    Membership(u16, MembershipEvent),
     /// The state of a replica or client.
     Show(String),
     /// The messages in flight.
@@ -244,12 +244,13 @@ impl Command {
             ["backup", n] => Self::BackUp(number(n)?),
             ["restore", n] => Self::Restore(number(n)?),
             ["replaces"] => Self::Replaces,
-            ["lose", n] => Self::Turn(number(n)?, Turn::Lost),
-            ["record", n] => Self::Turn(number(n)?, Turn::Records),
-            ["ask", n] => Self::Turn(number(n)?, Turn::Asks),
-            ["copy", from, "->", to] => {
-                Self::Turn(number(to)?, Turn::Copies(ReplicaId(number(from)?)))
-            }
+            ["lose", n] => Self::Membership(number(n)?, MembershipEvent::Lost),
+            ["record", n] => Self::Membership(number(n)?, MembershipEvent::RecordReplacement),
+            ["ask", n] => Self::Membership(number(n)?, MembershipEvent::RequestConfirmations),
+            ["copy", from, "->", to] => Self::Membership(
+                number(to)?,
+                MembershipEvent::RequestSnapshot(ReplicaId(number(from)?)),
+            ),
             ["show", node] => Self::Show(node.into()),
             ["in", "flight"] => Self::Flight,
             ["settle"] => Self::Settle { patiently: false },
@@ -276,15 +277,15 @@ fn some(word: &str, what: &str) -> Result<u16, String> {
     }
 }
 
-fn service(name: &str) -> Result<Serves, String> {
+fn service(name: &str) -> Result<ServiceKind, String> {
     Ok(match name {
-        "transcript" => Serves::Transcript,
-        "counter" => Serves::Counter,
-        "set" => Serves::Set,
-        "registers" => Serves::Registers,
-        "board" => Serves::Board,
-        "bank" => Serves::Bank("dww"),
-        "bank-naive" => Serves::NaiveBank,
+        "transcript" => ServiceKind::Transcript,
+        "counter" => ServiceKind::Counter,
+        "set" => ServiceKind::Set,
+        "registers" => ServiceKind::Registers,
+        "board" => ServiceKind::Board,
+        "bank" => ServiceKind::Bank("dww"),
+        "bank-naive" => ServiceKind::NaiveBank,
         _ => {
             return Err(
                 "the services are transcript, counter, set, registers, board, bank, bank-naive"
@@ -294,21 +295,21 @@ fn service(name: &str) -> Result<Serves, String> {
     })
 }
 
-fn bank(letters: &str) -> Result<Serves, String> {
+fn bank(letters: &str) -> Result<ServiceKind, String> {
     match letters.chars().find(|letter| !"dwi".contains(*letter)) {
         Some(other) => Err(format!("{other:?} is not d (deposit), w (withdrawal) or i (interest)")),
-        None => Ok(Serves::Bank(letters.to_owned().leak())),
+        None => Ok(ServiceKind::Bank(letters.to_owned().leak())),
     }
 }
 
 /// Finds the service of a user by the model that has its updates.
-fn service_of(model: &str) -> Result<Serves, String> {
+fn service_of(model: &str) -> Result<ServiceKind, String> {
     let operations = user_service::operations(model).ok_or_else(|| {
         format!(
             "this program has no model {model:?}; run the scenario with the program of its service"
         )
     })?;
-    Ok(Serves::User(operations))
+    Ok(ServiceKind::User(operations))
 }
 
 /// Parses a retry: `c1` means all unanswered requests of this client, and `c1#0` means one request.

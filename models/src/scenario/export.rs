@@ -4,16 +4,16 @@
 //! language cannot express are an error, so no exported text leads to another state.
 
 use super::{
-    Block, Command, PROTOCOL, Pick, Run, Script, Stop, Which, flight::kind_of, stage::Packet,
+    Block, Command, PROTOCOL, Pick, Run, Script, StopReason, Which, flight::kind_of, stage::Packet,
 };
 use crate::{
     application::{Application, name},
     engine::{self, Envelope, Expectation, PropertyInfo, System as _, Trace},
-    model::{Asks, Links, Model, Serves},
+    explain::{self, Action, Snapshot},
+    model::{Links, Model, ReplicaChoice, ServiceKind},
     mutants::Mutant,
-    party::{ClientLocal, Line, Local, ManagerLocal, Turn},
-    story::{self, Action, Snapshot},
-    system::{Happens, System},
+    node::{ClientAction, ClientNodeState, MembershipEvent, NodeState, ReplicaNodeState},
+    system::{NodeEvent, System},
 };
 use chinwag::{
     ReplicaId, Timestamp,
@@ -59,7 +59,7 @@ pub fn export(
 /// Can a scenario describe the cluster and the clients of this model?
 pub fn is_sayable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
-    model.gone.is_empty()
+    model.replaced_before.is_empty()
         && model.restarts == 0
         && model.limits == Limits::STANDARD
         && model.scripts.iter().all(waits)
@@ -79,8 +79,8 @@ fn about(
         }
         (None, Some(_)) => format!("a counterexample in model {}", model.name),
     };
-    let mut lines = vec![format!("# {}.", story::capitalised(&what))];
-    lines.push(format!("# {}.", story::capitalised(model.purpose)));
+    let mut lines = vec![format!("# {}.", explain::capitalised(&what))];
+    lines.push(format!("# {}.", explain::capitalised(model.purpose)));
     if let Some(witness) = property.filter(|p| p.expectation == Expectation::Sometimes) {
         lines.push(format!("# It shows: {}.", witness.name));
     }
@@ -97,7 +97,7 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     let mut lines = vec![format!("replicas {}", model.writable)];
     let mut also = |says: bool, line: String| lines.extend(says.then_some(line));
     also(model.read_only > 0, format!("read-only {}", model.read_only));
-    also(model.serves != Serves::Transcript, format!("service {}", service(model)));
+    also(model.service != ServiceKind::Transcript, format!("service {}", service(model)));
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
         also(links.is_empty(), "no links".into());
@@ -116,13 +116,13 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
 }
 
 fn client(model: &Model, index: usize) -> String {
-    let home = match model.asks {
-        Asks::Home(homes) => homes[index].to_string(),
+    let home = match model.replica_choice {
+        ReplicaChoice::Home(homes) => homes[index].to_string(),
         // The command that delivers a request names its replica.
-        Asks::Any | Asks::Route(_) => "any".into(),
+        ReplicaChoice::Any | ReplicaChoice::Route(_) => "any".into(),
     };
     let copies = if model.copies > 1 { format!(" copies {}", model.copies) } else { String::new() };
-    let lies = model.liar && index + 1 == model.scripts.len();
+    let lies = model.forges_dependencies && index + 1 == model.scripts.len();
     let claims = if lies {
         format!(" claims {:?}", Timestamp::zero(model.writable.into()).with(ReplicaId(0), 1))
     } else {
@@ -132,28 +132,28 @@ fn client(model: &Model, index: usize) -> String {
 }
 
 fn service(model: &Model) -> String {
-    let name = match model.serves {
-        Serves::Transcript => "transcript",
-        Serves::Counter => "counter",
-        Serves::Set => "set",
-        Serves::Registers => "registers",
-        Serves::Board => "board",
-        Serves::Bank(letters) => return format!("bank {letters}"),
-        Serves::NaiveBank => "bank-naive",
-        Serves::User(_) => return format!("of {}", model.name),
+    let name = match model.service {
+        ServiceKind::Transcript => "transcript",
+        ServiceKind::Counter => "counter",
+        ServiceKind::Set => "set",
+        ServiceKind::Registers => "registers",
+        ServiceKind::Board => "board",
+        ServiceKind::Bank(letters) => return format!("bank {letters}"),
+        ServiceKind::NaiveBank => "bank-naive",
+        ServiceKind::User(_) => return format!("of {}", model.name),
     };
     name.to_owned()
 }
 
 /// Returns all requests of the clients. Each client continues as soon as possible.
 fn requests(system: &System) -> Vec<String> {
-    let scripts = system.model.lines().into_iter().enumerate();
-    let say = |client: usize, line: Line| match line {
-        Line::Update(tag) => format!("fe{client} sends update {}", name(tag)),
-        Line::Independent(tag) => format!("fe{client} sends independent {}", name(tag)),
-        Line::Query | Line::Ask => format!("fe{client} sends query"),
-        Line::Tell(to) => format!("fe{client} sends tell fe{to}"),
-        Line::Wait => format!("fe{client} waits"),
+    let scripts = system.model.client_scripts().into_iter().enumerate();
+    let say = |client: usize, line: ClientAction| match line {
+        ClientAction::Update(tag) => format!("fe{client} sends update {}", name(tag)),
+        ClientAction::Independent(tag) => format!("fe{client} sends independent {}", name(tag)),
+        ClientAction::Query | ClientAction::AsyncQuery => format!("fe{client} sends query"),
+        ClientAction::Tell(to) => format!("fe{client} sends tell fe{to}"),
+        ClientAction::Wait => format!("fe{client} waits"),
     };
     scripts.flat_map(|(i, lines)| lines.into_iter().map(move |line| say(i, line))).collect()
 }
@@ -164,7 +164,7 @@ struct Writer<'a> {
     run: Run<()>,
     script: Script,
     /// The reason for the end.
-    stop: Option<Stop>,
+    stop: Option<StopReason>,
 }
 
 impl Writer<'_> {
@@ -176,11 +176,11 @@ impl Writer<'_> {
             let stop = self.run.execute(&command, &mut block.expected).err();
             match stop {
                 None => continue,
-                Some(Stop::Violated(sentences)) => {
+                Some(StopReason::Violated(sentences)) => {
                     block.expected.extend(sentences.iter().map(|s| format!("VIOLATED: {s}")));
-                    self.stop = Some(Stop::Violated(sentences));
+                    self.stop = Some(StopReason::Violated(sentences));
                 }
-                Some(Stop::Differs(why) | Stop::Unusable(why)) => {
+                Some(StopReason::Diverged(why) | StopReason::InvalidCommand(why)) => {
                     return Err(format!("`{line}`: {why}"));
                 }
             }
@@ -208,21 +208,23 @@ impl Writer<'_> {
                 let again = if stays { " again" } else { "" };
                 format!("deliver {}{again}", self.pick(packet, *node))
             }
-            Action::Fire { node, event: Happens::Timer(Timer::Gossip { to }) } => {
+            Action::Fire { node, event: NodeEvent::Timer(Timer::Gossip { to }) } => {
                 format!("send gossip {node} -> {}", to.index())
             }
-            Action::Fire { node, event: Happens::Timer(Timer::Retry { number }) } => {
+            Action::Fire { node, event: NodeEvent::Timer(Timer::Retry { number }) } => {
                 format!("retry {}#{number}", node_name(*node))
             }
-            Action::Fire { node, event: Happens::Timer(Timer::Order) } => format!("vote {node}"),
-            Action::Fire { node, event: Happens::Crash } => format!("crash {node}"),
-            Action::Fire { node, event: Happens::Turn(turn) } => match turn {
-                Turn::BackedUp => format!("backup {node}"),
-                Turn::Restored => format!("restore {node}"),
-                Turn::Lost => format!("lose {node}"),
-                Turn::Records => format!("record {node}"),
-                Turn::Asks => format!("ask {node}"),
-                Turn::Copies(from) => format!("copy {} -> {node}", from.index()),
+            Action::Fire { node, event: NodeEvent::Timer(Timer::Order) } => format!("vote {node}"),
+            Action::Fire { node, event: NodeEvent::Crash } => format!("crash {node}"),
+            Action::Fire { node, event: NodeEvent::Membership(turn) } => match turn {
+                MembershipEvent::BackedUp => format!("backup {node}"),
+                MembershipEvent::Restored => format!("restore {node}"),
+                MembershipEvent::Lost => format!("lose {node}"),
+                MembershipEvent::RecordReplacement => format!("record {node}"),
+                MembershipEvent::RequestConfirmations => format!("ask {node}"),
+                MembershipEvent::RequestSnapshot(from) => {
+                    format!("copy {} -> {node}", from.index())
+                }
             },
             Action::Drop(envelope) => match self.find(envelope, envelope.to.receivers().start) {
                 Ok(packet) => {
@@ -241,7 +243,7 @@ impl Writer<'_> {
         let receivers = envelope.to.receivers();
         let exact = flight.iter().position(|p| is(p) && p.may == receivers);
         let place = exact.or_else(|| flight.iter().position(is));
-        place.ok_or_else(|| format!("{} is not in flight", story::label(&envelope.message)))
+        place.ok_or_else(|| format!("{} is not in flight", explain::label(&envelope.message)))
     }
 
     /// How a scenario says which message it means.
@@ -286,7 +288,7 @@ impl Writer<'_> {
                 is_this(p, envelope) && p.may.start <= receivers.start && receivers.end <= p.may.end
             };
             let place = beyond.iter().position(fits);
-            let missing = || format!("{} is not in flight", story::label(&envelope.message));
+            let missing = || format!("{} is not in flight", explain::label(&envelope.message));
             beyond.remove(place.ok_or_else(missing)?);
         }
         let unwanted = |p: &&Packet| !self.is_unwanted(p, model);
@@ -311,10 +313,10 @@ impl Writer<'_> {
 
     /// The end of a fair continuation, where the rest is judged.
     fn end(&mut self, claim: &PropertyInfo) -> Result<(), String> {
-        let patiently = if self.system.model.asks_on() { "" } else { " patiently" };
+        let patiently = if self.system.model.retries_forever() { "" } else { " patiently" };
         self.say(vec![format!("settle{patiently}")])?;
         match &self.stop {
-            Some(Stop::Violated(sentences)) if sentences.contains(&claim.name) => Ok(()),
+            Some(StopReason::Violated(sentences)) if sentences.contains(&claim.name) => Ok(()),
             _ => {
                 Err(format!("a scenario cannot express this: at its end, \"{}\" holds", claim.name))
             }
@@ -353,17 +355,17 @@ fn count(letter: &Letter, model: &Snapshot) -> usize {
 }
 
 /// Budgets and ghost state belong to models. All other parts must be equal.
-fn is_same(here: &Local, there: &Local) -> bool {
+fn is_same(here: &NodeState, there: &NodeState) -> bool {
     match (here, there) {
-        (Local::Manager(here), Local::Manager(there)) => {
+        (NodeState::Replica(here), NodeState::Replica(there)) => {
             let crashes = there.crashes;
             let late = there.late;
-            ManagerLocal { crashes, late, ..here.clone() } == *there
+            ReplicaNodeState { crashes, late, ..here.clone() } == *there
         }
-        (Local::Client(here), Local::Client(there)) => {
+        (NodeState::Client(here), NodeState::Client(there)) => {
             let retries = there.retries;
             let history = there.history.clone();
-            ClientLocal { retries, history, ..here.clone() } == *there
+            ClientNodeState { retries, history, ..here.clone() } == *there
         }
         _ => false,
     }

@@ -1,33 +1,33 @@
 //! Messages in flight between the parties of a scenario.
 
 use super::{
-    Follower, Kind, Pick, Stop, Which,
+    Kind, Pick, StopReason, SystemUnderTest, Which,
     chronicle::arrives,
     show,
     stage::{Packet, Stage},
 };
 use crate::{
     application::Application,
-    party::{Local, Sent},
+    node::{NodeState, Outgoing},
 };
 use chinwag::protocol::{Destination, Input, Message};
 
-impl<F: Follower> Stage<F> {
+impl<F: SystemUnderTest> Stage<F> {
     /// Turns a sent message into a packet in flight.
-    pub fn packet(&mut self, from: usize, (to, message): Sent) -> Packet {
-        let managers = self.managers();
+    pub fn packet(&mut self, from: usize, (to, message): Outgoing) -> Packet {
+        let replicas = self.replicas();
         let may = match to {
             Destination::Replica(id) => id.index()..id.index() + 1,
             Destination::FrontEnd(id) => {
-                let client = managers + id.0 as usize;
+                let client = replicas + id.0 as usize;
                 client..client + 1
             }
-            Destination::AnyReplica => 0..managers,
+            Destination::AnyReplica => 0..replicas,
             Destination::AnyWritable => 0..self.model.writable.into(),
         };
         let contact = match &self.locals[from] {
-            Local::Client(client) => client.state.contact.index(),
-            Local::Manager(_) => 0,
+            NodeState::Client(client) => client.state.contact.index(),
+            NodeState::Replica(_) => 0,
         };
         self.sent += 1;
         let to = may.start + contact % may.len();
@@ -35,7 +35,7 @@ impl<F: Follower> Stage<F> {
     }
 
     /// Returns the index of the selected message among those in flight.
-    pub fn find(&self, pick: &Pick) -> Result<Option<usize>, Stop> {
+    pub fn find(&self, pick: &Pick) -> Result<Option<usize>, StopReason> {
         let from = self.node(&pick.from)?;
         let to = self.node(&pick.to)?;
         let mut fit = self.fitting(pick.kind, from, to);
@@ -71,7 +71,11 @@ impl<F: Follower> Stage<F> {
     }
 
     /// Delivers a message. Returns its effect as text and as messages.
-    pub fn arrive(&mut self, packet: &Packet, out: &mut Vec<String>) -> Result<Vec<Packet>, Stop> {
+    pub fn arrive(
+        &mut self,
+        packet: &Packet,
+        out: &mut Vec<String>,
+    ) -> Result<Vec<Packet>, StopReason> {
         let Packet { from, to, message, .. } = packet;
         if self.halted.get(*to) == Some(&true) {
             out.push(format!("{} is down", self.node_name(*to)));

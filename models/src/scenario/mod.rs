@@ -1,8 +1,8 @@
 //! Scenarios as text: commands and their output. Every safety property is judged after each step.
 //!
-//! A scenario runs on the parties of the models. A [`Follower`] may do the same steps elsewhere, for instance
-//! on hosts with sockets ([`Live`]), and must reach the same states. `models/scenarios/README.md` has the
-//! language. Nothing is left to chance: no message moves and no timer fires unless the scenario says so.
+//! A scenario runs on the nodes of the models. A [`SystemUnderTest`], such as the simulator's hosts, may take the
+//! same steps and must reach the same states. `models/scenarios/README.md` has the language. Nothing is left
+//! to chance: no message moves and no timer fires unless the scenario says so.
 
 mod chronicle;
 mod command;
@@ -11,8 +11,7 @@ mod examples;
 mod export;
 mod fault;
 mod flight;
-pub mod follower;
-mod live;
+pub mod lockstep;
 mod run;
 mod script;
 mod settle;
@@ -24,7 +23,6 @@ pub use command::{Asked, Command, Kind, Pick, Which};
 pub use diff::Whose;
 pub use examples::{Named, SCENARIOS};
 pub use export::{export, is_sayable};
-pub use live::Live;
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
 pub use verdict::Played;
@@ -33,9 +31,9 @@ use crate::{
     application::Application,
     mutants::{
         self, Mutant,
-        deployed::{HostSlip, Slip},
+        runtime::{HostMutation, Mutation},
     },
-    party::{Disk, Sent},
+    node::{DriverMutation, Outgoing},
 };
 use chinwag::{
     ReplicaId,
@@ -45,7 +43,7 @@ use chinwag::{
 /// Another implementation that takes the same steps as the replicas of a scenario.
 ///
 /// An error describes a difference from the model, and the scenario then fails.
-pub trait Follower {
+pub trait SystemUnderTest {
     /// Starts a replica without data. Replicas start in the order of their numbers.
     fn begin(&mut self, node: &ReplicaManager) -> Result<(), String>;
 
@@ -54,7 +52,7 @@ pub trait Follower {
         &mut self,
         id: ReplicaId,
         input: &Input<Application>,
-        sends: &[Sent],
+        sends: &[Outgoing],
         state: &ManagerState<Application>,
     ) -> Result<(), String>;
 
@@ -78,7 +76,7 @@ pub trait Follower {
 }
 
 /// The model alone.
-impl Follower for () {
+impl SystemUnderTest for () {
     fn begin(&mut self, _: &ReplicaManager) -> Result<(), String> {
         Ok(())
     }
@@ -87,7 +85,7 @@ impl Follower for () {
         &mut self,
         _: ReplicaId,
         _: &Input<Application>,
-        _: &[Sent],
+        _: &[Outgoing],
         _: &ManagerState<Application>,
     ) -> Result<(), String> {
         Ok(())
@@ -116,40 +114,41 @@ impl Follower for () {
 
 /// The rules and disks of the parties in a scenario.
 #[derive(Clone, Copy, Debug)]
-pub struct By {
+pub struct ProtocolVariant {
     /// The rules.
     pub rules: &'static Rules,
     /// The disks.
-    pub disk: Disk,
+    pub driver: DriverMutation,
     /// Whether a replica with an old copy waits for its peers.
     pub waits_for_peers: bool,
 }
 
 /// The protocol.
-pub const PROTOCOL: By = By { rules: &STANDARD, disk: Disk::Honest, waits_for_peers: true };
+pub const PROTOCOL: ProtocolVariant =
+    ProtocolVariant { rules: &STANDARD, driver: DriverMutation::None, waits_for_peers: true };
 
-impl By {
+impl ProtocolVariant {
     /// Returns the seeded bug of a host with this name, if scenarios can show it.
     pub fn of_host(name: &str) -> Option<(&'static str, Self)> {
         let (name, slip) = mutants::simulated().find(|(known, _)| *known == name)?;
         let by = Self { waits_for_peers: false, ..PROTOCOL };
-        matches!(slip, Slip::Host(HostSlip::NoGrace)).then_some((name, by))
+        matches!(slip, Mutation::Host(HostMutation::NoGracePeriod)).then_some((name, by))
     }
 }
 
-impl From<&'static Mutant> for By {
+impl From<&'static Mutant> for ProtocolVariant {
     fn from(mutant: &'static Mutant) -> Self {
-        Self { rules: mutant.rules, disk: mutant.disk, ..PROTOCOL }
+        Self { rules: mutant.rules, driver: mutant.driver, ..PROTOCOL }
     }
 }
 
 /// Why a scenario cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopReason {
     /// These properties are violated.
     Violated(Vec<&'static str>),
     /// The follower differs from the model.
-    Differs(String),
+    Diverged(String),
     /// The command makes no sense here.
-    Unusable(String),
+    InvalidCommand(String),
 }

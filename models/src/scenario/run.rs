@@ -1,14 +1,14 @@
 //! Executes the commands of a scenario in order.
 
 use super::{
-    Asked, By, Command, Follower, Pick, Stop, show,
+    Asked, Command, Pick, ProtocolVariant, StopReason, SystemUnderTest, show,
     stage::{Chronicle, Packet, Stage},
 };
 use crate::{
     application::{Tag, name},
-    party::{Client, Line, Local, Sent},
+    explain,
+    node::{ClientAction, ClientNode, NodeState, Outgoing},
     recording::Recording,
-    story,
 };
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -24,9 +24,9 @@ pub struct Run<F> {
     pub(super) stage: Stage<F>,
 }
 
-impl<F: Follower> Run<F> {
+impl<F: SystemUnderTest> Run<F> {
     /// Creates a run without replicas or clients.
-    pub fn new(by: By, follower: F) -> Self {
+    pub fn new(by: ProtocolVariant, follower: F) -> Self {
         Self { stage: Stage::new(by, follower) }
     }
 
@@ -49,12 +49,12 @@ impl<F: Follower> Run<F> {
         let writable = self.stage.model.writable;
         let mut recording = self.stage.chronicle.unwrap_or_default().recording;
         recording.run.model = model;
-        recording.run.notation = story::notation(writable);
+        recording.run.notation = explain::notation(writable);
         recording
     }
 
     /// Executes a command, and adds its output.
-    pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), Stop> {
+    pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), StopReason> {
         let stage = &mut self.stage;
         match command {
             Command::Replicas(n) => stage.set_up(|s| s.model.writable = *n),
@@ -67,7 +67,7 @@ impl<F: Follower> Run<F> {
             }
             Command::NoLinks => stage.set_up(|s| s.links = Some(Vec::new())),
             Command::Batch(n) => stage.set_up(|s| s.model.batch = *n),
-            Command::Service(serves) => stage.set_up(|s| s.serve(*serves)),
+            Command::Service(service) => stage.set_up(|s| s.serve(*service)),
             Command::Bug(name) => stage.break_by(name),
             Command::Claim(sentence) => stage.claim(sentence),
             Command::Client { name, home, copies, claims } => {
@@ -97,7 +97,7 @@ impl<F: Follower> Run<F> {
             Command::BackUp(n) => self.back_up(*n),
             Command::Restore(n) => self.restore(*n, out),
             Command::Replaces => stage.may_replace(),
-            Command::Turn(n, turn) => {
+            Command::Membership(n, turn) => {
                 stage.begin()?;
                 let node = stage.node(&n.to_string())?;
                 stage.takes_turn(node, *turn)
@@ -129,18 +129,18 @@ impl<F: Follower> Run<F> {
         via: Option<u16>,
         whole: bool,
         out: &mut Vec<String>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let stage = &mut self.stage;
         let node = stage.node(client)?;
         let line = match asked {
-            Asked::Update(tag) => Line::Update(fresh(stage, *tag)?),
-            Asked::Independent(tag) => Line::Independent(fresh(stage, *tag)?),
-            Asked::Query => Line::Query,
-            Asked::Wait => Line::Wait,
+            Asked::Update(tag) => ClientAction::Update(fresh(stage, *tag)?),
+            Asked::Independent(tag) => ClientAction::Independent(fresh(stage, *tag)?),
+            Asked::Query => ClientAction::Query,
+            Asked::Wait => ClientAction::Wait,
             Asked::Tell(other) => {
-                let client = stage.node(other)?.checked_sub(stage.managers());
-                let none = || Stop::Unusable(format!("{other:?} is not a client"));
-                Line::Tell(client.ok_or_else(none)? as u64)
+                let client = stage.node(other)?.checked_sub(stage.replicas());
+                let none = || StopReason::InvalidCommand(format!("{other:?} is not a client"));
+                ClientAction::Tell(client.ok_or_else(none)? as u64)
             }
         };
         let via = self.contact(via, 0)?;
@@ -159,19 +159,19 @@ impl<F: Follower> Run<F> {
         number: Option<u64>,
         via: Option<u16>,
         out: &mut Vec<String>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let node = self.stage.node(client)?;
         // After a timeout, a client turns to the next replica by itself.
         let before = self.contact(via, self.stage.model.membership().replicas - 1)?;
-        if let (Some(contact), Local::Client(local)) = (before, &mut self.stage.locals[node]) {
+        if let (Some(contact), NodeState::Client(local)) = (before, &mut self.stage.locals[node]) {
             local.state.contact = contact;
         }
         let numbers: Vec<_> = match &self.stage.locals[node] {
-            Local::Client(local) => local.state.in_flight.keys().copied().collect(),
-            Local::Manager(_) => Vec::new(),
+            NodeState::Client(local) => local.state.in_flight.keys().copied().collect(),
+            NodeState::Replica(_) => Vec::new(),
         };
         if number.is_some_and(|number| !numbers.contains(&number)) {
-            return Err(Stop::Unusable("there is no such unanswered request".into()));
+            return Err(StopReason::InvalidCommand("there is no such unanswered request".into()));
         }
         for number in numbers.into_iter().filter(|one| number.is_none_or(|only| only == *one)) {
             let sent = self.stage.step(node, Input::Timer(Timer::Retry { number }))?;
@@ -181,15 +181,15 @@ impl<F: Follower> Run<F> {
     }
 
     /// Returns the replica at this distance from the named one.
-    fn contact(&self, via: Option<u16>, later: u16) -> Result<Option<ReplicaId>, Stop> {
+    fn contact(&self, via: Option<u16>, later: u16) -> Result<Option<ReplicaId>, StopReason> {
         let replicas = self.stage.model.membership().replicas;
         if via.is_some_and(|via| via >= replicas) {
-            return Err(Stop::Unusable(format!("there are {replicas} replicas")));
+            return Err(StopReason::InvalidCommand(format!("there are {replicas} replicas")));
         }
         Ok(via.map(|via| ReplicaId((via + later) % replicas)))
     }
 
-    fn restart_client(&mut self, client: &str) -> Result<(), Stop> {
+    fn restart_client(&mut self, client: &str) -> Result<(), StopReason> {
         let node = self.stage.node(client)?;
         self.stage.act(node, "loses its state and restarts", anew).map(drop)
     }
@@ -202,10 +202,10 @@ impl<F: Follower> Run<F> {
         to: u16,
         whole: bool,
         out: &mut Vec<String>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let stage = &mut self.stage;
         if from == to {
-            return Err(Stop::Unusable("a replica does not gossip to itself".into()));
+            return Err(StopReason::InvalidCommand("a replica does not gossip to itself".into()));
         }
         stage.begin()?;
         let from = stage.node(&from.to_string())?;
@@ -226,7 +226,7 @@ impl<F: Follower> Run<F> {
         Ok(())
     }
 
-    fn vote(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), Stop> {
+    fn vote(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), StopReason> {
         let stage = &mut self.stage;
         stage.begin()?;
         let node = stage.node(&manager.to_string())?;
@@ -240,7 +240,7 @@ impl<F: Follower> Run<F> {
         Ok(())
     }
 
-    fn halt(&mut self, manager: u16) -> Result<(), Stop> {
+    fn halt(&mut self, manager: u16) -> Result<(), StopReason> {
         self.stage.begin()?;
         let node = self.stage.node(&manager.to_string())?;
         self.stage.halted[node] = true;
@@ -248,22 +248,22 @@ impl<F: Follower> Run<F> {
         Ok(())
     }
 
-    fn start(&mut self, manager: u16, was_down: bool) -> Result<(), Stop> {
+    fn start(&mut self, manager: u16, was_down: bool) -> Result<(), StopReason> {
         self.stage.begin()?;
         let node = self.stage.node(&manager.to_string())?;
         if self.stage.halted[node] != was_down {
-            return Err(Stop::Unusable(format!("rm{manager} is up or down already")));
+            return Err(StopReason::InvalidCommand(format!("rm{manager} is up or down already")));
         }
         self.stage.restart(node)
     }
 
-    fn back_up(&mut self, manager: u16) -> Result<(), Stop> {
+    fn back_up(&mut self, manager: u16) -> Result<(), StopReason> {
         self.stage.begin()?;
         let node = self.stage.node(&manager.to_string())?;
         self.stage.back_up(node)
     }
 
-    fn restore(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), Stop> {
+    fn restore(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), StopReason> {
         self.stage.begin()?;
         let node = self.stage.node(&manager.to_string())?;
         self.stage.restore(node)?;
@@ -277,7 +277,7 @@ impl<F: Follower> Run<F> {
     // ---- messages ----
 
     /// Delivers these messages and the replies to them. Other messages stay in flight.
-    fn exchange(&mut self, sent: Vec<Packet>, out: &mut Vec<String>) -> Result<(), Stop> {
+    fn exchange(&mut self, sent: Vec<Packet>, out: &mut Vec<String>) -> Result<(), StopReason> {
         for packet in sent {
             self.stage.take(&packet);
             let id = request(&packet.message);
@@ -297,7 +297,7 @@ impl<F: Follower> Run<F> {
         Ok(())
     }
 
-    fn deliver(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), Stop> {
+    fn deliver(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), StopReason> {
         let Some(place) = self.stage.find(pick)? else {
             out.push(NOTHING.into());
             return Ok(());
@@ -311,7 +311,7 @@ impl<F: Follower> Run<F> {
         self.stage.arrive(&packet, out).map(drop)
     }
 
-    fn lose(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), Stop> {
+    fn lose(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), StopReason> {
         match self.stage.find(pick)? {
             Some(place) => {
                 let packet = self.stage.flight.remove(place);
@@ -334,39 +334,44 @@ fn words(asked: &Asked) -> String {
     }
 }
 
-fn fresh<F: Follower>(stage: &mut Stage<F>, tag: Tag) -> Result<Tag, Stop> {
-    if stage.asked.has(tag) {
-        return Err(Stop::Unusable("an update with this name exists already".into()));
+fn fresh<F: SystemUnderTest>(stage: &mut Stage<F>, tag: Tag) -> Result<Tag, StopReason> {
+    if stage.asked.contains(tag) {
+        return Err(StopReason::InvalidCommand("an update with this name exists already".into()));
     }
     stage.asked = stage.asked.with(tag);
     Ok(tag)
 }
 
 fn ask_line(
-    client: &mut Client,
-    local: &Local,
+    client: &mut ClientNode,
+    local: &NodeState,
     via: Option<ReplicaId>,
-    line: Line,
-) -> (Local, Vec<Sent>) {
-    let Local::Client(mut local) = local.clone() else {
+    line: ClientAction,
+) -> (NodeState, Vec<Outgoing>) {
+    let NodeState::Client(mut local) = local.clone() else {
         unreachable!("a party's state has the party's kind")
     };
     local.state.contact = via.unwrap_or(local.state.contact);
     client.script.push(line);
     let (local, sends) = client.resume(&local);
-    (Local::Client(local), sends)
+    (NodeState::Client(local), sends)
 }
 
 /// Returns the client after a restart, without its state.
-fn anew(client: &mut Client, local: &Local) -> (Local, Vec<Sent>) {
-    let Local::Client(before) = local else { unreachable!("a party's state has the party's kind") };
+fn anew(client: &mut ClientNode, local: &NodeState) -> (NodeState, Vec<Outgoing>) {
+    let NodeState::Client(before) = local else {
+        unreachable!("a party's state has the party's kind")
+    };
     client.node.incarnation += 1;
     client.seen = Timestamp::zero(client.seen.len());
     client.script.clear();
     let (fresh, sends) = client.start();
-    let causes = before.causes.clone();
+    let causes = before.dependencies.clone();
     let history = before.history.clone();
-    (Local::Client(crate::party::ClientLocal { causes, history, ..fresh }), sends)
+    (
+        NodeState::Client(crate::node::ClientNodeState { dependencies: causes, history, ..fresh }),
+        sends,
+    )
 }
 
 /// Which request a message is about.

@@ -1,6 +1,6 @@
 //! The text of a scenario: paragraphs of commands, each followed by its output.
 
-use super::{By, Command, Follower, Run, Stop};
+use super::{Command, ProtocolVariant, Run, StopReason, SystemUnderTest};
 
 /// Lines of a scenario, and characters of a line, that are read at most.
 const LINES_MAX: usize = 5_000;
@@ -79,7 +79,11 @@ impl Script {
     ///
     /// Returns the script with its actual output, and the reason for an early end, if any. A violated
     /// property ends the script and is part of the output.
-    pub fn run(&self, by: By, follower: impl Follower) -> Result<(Self, Option<Stop>), String> {
+    pub fn run(
+        &self,
+        by: ProtocolVariant,
+        follower: impl SystemUnderTest,
+    ) -> Result<(Self, Option<StopReason>), String> {
         self.play(&mut Run::new(by, follower))
     }
 
@@ -104,10 +108,10 @@ impl Script {
         Some(words.join(" ")).filter(|words| !words.is_empty()).into_iter().collect()
     }
 
-    pub(super) fn play<F: Follower>(
+    pub(super) fn play<F: SystemUnderTest>(
         &self,
         run: &mut Run<F>,
-    ) -> Result<(Self, Option<Stop>), String> {
+    ) -> Result<(Self, Option<StopReason>), String> {
         let mut printed = Self { blocks: Vec::new(), ..self.clone() };
         for block in &self.blocks {
             let lines = block.lines.clone();
@@ -118,12 +122,14 @@ impl Script {
                 let command = Command::read(line).map_err(at)?;
                 run.line(line);
                 let stop = run.execute(&command, output).err();
-                if let Some(Stop::Violated(sentences)) = &stop {
+                if let Some(StopReason::Violated(sentences)) = &stop {
                     output.extend(sentences.iter().map(|s| format!("VIOLATED: {s}")));
                 }
                 match stop {
-                    Some(Stop::Unusable(why)) => return Err(at(why)),
-                    Some(Stop::Differs(why)) => return Ok((printed, Some(Stop::Differs(at(why))))),
+                    Some(StopReason::InvalidCommand(why)) => return Err(at(why)),
+                    Some(StopReason::Diverged(why)) => {
+                        return Ok((printed, Some(StopReason::Diverged(at(why)))));
+                    }
                     Some(stop) => return Ok((printed, Some(stop))),
                     None => {}
                 }

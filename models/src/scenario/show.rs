@@ -1,12 +1,12 @@
 //! The output of a scenario.
 
 use super::{
-    Follower,
+    SystemUnderTest,
     stage::{Packet, Stage},
 };
 use crate::{
     application::{Application, Tags, name, names},
-    party::{ClientLocal, Life, Local, ManagerLocal},
+    node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
     view::Record,
 };
 use chinwag::{
@@ -15,23 +15,23 @@ use chinwag::{
 };
 
 /// Describes the effect of a received message.
-pub(super) fn arrival<F: Follower>(
+pub(super) fn arrival<F: SystemUnderTest>(
     stage: &Stage<F>,
     packet: &Packet,
-    before: &Local,
+    before: &NodeState,
     sent: &[Packet],
 ) -> String {
     let to = stage.node_name(packet.to);
     match (before, &packet.message) {
-        (Local::Client(before), message) => heard(stage, &to, before, message),
-        (Local::Manager(before), Message::Gossip(gossip)) if has_lost(stage, packet.to) => {
+        (NodeState::Client(before), message) => heard(stage, &to, before, message),
+        (NodeState::Replica(before), Message::Gossip(gossip)) if has_lost(stage, packet.to) => {
             let id = ReplicaId(packet.to as u16);
             let from = stage.node_name(packet.from);
             let known = gossip.ts.get(id);
             let own = before.state.replica.count_of(id);
             format!("{to} stops: {from} has seen {known} of its updates, but it has only {own}")
         }
-        (Local::Manager(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
+        (NodeState::Replica(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
             let waits = stage.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
             if waits {
                 format!("{to} blocks it until its value covers {prev:?}")
@@ -39,10 +39,10 @@ pub(super) fn arrival<F: Follower>(
                 format!("{to} does not reply")
             }
         }
-        (Local::Manager(_), Message::Update(_)) if sent.is_empty() => {
+        (NodeState::Replica(_), Message::Update(_)) if sent.is_empty() => {
             format!("{to} does not reply")
         }
-        (Local::Manager(_), message) => {
+        (NodeState::Replica(_), message) => {
             let sent: Vec<_> = sent.iter().map(|packet| message_line(stage, packet)).collect();
             let comes =
                 if sent.is_empty() { String::new() } else { format!(": {}", sent.join("; ")) };
@@ -51,14 +51,14 @@ pub(super) fn arrival<F: Follower>(
     }
 }
 
-fn has_lost<F: Follower>(stage: &Stage<F>, node: usize) -> bool {
-    stage.manager(node).is_some_and(|manager| manager.life == Life::Lost)
+fn has_lost<F: SystemUnderTest>(stage: &Stage<F>, node: usize) -> bool {
+    stage.manager(node).is_some_and(|manager| manager.member_state == MemberState::Lost)
 }
 
-fn heard<F: Follower>(
+fn heard<F: SystemUnderTest>(
     stage: &Stage<F>,
     to: &str,
-    before: &ClientLocal,
+    before: &ClientNodeState,
     message: &Message<Application>,
 ) -> String {
     let open = |id: &chinwag::RequestId| before.state.in_flight.contains_key(&id.serial.number);
@@ -81,7 +81,7 @@ fn heard<F: Follower>(
 }
 
 /// A message in a few words.
-fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> String {
+fn words<F: SystemUnderTest>(stage: &Stage<F>, message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => {
             format!("update {} {} after {:?}", name(u.op.tag), stage.request_name(u.id), u.prev)
@@ -107,21 +107,21 @@ fn words<F: Follower>(stage: &Stage<F>, message: &Message<Application>) -> Strin
 }
 
 /// A message in flight.
-pub(super) fn message_line<F: Follower>(stage: &Stage<F>, packet: &Packet) -> String {
+pub(super) fn message_line<F: SystemUnderTest>(stage: &Stage<F>, packet: &Packet) -> String {
     let from = stage.node_name(packet.from);
     let to = stage.receiver_name(packet);
     format!("{from} -> {to} {}", words(stage, &packet.message))
 }
 
 /// Prints the state of a node.
-pub(super) fn node<F: Follower>(stage: &Stage<F>, node: usize, out: &mut Vec<String>) {
+pub(super) fn node<F: SystemUnderTest>(stage: &Stage<F>, node: usize, out: &mut Vec<String>) {
     match &stage.locals[node] {
-        Local::Manager(local) => manager(stage, local, out),
-        Local::Client(local) => client(stage, node, local, out),
+        NodeState::Replica(local) => manager(stage, local, out),
+        NodeState::Client(local) => client(stage, node, local, out),
     }
 }
 
-fn manager<F: Follower>(stage: &Stage<F>, local: &ManagerLocal, out: &mut Vec<String>) {
+fn manager<F: SystemUnderTest>(stage: &Stage<F>, local: &ReplicaNodeState, out: &mut Vec<String>) {
     let replica = &local.state.replica;
     let shown = replica.value().value.show();
     let value = format!("value {} {shown}", names(local.order()));
@@ -150,7 +150,7 @@ fn manager<F: Follower>(stage: &Stage<F>, local: &ManagerLocal, out: &mut Vec<St
     out.push(format!("table {}", rows.join(" ")));
 }
 
-fn log_line<F: Follower>(
+fn log_line<F: SystemUnderTest>(
     stage: &Stage<F>,
     record: &Record,
     awaited: Option<chinwag::protocol::RecordKey>,
@@ -171,7 +171,12 @@ fn table(rows: &[Timestamp]) -> Vec<String> {
     rows.iter().enumerate().map(|(i, ts)| format!("rm{i}{ts:?}")).collect()
 }
 
-fn client<F: Follower>(stage: &Stage<F>, node: usize, local: &ClientLocal, out: &mut Vec<String>) {
+fn client<F: SystemUnderTest>(
+    stage: &Stage<F>,
+    node: usize,
+    local: &ClientNodeState,
+    out: &mut Vec<String>,
+) {
     out.push(format!("has seen {:?}", local.state.ts));
     let name = stage.node_name(node);
     for (number, request) in &local.state.in_flight {

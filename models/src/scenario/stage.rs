@@ -1,17 +1,17 @@
 //! The state of a scenario: the parties, the messages in flight, and the judge.
 
-use super::{By, Follower, Stop, command::CLIENTS_MAX};
+use super::{ProtocolVariant, StopReason, SystemUnderTest, command::CLIENTS_MAX};
 use crate::{
-    application::{Act, Application, Op, Operations, Tag, Tags, name},
-    model::{Links, Model, PLAIN, Serves, operation},
+    application::{Application, Op, Operations, Payload, Tag, Tags, name, operation},
+    explain,
+    model::{DEFAULTS, Links, Model, ServiceKind},
     mutants::{MUTANTS, Mutant},
-    party::{Client, FOREVER, Life, Local, ManagerLocal, Party, Sent},
-    properties::{Kind as Meant, PROPERTIES, Scope, is_of_a_step},
+    node::{ClientNode, MemberState, Node, NodeState, Outgoing, ReplicaNodeState, UNLIMITED},
+    properties::{Kind as Meant, PROPERTIES, Scope, is_step_property},
     recording::Recording,
     render::{MessageRef, RunStep},
-    story,
-    system::Happens,
-    view::{Setting, View},
+    system::NodeEvent,
+    view::{Constants, View},
 };
 use chinwag::{
     ReplicaId, Timestamp,
@@ -21,7 +21,7 @@ use chinwag::{
 use std::ops::Range;
 
 /// The violated property if messages never end. The engine judges it, so it has no predicate.
-pub(super) const SILENCE: &str = crate::properties::SILENCE.sentence;
+pub(super) const SILENCE: &str = crate::properties::SILENCE.name;
 
 /// Maximum number of messages in flight.
 const FLIGHT_MAX: usize = 1_000;
@@ -57,10 +57,10 @@ pub(super) struct Stage<F> {
     pub fragments: bool,
     /// The gossip links, or `None` for a full mesh.
     pub links: Option<Vec<(u16, u16)>>,
-    pub parties: Vec<Party>,
-    pub locals: Vec<Local>,
+    pub parties: Vec<Node>,
+    pub locals: Vec<NodeState>,
     /// The party of the last step, and its previous state.
-    pub previous: Option<(usize, Local)>,
+    pub previous: Option<(usize, NodeState)>,
     pub flight: Vec<Packet>,
     /// Replicas that have stopped.
     pub halted: Vec<bool>,
@@ -75,13 +75,18 @@ pub(super) struct Stage<F> {
     pub chronicle: Option<Chronicle>,
     /// Messages so far.
     pub(super) sent: u64,
-    pub(super) by: By,
+    pub(super) by: ProtocolVariant,
     pub(super) follower: F,
 }
 
-impl<F: Follower> Stage<F> {
-    pub fn new(by: By, follower: F) -> Self {
-        let model = Model { crashes: &[FOREVER; 16], late: true, duties: false, ..PLAIN };
+impl<F: SystemUnderTest> Stage<F> {
+    pub fn new(by: ProtocolVariant, follower: F) -> Self {
+        let model = Model {
+            crashes: &[UNLIMITED; 16],
+            tracks_late_duplicates: true,
+            step_properties: false,
+            ..DEFAULTS
+        };
         Self {
             model,
             fragments: false,
@@ -103,21 +108,21 @@ impl<F: Follower> Stage<F> {
     }
 
     /// Starts the replicas, after their setup is complete.
-    pub fn begin(&mut self) -> Result<(), Stop> {
+    pub fn begin(&mut self) -> Result<(), StopReason> {
         if !self.parties.is_empty() {
             return Ok(());
         }
         if self.fragments {
             self.model.records_per_gossip_max = 1;
         }
-        self.parties = self.model.parties(self.by.rules, self.by.disk);
+        self.parties = self.model.nodes(self.by.rules, self.by.driver);
         for party in &mut self.parties {
-            let Party::Manager(manager) = party else { continue };
+            let Node::Replica(manager) = party else { continue };
             if let Some(links) = &self.links {
                 let own = links.iter().filter(|(from, _)| *from == manager.node.id.0);
                 manager.node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
             }
-            self.follower.begin(&manager.node).map_err(Stop::Differs)?;
+            self.follower.begin(&manager.node).map_err(StopReason::Diverged)?;
         }
         self.locals = self.parties.iter().map(|party| party.start().0).collect();
         self.halted = vec![false; self.parties.len()];
@@ -127,7 +132,7 @@ impl<F: Follower> Stage<F> {
         Ok(())
     }
 
-    pub fn managers(&self) -> usize {
+    pub fn replicas(&self) -> usize {
         self.model.membership().replicas.into()
     }
 
@@ -137,36 +142,40 @@ impl<F: Follower> Stage<F> {
         home: Option<u16>,
         copies: u16,
         claims: Option<Timestamp>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         self.begin()?;
         if self.clients.len() >= CLIENTS_MAX {
-            return Err(Stop::Unusable(format!("a scenario has up to {CLIENTS_MAX} clients")));
+            return Err(StopReason::InvalidCommand(format!(
+                "a scenario has up to {CLIENTS_MAX} clients"
+            )));
         }
         if self.node(name).is_ok() {
-            return Err(Stop::Unusable(format!("there is a {name:?} already")));
+            return Err(StopReason::InvalidCommand(format!("there is a {name:?} already")));
         }
         let membership = self.model.membership();
         let id = ClientId(self.clients.len() as u64);
         let routing = home.map_or(Routing::Any, |home| Routing::Home(ReplicaId(home)));
         let mut node = FrontEnd::new(id, 0, membership, routing);
         node.copies = copies;
-        self.model.liar |= claims.is_some();
+        self.model.forges_dependencies |= claims.is_some();
         let seen = claims.unwrap_or(membership.zero());
         let is_there = home.is_none_or(|home| home < membership.replicas);
         if seen.len() != usize::from(membership.writable) || !is_there {
-            return Err(Stop::Unusable("the cluster has another number of replicas".into()));
+            return Err(StopReason::InvalidCommand(
+                "the cluster has another number of replicas".into(),
+            ));
         }
         let fills = self.fragments && self.follower.has_datagrams();
-        let op = if fills { Operations::Of(filling) } else { operation(self.model.serves) };
+        let op = if fills { Operations::Of(filling) } else { operation(self.model.service) };
         let script = Vec::new();
         let route = None;
         let retries = 0;
         let restarts = 0;
         let keeps_history = true;
         let gives_up = self.model.replaces;
-        let driver = self.by.disk;
-        let duties = self.model.duties;
-        let client = Client {
+        let driver = self.by.driver;
+        let step_properties = self.model.step_properties;
+        let client = ClientNode {
             node,
             script,
             route,
@@ -177,9 +186,9 @@ impl<F: Follower> Stage<F> {
             keeps_history,
             gives_up,
             driver,
-            duties,
+            step_properties,
         };
-        let party = Party::Client(client).with_rules(self.by.rules);
+        let party = Node::Client(client).with_rules(self.by.rules);
         self.locals.push(party.start().0);
         self.parties.push(party);
         self.clients.push(name.into());
@@ -188,23 +197,23 @@ impl<F: Follower> Stage<F> {
     }
 
     /// The node of this name: a client's, or a replica's number.
-    pub fn node(&self, name: &str) -> Result<usize, Stop> {
+    pub fn node(&self, name: &str) -> Result<usize, StopReason> {
         let client = self.clients.iter().position(|client| client == name);
         let manager = name.trim_start_matches("rm").parse().ok();
-        let manager = manager.filter(|index| *index < self.managers());
-        let found = client.map(|index| self.managers() + index).or(manager);
-        found.ok_or_else(|| Stop::Unusable(format!("there is no {name:?}")))
+        let manager = manager.filter(|index| *index < self.replicas());
+        let found = client.map(|index| self.replicas() + index).or(manager);
+        found.ok_or_else(|| StopReason::InvalidCommand(format!("there is no {name:?}")))
     }
 
-    pub fn manager(&self, node: usize) -> Option<&ManagerLocal> {
+    pub fn manager(&self, node: usize) -> Option<&ReplicaNodeState> {
         match self.locals.get(node) {
-            Some(Local::Manager(manager)) => Some(manager),
+            Some(NodeState::Replica(manager)) => Some(manager),
             _ => None,
         }
     }
 
     pub fn sender(&self, node: usize) -> Sender {
-        match node.checked_sub(self.managers()) {
+        match node.checked_sub(self.replicas()) {
             None => Sender::Replica(ReplicaId(node as u16)),
             Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         }
@@ -213,7 +222,11 @@ impl<F: Follower> Stage<F> {
     // ---- what happens ----
 
     /// Takes one atomic step of a node. Returns its messages, which are now in flight.
-    pub fn step(&mut self, node: usize, input: Input<Application>) -> Result<Vec<Packet>, Stop> {
+    pub fn step(
+        &mut self,
+        node: usize,
+        input: Input<Application>,
+    ) -> Result<Vec<Packet>, StopReason> {
         self.step_with(node, input, None)
     }
 
@@ -222,25 +235,25 @@ impl<F: Follower> Stage<F> {
         node: usize,
         input: Input<Application>,
         received: Option<MessageRef>,
-    ) -> Result<Vec<Packet>, Stop> {
+    ) -> Result<Vec<Packet>, StopReason> {
         let action = match &input {
             Input::Message(Sender::Replica(id), message) => {
-                story::takes(message, &format!("{id:?}"))
+                explain::takes(message, &format!("{id:?}"))
             }
             Input::Message(Sender::FrontEnd(id), message) => {
-                story::takes(message, &format!("{id:?}"))
+                explain::takes(message, &format!("{id:?}"))
             }
-            Input::Timer(timer) => story::does(&Happens::Timer(*timer)),
+            Input::Timer(timer) => explain::does(&NodeEvent::Timer(*timer)),
             Input::Request(_) => "asks".to_owned(),
         };
         let (local, sends) = self.parties[node].step(&self.locals[node], input.clone());
-        if let (Local::Manager(manager), Sender::Replica(id)) = (&local, self.sender(node)) {
-            let same = match manager.life {
-                Life::Lost => self.follower.lost(id, &input),
+        if let (NodeState::Replica(manager), Sender::Replica(id)) = (&local, self.sender(node)) {
+            let same = match manager.member_state {
+                MemberState::Lost => self.follower.lost(id, &input),
                 _ => self.follower.step(id, &input, &sends, &manager.state),
             };
-            same.map_err(Stop::Differs)?;
-            self.halted[node] |= manager.life == Life::Lost;
+            same.map_err(StopReason::Diverged)?;
+            self.halted[node] |= manager.member_state == MemberState::Lost;
         }
         self.settled(RunStep { lane: node, action, received, ..RunStep::default() }, local, sends)
     }
@@ -250,10 +263,10 @@ impl<F: Follower> Stage<F> {
         &mut self,
         node: usize,
         action: &str,
-        act: impl FnOnce(&mut Client, &Local) -> (Local, Vec<Sent>),
-    ) -> Result<Vec<Packet>, Stop> {
-        let Party::Client(client) = &mut self.parties[node] else {
-            return Err(Stop::Unusable("that is not a client".into()));
+        act: impl FnOnce(&mut ClientNode, &NodeState) -> (NodeState, Vec<Outgoing>),
+    ) -> Result<Vec<Packet>, StopReason> {
+        let Node::Client(client) = &mut self.parties[node] else {
+            return Err(StopReason::InvalidCommand("that is not a client".into()));
         };
         let (local, sends) = act(client, &self.locals[node]);
         self.settled(
@@ -266,9 +279,9 @@ impl<F: Follower> Stage<F> {
     pub(super) fn settled(
         &mut self,
         told: RunStep,
-        local: Local,
-        sends: Vec<Sent>,
-    ) -> Result<Vec<Packet>, Stop> {
+        local: NodeState,
+        sends: Vec<Outgoing>,
+    ) -> Result<Vec<Packet>, StopReason> {
         let node = told.lane;
         let before = std::mem::replace(&mut self.locals[node], local);
         let packets: Vec<_> = sends.into_iter().map(|sent| self.packet(node, sent)).collect();
@@ -276,42 +289,44 @@ impl<F: Follower> Stage<F> {
         self.happened(told, &before, &packets);
         self.previous = Some((node, before));
         if self.flight.len() > FLIGHT_MAX {
-            return Err(Stop::Unusable(format!("more than {FLIGHT_MAX} messages are in flight")));
+            return Err(StopReason::InvalidCommand(format!(
+                "more than {FLIGHT_MAX} messages are in flight"
+            )));
         }
         self.judge(&[Scope::Node, Scope::Pair])?;
         Ok(packets)
     }
 
     /// The timer for gossip fires.
-    pub fn gossip(&mut self, from: usize, to: usize) -> Result<Vec<Packet>, Stop> {
+    pub fn gossip(&mut self, from: usize, to: usize) -> Result<Vec<Packet>, StopReason> {
         self.step(from, Input::Timer(Timer::Gossip { to: ReplicaId(to as u16) }))
     }
 
     // ---- the judge ----
 
     /// Judges all properties of these scopes.
-    pub fn judge(&self, scopes: &[Scope]) -> Result<(), Stop> {
+    pub fn judge(&self, scopes: &[Scope]) -> Result<(), StopReason> {
         let setting = self.setting();
-        let whole = |scope| setting.whole || !matches!(scope, Scope::Idle | Scope::End);
+        let whole = |scope| setting.connected || !matches!(scope, Scope::Idle | Scope::End);
         let view = View::of(&setting, self.locals.iter().enumerate());
         let claimed = |sentence| self.claim.is_none_or(|claim| claim == sentence);
-        let judged = PROPERTIES.iter().filter(|p| p.kind == Meant::Always && claimed(p.sentence));
+        let judged = PROPERTIES.iter().filter(|p| p.kind == Meant::Always && claimed(p.name));
         let fails =
             judged.filter(|p| whole(p.scope) && scopes.contains(&p.scope) && !(p.holds)(&view));
-        let sentences: Vec<_> = fails.map(|property| property.sentence).collect();
-        if sentences.is_empty() { Ok(()) } else { Err(Stop::Violated(sentences)) }
+        let sentences: Vec<_> = fails.map(|property| property.name).collect();
+        if sentences.is_empty() { Ok(()) } else { Err(StopReason::Violated(sentences)) }
     }
 
-    pub(super) fn setting(&self) -> Setting {
+    pub(super) fn setting(&self) -> Constants {
         // Convergence is not required during a partition.
         let whole = self.links.is_none();
-        Setting { asked: self.asked, whole, ..self.model.setting() }
+        Constants { updates: self.asked, connected: whole, ..self.model.constants() }
     }
 
     // ---- names ----
 
     pub fn node_name(&self, node: usize) -> String {
-        match node.checked_sub(self.managers()) {
+        match node.checked_sub(self.replicas()) {
             None => format!("rm{node}"),
             Some(client) => self.clients[client].clone(),
         }
@@ -325,9 +340,11 @@ impl<F: Follower> Stage<F> {
     }
 
     /// Changes a setting. This is possible only before any party has started.
-    pub fn set_up(&mut self, set: impl FnOnce(&mut Self)) -> Result<(), Stop> {
+    pub fn set_up(&mut self, set: impl FnOnce(&mut Self)) -> Result<(), StopReason> {
         if !self.parties.is_empty() {
-            return Err(Stop::Unusable("this command must come before the first client".into()));
+            return Err(StopReason::InvalidCommand(
+                "this command must come before the first client".into(),
+            ));
         }
         set(self);
         Ok(())
@@ -338,33 +355,37 @@ impl<F: Follower> Stage<F> {
     }
 
     /// Enables the seeded bug with this name.
-    pub fn break_by(&mut self, name: &str) -> Result<(), Stop> {
+    pub fn break_by(&mut self, name: &str) -> Result<(), StopReason> {
         let known = MUTANTS.iter().find(|mutant| mutant.name == name);
         let mutant = known.ok_or_else(|| {
-            Stop::Unusable("there is no such seeded bug; `check --list` shows them".into())
+            StopReason::InvalidCommand(
+                "there is no such seeded bug; `check --list` shows them".into(),
+            )
         })?;
         self.set_up(|s| {
-            s.by = By::from(mutant);
+            s.by = ProtocolVariant::from(mutant);
             s.bug = Some(mutant);
         })
     }
 
     /// Judges only this property, and always that gossip terminates. Single steps are judged only for a
     /// property about them, because a seeded bug violates such a property before its consequences show.
-    pub fn claim(&mut self, sentence: &str) -> Result<(), Stop> {
-        let promised = PROPERTIES.iter().filter(|p| p.kind == Meant::Always).map(|p| p.sentence);
+    pub fn claim(&mut self, sentence: &str) -> Result<(), StopReason> {
+        let promised = PROPERTIES.iter().filter(|p| p.kind == Meant::Always).map(|p| p.name);
         let known = promised.chain([SILENCE]).find(|known| *known == sentence);
         let known = known.ok_or_else(|| {
-            Stop::Unusable("there is no such property; `check --list` shows them".into())
+            StopReason::InvalidCommand(
+                "there is no such property; `check --list` shows them".into(),
+            )
         })?;
         self.set_up(|s| {
             s.claim = Some(known);
-            s.model.duties = is_of_a_step(known);
+            s.model.step_properties = is_step_property(known);
         })
     }
 
-    pub fn serve(&mut self, serves: Serves) {
-        self.model.serves = serves;
+    pub fn serve(&mut self, service: ServiceKind) {
+        self.model.service = service;
     }
 }
 
@@ -372,5 +393,5 @@ impl<F: Follower> Stage<F> {
 fn filling(tag: Tag) -> Op {
     let key = "-".repeat(FILLING);
     let value = name(tag);
-    Op { tag, act: Act::Register(StoreOp::Put { key, value }) }
+    Op { tag, payload: Payload::Register(StoreOp::Put { key, value }) }
 }

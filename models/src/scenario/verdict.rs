@@ -1,11 +1,11 @@
 //! The verdict for a scenario: the violated property with its reason, and the differences from the expected
 //! output.
 
-use super::{By, Follower, Mismatch, Run, Script, Stop, run::NOTHING};
+use super::{Mismatch, ProtocolVariant, Run, Script, StopReason, SystemUnderTest, run::NOTHING};
 use crate::{
-    recording::{Beside, Judged, Recording},
+    explain,
+    recording::{Beside, Recording, Verdict},
     render::Ending,
-    story,
     view::View,
 };
 
@@ -23,18 +23,18 @@ pub struct Played {
 impl Script {
     /// Runs the scenario in the model as far as possible, and records each step. `title` is the name of the
     /// recording.
-    pub fn record(&self, by: By, title: &str) -> Result<Recording, String> {
+    pub fn record(&self, by: ProtocolVariant, title: &str) -> Result<Recording, String> {
         self.played(by, title).map(|played| played.recording)
     }
 
     /// Plays the scenario, and reports the differences in the output.
-    pub fn played(&self, by: By, title: &str) -> Result<Played, String> {
+    pub fn played(&self, by: ProtocolVariant, title: &str) -> Result<Played, String> {
         let mut run = Run::new(by, ()).recorded();
         let (printed, stop) = self.play(&mut run)?;
         let broken = match stop {
             None => Vec::new(),
-            Some(Stop::Violated(sentences)) => sentences,
-            Some(Stop::Differs(why) | Stop::Unusable(why)) => return Err(why),
+            Some(StopReason::Violated(sentences)) => sentences,
+            Some(StopReason::Diverged(why) | StopReason::InvalidCommand(why)) => return Err(why),
         };
         let why = broken.iter().enumerate().flat_map(|(number, sentence)| {
             // The first violated property determines the title.
@@ -59,7 +59,7 @@ impl Script {
                 1 => format!("Violated: {}, and one more property", broken[0]),
                 more => format!("Violated: {}, and {more} more properties", broken[0]),
             };
-            recording.judged = if is_as_said { Judged::Good } else { Judged::Bad };
+            recording.verdict = if is_as_said { Verdict::AsExpected } else { Verdict::Unexpected };
             recording.broken(broken.iter().map(|s| (*s).into()).collect(), why);
             if is_as_said {
                 recording.headline += ", as expected";
@@ -82,7 +82,7 @@ impl Recording {
         self.beside = Beside { columns: ["expected", "printed"], rows };
         let lines: Vec<_> = mismatches.iter().map(|m| m.line.to_string()).collect();
         let lines = format!("line{} {}", if lines.len() == 1 { "" } else { "s" }, lines.join(", "));
-        self.judged = Judged::Bad;
+        self.verdict = Verdict::Unexpected;
         self.headline = format!("Unexpected output: {lines}");
         self.run.outcome = Ending::Violated;
         self.run.claim = "The output is as expected".into();
@@ -91,7 +91,7 @@ impl Recording {
 
     fn is_good(&mut self, expects: bool) {
         let steps = self.moments.len();
-        self.judged = Judged::Good;
+        self.verdict = Verdict::AsExpected;
         self.run.outcome = Ending::Witnessed;
         (self.headline, self.run.claim) = if expects {
             (
@@ -108,7 +108,7 @@ impl Recording {
     }
 }
 
-impl<F: Follower> Run<F> {
+impl<F: SystemUnderTest> Run<F> {
     /// Explains the violation in the last step: the operations, the parties, the expected and the actual
     /// result.
     fn why(&self, sentence: &str) -> Vec<String> {
@@ -125,6 +125,6 @@ impl<F: Follower> Run<F> {
             nodes.dedup();
             nodes.into_iter().map(|node| stage.node_name(node)).collect()
         };
-        story::culprits(sentence, &was, &view, restless)
+        explain::culprits(sentence, &was, &view, restless)
     }
 }

@@ -4,9 +4,9 @@
 
 use super::small;
 use chinwag_models::{
+    actor_model::Plain,
     engine::{Interned, Report},
     model::Model,
-    plain::Plain,
 };
 use small::{Bug, Opinion, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};

@@ -6,12 +6,12 @@ use chinwag_models::{
     engine::{
         self, Expectation, Interned, Options, PropertyInfo, System as _, Tables, Target, Trace,
     },
+    explain::{Action, Snapshot, portrait},
     model::Model,
-    mutants::{Fate, MUTANTS, Mutant},
-    party::Disk,
+    mutants::{Expected, MUTANTS, Mutant},
+    node::DriverMutation,
     recording::Recording,
-    scenario::{PROTOCOL, Script, Stop, export, is_sayable},
-    story::{Action, Snapshot, portrait},
+    scenario::{PROTOCOL, Script, StopReason, export, is_sayable},
     system::System,
 };
 use serde_json::Value;
@@ -26,7 +26,7 @@ const STEPS: usize = 40;
 const LONGEST: usize = 500;
 
 fn tables(model: &Model, mutant: Option<&'static Mutant>) -> Arc<Tables<System>> {
-    let (rules, disk) = mutant.map_or((&STANDARD, Disk::Honest), |m| (m.rules, m.disk));
+    let (rules, disk) = mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
     let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.studied_in(model));
     let system = Arc::new(System::new(&model, rules, disk));
     let rules = system.rules();
@@ -91,7 +91,7 @@ fn exported_counterexamples_violate_the_same_property() {
     let mut refused = Vec::new();
     let mut exported = 0;
     for mutant in MUTANTS.iter() {
-        let Fate::Dies { model, by } = mutant.fate else { continue };
+        let Expected::Killed { model, by } = mutant.expected else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
         let tables = tables(model, Some(mutant));
         let system = tables.system();
@@ -205,5 +205,8 @@ fn scenario_with_a_seeded_bug_names_the_violation() {
                 deliver reply 0 -> c\ndeliver query c -> 1\ndeliver reply 1 -> c\n";
     let script = Script::read(text).expect("it makes sense");
     let (_, stop) = script.run(PROTOCOL, ()).expect("and can be done");
-    assert_eq!(stop, Some(Stop::Violated(vec!["a read reflects everything its session has seen"])));
+    assert_eq!(
+        stop,
+        Some(StopReason::Violated(vec!["a read reflects everything its session has seen"]))
+    );
 }

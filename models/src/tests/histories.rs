@@ -3,11 +3,11 @@
 
 use super::small;
 use chinwag_models::{
+    actor_model::Plain,
     application::Tag,
     consistency::sessions::{self, History},
     histories::{Word, histories_are_causal, history, is_explained},
-    model::{Asks, Model, PLAIN},
-    plain::Plain,
+    model::{DEFAULTS, Model, ReplicaChoice},
     view::View,
 };
 use small::{bug, explore};
@@ -15,19 +15,19 @@ use std::collections::HashMap;
 
 #[rustfmt::skip]
 const TOLD: &[Model] = &[
-    Model { name: "writes", scripts: &["uq", "uq"], histories: true, asks: Asks::Home(&[0, 1]), ..PLAIN },
-    Model { name: "reads", scripts: &["u", "qq"], histories: true, ..PLAIN },
-    Model { name: "roams", scripts: &["uuq"], histories: true, ..PLAIN },
-    Model { name: "hearsay", scripts: &["ut1", "wqq"], histories: true, ..PLAIN },
-    Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..PLAIN },
-    Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..PLAIN },
+    Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..DEFAULTS },
+    Model { name: "reads", scripts: &["u", "qq"], histories: true, ..DEFAULTS },
+    Model { name: "roams", scripts: &["uuq"], histories: true, ..DEFAULTS },
+    Model { name: "hearsay", scripts: &["ut1", "wqq"], histories: true, ..DEFAULTS },
+    Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..DEFAULTS },
+    Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..DEFAULTS },
 ];
 
 /// How many different histories there are, and how many of them are refuted. Panics where the judges differ.
 fn judged(model: &Model, name: &str) -> (usize, usize) {
     let (_, rules, disk) = bug(name);
     let plain = Plain::new(model, rules, disk);
-    let setting = model.setting();
+    let setting = model.constants();
     let mut verdicts: HashMap<History<Tag, Word>, bool> = HashMap::new();
     explore(&plain, |state| {
         let locals = plain.locals(state);

@@ -2,8 +2,8 @@
 
 use super::small;
 use chinwag_models::{
+    actor_model::Plain,
     engine::{Evaluation, System as _},
-    plain::Plain,
     system::System,
 };
 use small::{SMALL, bug, explore};

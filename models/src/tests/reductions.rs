@@ -4,7 +4,7 @@
 use super::small;
 use chinwag_models::{
     engine::check_dead,
-    model::{Model, Net},
+    model::{Model, NetworkModel},
 };
 use small::{Bug, SMALL, bug, complete, some_bugs, tables, verdicts};
 use std::collections::BTreeSet;
@@ -64,8 +64,12 @@ fn dropping_dead_or_moot_messages_hides_nothing() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn late_replies_do_not_matter_without_timeouts() {
     let mut compared = 0;
-    let patient =
-        |m: &&Model| m.retries == 0 && m.net == Net::Once && m.crashes.is_empty() && m.copies == 1;
+    let patient = |m: &&Model| {
+        m.retries == 0
+            && m.network == NetworkModel::Reorders
+            && m.crashes.is_empty()
+            && m.copies == 1
+    };
     for model in SMALL.iter().filter(patient) {
         for bug in some_bugs() {
             let Some([whole, reduced]) = compare(model, bug, true) else { continue };

@@ -4,7 +4,7 @@ use chinwag::{AppliedUpdate, Model, RequestId, Service, Timestamp, model, protoc
 use chinwag_models::{
     engine::{self, End, Options, Report, System as _, Tables, Target, search},
     mutants,
-    party::Disk,
+    node::DriverMutation,
     scenario::{PROTOCOL, Script, export},
     system::System,
     user,
@@ -57,7 +57,7 @@ fn searched<S: Service>(model: Model<S>, bug: Option<&str>) -> Report {
     let model = user::model(model).unwrap();
     let rules =
         bug.map_or(&chinwag::protocol::rules::STANDARD, |bug| mutants::find(bug).unwrap().rules);
-    let system = System::new(&model, rules, Disk::Honest);
+    let system = System::new(&model, rules, DriverMutation::None);
     let rules = system.rules();
     let options = Options { liveness: true, ..Options::default() };
     search(&Arc::new(Tables::new(Arc::new(system), rules)), &options, &mut |_| {})
@@ -105,7 +105,7 @@ fn a_counterexample_of_a_users_model_is_a_scenario() {
     let described = Model { name: "a scenario of todo".into(), ..five_requests::<false>() };
     let model = user::model(described).unwrap();
     let bug = mutants::find("answers too early").unwrap();
-    let system = Arc::new(System::new(&model, bug.rules, Disk::Honest));
+    let system = Arc::new(System::new(&model, bug.rules, DriverMutation::None));
     let rules = system.rules();
     let tables = Tables::new(Arc::clone(&system), rules);
     let property = *system.properties().iter().find(|p| p.name == "read your writes").unwrap();

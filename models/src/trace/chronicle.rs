@@ -1,10 +1,10 @@
 //! Describes a trace step by step for people.
 
-use super::{Difference, Refused, Summary, Trace, witnessed::Witnessed};
+use super::{Difference, Refused, Summary, Trace, witnessed::Instrumented};
 use crate::{
-    recording::{Beside, Judged, Moment, Recording},
+    explain,
+    recording::{Beside, Moment, Recording, Verdict},
     render::{self, Ending, Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
-    story,
 };
 use chinwag::{
     Service,
@@ -42,7 +42,7 @@ impl Chronicle {
     /// Creates the chronicle of a new cluster.
     pub fn new(membership: Membership) -> Self {
         let mut recording = Recording::default();
-        recording.run.notation = story::notation(membership.writable);
+        recording.run.notation = explain::notation(membership.writable);
         for id in membership.members() {
             let name = format!("{id:?}");
             let kind = LaneKind::Manager;
@@ -65,8 +65,8 @@ impl Chronicle {
     pub fn step<S: Service>(
         &mut self,
         node: usize,
-        step: &TraceStep<Witnessed<S>>,
-        state: &ManagerState<Witnessed<S>>,
+        step: &TraceStep<Instrumented<S>>,
+        state: &ManagerState<Instrumented<S>>,
         (said, lost, value): (String, bool, String),
     ) {
         if self.recording.is_cut() {
@@ -84,7 +84,7 @@ impl Chronicle {
             action += " (lost in a crash before it is journalled)";
         }
         let lines = in_lines(&portrait);
-        let changes = story::named(render::diff(&self.lines[node], &lines));
+        let changes = explain::named(render::diff(&self.lines[node], &lines));
         let is_timer = matches!(step.input, TraceInput::Timer(_));
         if is_timer && step.sends.is_empty() && changes.is_empty() && !lost {
             self.idle += 1;
@@ -99,7 +99,12 @@ impl Chronicle {
     }
 
     /// Adds a refused step of a replica, without its effects.
-    fn refused<S: Service>(&mut self, node: usize, step: &TraceStep<Witnessed<S>>, said: String) {
+    fn refused<S: Service>(
+        &mut self,
+        node: usize,
+        step: &TraceStep<Instrumented<S>>,
+        said: String,
+    ) {
         let received = match &step.input {
             TraceInput::Message { from, message } => Some(self.received(*from, node, message)),
             _ => None,
@@ -112,7 +117,7 @@ impl Chronicle {
     /// Returns the verdict for the complete trace.
     pub fn end<S: Service>(
         mut self,
-        trace: &Trace<Witnessed<S>>,
+        trace: &Trace<Instrumented<S>>,
         ended: Result<Summary, Refused>,
     ) -> Recording {
         if let Err(refused) = &ended {
@@ -185,7 +190,7 @@ impl Recording {
         self.run.verdict = format!("accepted, in {} steps", summary.steps);
         self.headline = "Accepted: an execution of the model".to_owned();
         if summary.missing.is_empty() {
-            self.judged = Judged::Good;
+            self.verdict = Verdict::AsExpected;
             self.run.outcome = Ending::Witnessed;
         } else {
             self.headline += ", but the trace is incomplete";
@@ -196,13 +201,13 @@ impl Recording {
     fn refused(&mut self, refused: Refused) {
         let Refused { file, line, why, because, differences, accepted, .. } = refused;
         let refusal = format!("{file}:{line} is refused: {why}");
-        let mut reasons = vec![format!("{}.", story::capitalised(&why))];
+        let mut reasons = vec![format!("{}.", explain::capitalised(&why))];
         reasons.extend(because);
         reasons.push(format!("{accepted} steps were accepted before it."));
         let row = |d: Difference| (d.what, [short(&d.recorded), short(&d.computed)]);
         let rows = differences.into_iter().map(row).collect();
         self.beside = Beside { columns: ["recorded", "computed"], rows };
-        self.judged = Judged::Bad;
+        self.verdict = Verdict::Unexpected;
         self.headline = format!("Refused: {file}:{line} is not a step of the model");
         self.broken(vec![refusal], reasons);
         self.run.claim = "It is an execution of the model".to_owned();
@@ -227,7 +232,7 @@ fn action<S: Service>(input: &TraceInput<S>) -> String {
     }
 }
 
-fn portrait<S: Service>(state: &ManagerState<Witnessed<S>>, shows: &str) -> Value {
+fn portrait<S: Service>(state: &ManagerState<Instrumented<S>>, shows: &str) -> Value {
     let value = state.replica.value();
     let hidden = value.order.len().saturating_sub(ORDER_MAX);
     let mut shown = live::portrait(state, ROWS_MAX, |record| json!(words(&record.update.op)));

@@ -1,10 +1,10 @@
 //! Judges a run with any number of updates after each step.
 //!
-//! The order of application comes from the service itself ([`Witnessed`]), not from the protocol's own
+//! The order of application comes from the service itself ([`Instrumented`]), not from the protocol's own
 //! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
 //! on the length of the run.
 
-use super::{play::Player, witnessed::Witnessed};
+use super::{play::Player, witnessed::Instrumented};
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{Change, LogRecord, Membership, RecordKey},
@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-type Record<S> = Arc<LogRecord<Witnessed<S>>>;
+type Record<S> = Arc<LogRecord<Instrumented<S>>>;
 
 /// The knowledge about the run so far.
 pub struct Judge<S: Service> {
@@ -66,7 +66,7 @@ impl<S: Service> Judge<S> {
         &mut self,
         players: &[Player<S>],
         node: usize,
-        journal: &[Change<Witnessed<S>>],
+        journal: &[Change<Instrumented<S>>],
     ) -> Judged {
         let me = ReplicaId(node as u16);
         for change in journal {

@@ -5,7 +5,7 @@
 //! cycle.
 
 use super::{
-    Boot, Conformance, End, Refused, Summary, Trace, Ways, Witnessed,
+    Boot, Conformance, End, Instrumented, Refused, Summary, Trace, Ways,
     chronicle::Chronicle,
     judge::Judge,
     play::{Objection, Player},
@@ -25,7 +25,7 @@ use std::collections::{HashMap, HashSet};
 type Asked = (Sender, Vec<u8>);
 
 struct Merge<'a, S: Service> {
-    trace: &'a Trace<Witnessed<S>>,
+    trace: &'a Trace<Instrumented<S>>,
     players: Vec<Player<S>>,
     /// For each replica, the steps of all its starts.
     queues: Vec<Vec<Place>>,
@@ -65,7 +65,7 @@ enum Turn {
 }
 
 /// Merges, replays and judges a trace that [`Trace::validate`] let through.
-pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Conformance {
+pub fn merge<S: Service>(trace: &Trace<Instrumented<S>>, ways: Ways<S>) -> Conformance {
     let mut merge = Merge::new(trace, ways);
     match merge.run() {
         Ok(()) => Conformance::Accepted(merge.summary),
@@ -75,7 +75,7 @@ pub fn merge<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Conforma
 
 /// Records the trace step by step, in the order in which it is replayed, as far as it is an execution of the
 /// model.
-pub fn record<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Recording {
+pub fn record<S: Service>(trace: &Trace<Instrumented<S>>, ways: Ways<S>) -> Recording {
     let mut merge = Merge::new(trace, ways);
     merge.chronicle = Some(Chronicle::new(trace.membership()));
     let ended = merge.run().map(|()| merge.summary);
@@ -83,7 +83,7 @@ pub fn record<S: Service>(trace: &Trace<Witnessed<S>>, ways: Ways<S>) -> Recordi
 }
 
 impl<'a, S: Service> Merge<'a, S> {
-    fn new(trace: &'a Trace<Witnessed<S>>, ways: Ways<S>) -> Self {
+    fn new(trace: &'a Trace<Instrumented<S>>, ways: Ways<S>) -> Self {
         let membership = trace.membership();
         let cluster = trace.boots.first().map_or(0, |boot| boot.header.cluster);
         let codec = Codec::new(ClusterId(cluster), membership);
@@ -222,7 +222,11 @@ impl<'a, S: Service> Merge<'a, S> {
     }
 
     /// Checks that one identifier has one content, and counts messages from peers.
-    fn note_input(&mut self, node: usize, step: &TraceStep<Witnessed<S>>) -> Result<(), Objection> {
+    fn note_input(
+        &mut self,
+        node: usize,
+        step: &TraceStep<Instrumented<S>>,
+    ) -> Result<(), Objection> {
         let (TraceInput::Message { from, message } | TraceInput::Refused { from, message, .. }) =
             &step.input
         else {
@@ -301,7 +305,7 @@ impl<'a, S: Service> Merge<'a, S> {
         Objection::new(why)
     }
 
-    fn step(&self, place: Place) -> &'a TraceStep<Witnessed<S>> {
+    fn step(&self, place: Place) -> &'a TraceStep<Instrumented<S>> {
         &self.trace.boots[place.boot].steps[place.step]
     }
 

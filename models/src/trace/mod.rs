@@ -26,7 +26,7 @@ mod sound;
 mod witnessed;
 
 pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
-pub use witnessed::Witnessed;
+pub use witnessed::Instrumented;
 
 use crate::{application::Application, recording::Recording};
 use chinwag::{
@@ -177,7 +177,7 @@ fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, 
     struct ReadIt<'a>(&'a Path, bool);
     impl ReadIt<'_> {
         fn read<S: Service>(self, ways: Ways<S>) -> Result<Read, TraceError> {
-            let trace = Trace::<Witnessed<S>>::read(self.0)?;
+            let trace = Trace::<Instrumented<S>>::read(self.0)?;
             trace.validate()?;
             Ok(if self.1 {
                 Read::Recorded(Box::new(merge::record(&trace, ways)))
@@ -207,7 +207,7 @@ fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, 
 /// # Errors
 ///
 /// The files are not the trace of one cluster.
-pub fn check<S: Service>(trace: &Trace<Witnessed<S>>) -> Result<Conformance, TraceError> {
+pub fn check<S: Service>(trace: &Trace<Instrumented<S>>) -> Result<Conformance, TraceError> {
     trace.validate()?;
     Ok(merge::merge(trace, Ways::of()))
 }

@@ -1,7 +1,7 @@
 //! Replays one replica of a trace: the handlers compute each step, and the result is compared with the
 //! recorded one.
 
-use super::{Difference, sound, witnessed::Witnessed};
+use super::{Difference, sound, witnessed::Instrumented};
 use chinwag::{
     Service,
     protocol::{
@@ -35,11 +35,11 @@ pub struct Player<S: Service> {
     pub node: ReplicaManager,
     codec: Codec,
     /// The state, or `None` before the first start.
-    pub state: Option<ManagerState<Witnessed<S>>>,
+    pub state: Option<ManagerState<Instrumented<S>>>,
     /// The summary of `state`.
     summary: Option<TraceState>,
     /// The replica before a batch that was lost in a crash.
-    kept: Option<Replica<Witnessed<S>>>,
+    kept: Option<Replica<Instrumented<S>>>,
 }
 
 impl<S: Service> Player<S> {
@@ -52,7 +52,7 @@ impl<S: Service> Player<S> {
     pub fn bytes_of(
         &self,
         from: Sender,
-        message: &Message<Witnessed<S>>,
+        message: &Message<Instrumented<S>>,
     ) -> Result<Vec<u8>, Objection> {
         let why = |why| Objection::new(format!("such a message cannot arrive: {why}"));
         sound::bytes_of(&self.codec, from, message).map_err(why)
@@ -70,8 +70,8 @@ impl<S: Service> Player<S> {
     /// Replays a step. Fails if the result differs from the recorded one.
     pub fn step(
         &mut self,
-        step: &TraceStep<Witnessed<S>>,
-    ) -> Result<Effects<Witnessed<S>>, Objection> {
+        step: &TraceStep<Instrumented<S>>,
+    ) -> Result<Effects<Instrumented<S>>, Objection> {
         let mut fx = Effects::default();
         if let TraceInput::Start { replica } = &step.input {
             self.start(*replica, &mut fx)?;
@@ -100,7 +100,7 @@ impl<S: Service> Player<S> {
     fn start(
         &mut self,
         recovered: Digest,
-        fx: &mut Effects<Witnessed<S>>,
+        fx: &mut Effects<Instrumented<S>>,
     ) -> Result<(), Objection> {
         let empty = || Replica::empty(self.node.membership.writable.into());
         let now = self.state.take().map(|state| state.replica);
@@ -131,8 +131,8 @@ impl<S: Service> Player<S> {
 
     fn handle(
         &mut self,
-        input: &TraceInput<Witnessed<S>>,
-        fx: &mut Effects<Witnessed<S>>,
+        input: &TraceInput<Instrumented<S>>,
+        fx: &mut Effects<Instrumented<S>>,
     ) -> Result<(), Objection> {
         let Some(state) = &mut self.state else {
             return Err(Objection::new("it has not started"));
@@ -191,7 +191,7 @@ fn compare<T: PartialEq + Debug>(
 }
 
 /// Describes a change in the journal.
-fn journalled<S: Service>(change: &Change<Witnessed<S>>) -> String {
+fn journalled<S: Service>(change: &Change<Instrumented<S>>) -> String {
     match change {
         Change::Discard { upto } => format!("discards all up to {upto:?}"),
         Change::Join { view } => format!("joins {view:?}"),
@@ -202,7 +202,7 @@ fn journalled<S: Service>(change: &Change<Witnessed<S>>) -> String {
 }
 
 /// A message that is sent, for people.
-fn sent<S: Service>((to, message): &(Destination, Message<Witnessed<S>>)) -> String {
+fn sent<S: Service>((to, message): &(Destination, Message<Instrumented<S>>)) -> String {
     let to = match to {
         Destination::Replica(id) => format!("{id:?}"),
         Destination::FrontEnd(id) => format!("{id:?}"),

@@ -4,21 +4,21 @@
 //! datagrams (`src/host/pacing.rs`). So a received message contains some of the records. The
 //! driver also requests missing updates when it notices a gap, which is not a step.
 
-use super::Witnessed;
+use super::Instrumented;
 use chinwag::{
     ReplicaId, Service, Timestamp,
     protocol::{Gossip, Message, Sequencing},
 };
 use std::collections::{HashMap, HashSet};
 
-type Messages<S> = Vec<Gossip<Witnessed<S>>>;
+type Messages<S> = Vec<Gossip<Instrumented<S>>>;
 
 /// All that was sent so far between replicas.
 pub struct Sent<S: Service> {
     /// Complete messages, by sender, receiver and timestamp.
     gossip: HashMap<(ReplicaId, ReplicaId), HashMap<Timestamp, Messages<S>>>,
     /// Steps of the vote on ordered updates, by sender and receiver.
-    votes: HashMap<(ReplicaId, ReplicaId), Vec<Sequencing<Witnessed<S>>>>,
+    votes: HashMap<(ReplicaId, ReplicaId), Vec<Sequencing<Instrumented<S>>>>,
     /// The timestamps of each replica after its steps. Requests for missing updates contain one of them.
     held: HashSet<(ReplicaId, Timestamp)>,
 }
@@ -31,7 +31,7 @@ impl<S: Service> Default for Sent<S> {
 
 impl<S: Service> Sent<S> {
     /// A step sends a message.
-    pub fn add(&mut self, from: ReplicaId, to: ReplicaId, message: &Message<Witnessed<S>>) {
+    pub fn add(&mut self, from: ReplicaId, to: ReplicaId, message: &Message<Instrumented<S>>) {
         match message {
             Message::Gossip(gossip) => {
                 let claims = self.gossip.entry((from, to)).or_default();
@@ -54,7 +54,7 @@ impl<S: Service> Sent<S> {
         &self,
         from: ReplicaId,
         to: ReplicaId,
-        message: &Message<Witnessed<S>>,
+        message: &Message<Instrumented<S>>,
     ) -> bool {
         match message {
             Message::Gossip(part) => {

@@ -3,13 +3,13 @@
 //! The protocol never reads an operation, so it takes the same steps with other operations. Here, each
 //! update is a tag, and the number of tags is limited.
 
-use super::{Trace, witnessed::Witnessed};
+use super::{Trace, witnessed::Instrumented};
 use crate::{
-    application::{Act, Application, Op, TAGS_MAX, Tag, Tags, name},
-    party::{Disk, FOREVER, Local, Manager, ManagerLocal, Part},
+    application::{Application, Op, Payload, TAGS_MAX, Tag, Tags, name},
+    explain,
+    node::{DriverMutation, NodeState, ReplicaNode, ReplicaNodeState, Role, UNLIMITED},
     properties::{Kind, PROPERTIES, Scope},
-    story,
-    view::{Setting, View},
+    view::{Constants, View},
 };
 use chinwag::{
     Order, ReplicaId, RequestId, Service,
@@ -23,14 +23,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The shadows of all replicas.
 pub struct Shadow {
-    setting: Setting,
+    setting: Constants,
     tags: BTreeMap<RequestId, Tag>,
     /// The order that each client asked for. A decided operation can have another one.
     orders: BTreeMap<RequestId, Order>,
-    managers: Vec<Manager>,
-    locals: Vec<Local>,
+    replicas: Vec<ReplicaNode>,
+    locals: Vec<NodeState>,
     /// The party of the last step, and its previous state.
-    previous: Option<(usize, Local)>,
+    previous: Option<(usize, NodeState)>,
 }
 
 /// The property that is broken, and why, a sentence each.
@@ -39,7 +39,7 @@ type Broken = (String, Vec<String>);
 impl Shadow {
     /// Creates the shadow of a trace with few enough updates.
     pub fn new<S: Service>(
-        trace: &Trace<Witnessed<S>>,
+        trace: &Trace<Instrumented<S>>,
         nodes: impl Iterator<Item = ReplicaManager>,
     ) -> Option<Self> {
         let mut tags = BTreeMap::new();
@@ -66,24 +66,31 @@ impl Shadow {
         let whole = true;
         let lawful = true;
         let replaced = None;
-        let setting = Setting { membership, honest, whole, lawful, asked, replaced };
-        let manager = |node| Manager {
-            node,
-            crashes: FOREVER,
-            records_per_gossip_max: usize::MAX,
-            watches_late: false,
-            disk: Disk::Honest,
-            part: Part::None,
-            duties: false,
+        let setting = Constants {
+            membership,
+            honest_clients: honest,
+            connected: whole,
+            commutative: lawful,
+            updates: asked,
+            replaced,
         };
-        let managers: Vec<_> = nodes.map(manager).collect();
-        let locals = managers.iter().map(|manager| Local::Manager(manager.start())).collect();
-        Self { setting, tags, orders: BTreeMap::new(), managers, locals, previous: None }
+        let manager = |node| ReplicaNode {
+            node,
+            crashes: UNLIMITED,
+            records_per_gossip_max: usize::MAX,
+            tracks_late_duplicates: false,
+            driver: DriverMutation::None,
+            role: Role::None,
+            step_properties: false,
+        };
+        let replicas: Vec<_> = nodes.map(manager).collect();
+        let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();
+        Self { setting, tags, orders: BTreeMap::new(), replicas, locals, previous: None }
     }
 
     /// A client is malicious. Properties for honest clients are no longer judged.
     pub fn distrust(&mut self) {
-        self.setting.honest = false;
+        self.setting.honest_clients = false;
     }
 
     /// Limits the next proposal to the length of the recorded one, because the real operations have other
@@ -93,7 +100,7 @@ impl Shadow {
         node: usize,
         sends: &[(Destination, Message<S>)],
     ) {
-        let limits = &mut self.managers[node].node.limits;
+        let limits = &mut self.replicas[node].node.limits;
         for (_, message) in sends {
             if let Message::Sequencing(Sequencing::Propose(proposal)) = message {
                 limits.ordered_batch = proposal.records.len();
@@ -103,11 +110,11 @@ impl Shadow {
     }
 
     /// Takes a recorded step.
-    pub fn step<S: Service>(&mut self, node: usize, input: &TraceInput<Witnessed<S>>) {
+    pub fn step<S: Service>(&mut self, node: usize, input: &TraceInput<Instrumented<S>>) {
         if let TraceInput::Message { message: Message::Update(update), .. } = input {
             self.orders.insert(update.id, S::order(&update.op));
         }
-        let manager = &self.managers[node];
+        let manager = &self.replicas[node];
         let local = local(&self.locals[node]);
         let next = match input {
             TraceInput::Start { .. } => manager.crash(local),
@@ -125,7 +132,7 @@ impl Shadow {
                 next
             }
         };
-        let before = std::mem::replace(&mut self.locals[node], Local::Manager(next));
+        let before = std::mem::replace(&mut self.locals[node], NodeState::Replica(next));
         self.previous = Some((node, before));
     }
 
@@ -137,8 +144,8 @@ impl Shadow {
             .filter(|p| p.kind == Kind::Always && matches!(p.scope, Scope::Node | Scope::Pair));
         match asked.find(|property| !(property.holds)(&view)) {
             Some(broken) => {
-                let promise = broken.sentence.to_owned();
-                Err((promise, self.why(broken.sentence, &view)))
+                let promise = broken.name.to_owned();
+                Err((promise, self.why(broken.name, &view)))
             }
             None => Ok(()),
         }
@@ -151,7 +158,7 @@ impl Shadow {
             before[*node] = local.clone();
         }
         let was = View::of(&self.setting, before.iter().enumerate());
-        let mut why = story::culprits(sentence, &was, view, Vec::new);
+        let mut why = explain::culprits(sentence, &was, view, Vec::new);
         let mut names: Vec<_> = self.tags.iter().map(|(id, tag)| (tag, id)).collect();
         names.sort();
         let names: Vec<_> =
@@ -160,7 +167,7 @@ impl Shadow {
         why
     }
 
-    fn translate<S: Service>(&self, message: &Message<Witnessed<S>>) -> Message<Application> {
+    fn translate<S: Service>(&self, message: &Message<Instrumented<S>>) -> Message<Application> {
         match message {
             Message::Update(update) => Message::Update(self.update(update)),
             Message::Query { id, prev, .. } => {
@@ -206,28 +213,28 @@ impl Shadow {
         }
     }
 
-    fn update<S: Service>(&self, update: &Update<Witnessed<S>>) -> Update<Application> {
+    fn update<S: Service>(&self, update: &Update<Instrumented<S>>) -> Update<Application> {
         update.with_op(self.op::<S>(update.id, &update.op))
     }
 
     /// The operation of this crate's application for one of the recorded service.
-    fn op<S: Service>(&self, id: RequestId, op: &<Witnessed<S> as Service>::Op) -> Op {
+    fn op<S: Service>(&self, id: RequestId, op: &<Instrumented<S> as Service>::Op) -> Op {
         let Some(&tag) = self.tags.get(&id) else {
             return Application::fence().expect("the application has a fence");
         };
         let act = match self.orders.get(&id).copied().unwrap_or_default() {
-            Order::Causal => Act::Note,
-            Order::Immediate if S::declined(op).as_ref() != Some(op) => Act::Immediate,
-            Order::Immediate | Order::Forced => Act::Ordered,
+            Order::Causal => Payload::Noop,
+            Order::Immediate if S::declined(op).as_ref() != Some(op) => Payload::Immediate,
+            Order::Immediate | Order::Forced => Payload::Ordered,
         };
-        Op { tag, act }
+        Op { tag, payload: act }
     }
 }
 
-fn local(local: &Local) -> &ManagerLocal {
+fn local(local: &NodeState) -> &ReplicaNodeState {
     match local {
-        Local::Manager(manager) => manager,
-        Local::Client(_) => unreachable!("a trace is of replicas"),
+        NodeState::Replica(manager) => manager,
+        NodeState::Client(_) => unreachable!("a trace is of replicas"),
     }
 }
 

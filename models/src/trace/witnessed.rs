@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A value with the order of execution beside it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
-pub struct Witnessed<S: Service> {
+pub struct Instrumented<S: Service> {
     /// The service's own value.
     pub value: S,
     /// The updates that ran here, in order.
@@ -15,7 +15,7 @@ pub struct Witnessed<S: Service> {
     pub order: Vec<RequestId>,
 }
 
-impl<S: Service> Service for Witnessed<S> {
+impl<S: Service> Service for Instrumented<S> {
     const ENCODING: Encoding = S::ENCODING;
     type Op = S::Op;
     type Query = S::Query;

@@ -9,8 +9,8 @@ use super::{
 use crate::{Complaint, cli::Common, lab, names, show::Shown, steps};
 use chinwag_models::{
     engine::{self, End, Expectation, Interned, Options, PropertyInfo, Target, Trace},
+    explain::Action,
     mutants::Mutant,
-    story::Action,
     system::System,
 };
 use serde_json::{Value, json};

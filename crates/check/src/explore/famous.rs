@@ -3,8 +3,8 @@
 use super::{FIRST_MODEL, scenarios};
 use crate::subject::subject;
 use chinwag_models::{
-    model::Expected,
-    mutants::{Fate, MUTANTS},
+    model::ExpectedVerdict,
+    mutants::{Expected, MUTANTS},
     properties::{Kind, PROPERTIES},
 };
 use serde_json::{Value, json};
@@ -13,22 +13,22 @@ use serde_json::{Value, json};
 pub fn catalogue() -> Value {
     let models = subject().models.iter().filter(|model| !model.deep).map(|model| {
         let refutes = match model.expected {
-            Expected::Refuted(sentence) => Some(sentence),
-            Expected::Holds => None,
+            ExpectedVerdict::Violated(sentence) => Some(sentence),
+            ExpectedVerdict::Holds => None,
         };
         json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
     });
     let mutants = MUTANTS.iter().map(|mutant| {
-        let (model, by, why) = match mutant.fate {
-            Fate::Dies { model, by } => (model, Some(by), None),
-            Fate::Equivalent(why) => ("pair", None, Some(why)),
+        let (model, by, why) = match mutant.expected {
+            Expected::Killed { model, by } => (model, Some(by), None),
+            Expected::Equivalent(why) => ("pair", None, Some(why)),
         };
-        json!({ "name": mutant.name, "assumption": mutant.slip, "model": model, "by": by, "why": why })
+        json!({ "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by, "why": why })
     });
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
-        let listed = WITNESSED.iter().find(|(sentence, _)| *sentence == p.sentence);
+        let listed = WITNESSED.iter().find(|(sentence, _)| *sentence == p.name);
         let model = listed.map_or(FIRST_MODEL, |(_, model)| *model);
-        json!({ "name": p.sentence, "model": model })
+        json!({ "name": p.name, "model": model })
     });
     json!({
         "models": models.collect::<Vec<_>>(),

@@ -6,7 +6,7 @@
 use crate::{Complaint, steps};
 use chinwag_models::{
     engine::{Interned, InternedState, Stage, Trace},
-    story::Action,
+    explain::Action,
     system::System,
 };
 use stateright::Model as _;

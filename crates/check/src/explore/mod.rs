@@ -24,7 +24,9 @@ use crate::{
     show::SCENARIO,
     subject::subject,
 };
-use chinwag_models::{model::Model, mutants::Mutant, render::FORMATS, scenario::By, story};
+use chinwag_models::{
+    explain, model::Model, mutants::Mutant, render::FORMATS, scenario::ProtocolVariant,
+};
 use explorer::Explorer;
 use place::Place;
 use recorded::{OPENED, Opened};
@@ -51,7 +53,7 @@ struct Opening {
 
 impl Opening {
     fn place(model: &'static Model, mutant: Option<&'static Mutant>, place: &Place) -> Self {
-        let about = story::describe_model(model, mutant);
+        let about = explain::describe_model(model, mutant);
         let hash = place.hash();
         Opening { about, hash, model, mutant, opened: None }
     }
@@ -122,7 +124,7 @@ fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<Opening, Co
     }
     let (title, script) = scenario::read(&scenario_of(file).map_err(complain)?)?;
     // Record the run once here, to report errors at the start.
-    let recorded = recorded::record(&title, &script, mutant.map(By::from));
+    let recorded = recorded::record(&title, &script, mutant.map(ProtocolVariant::from));
     recorded.map_err(|Complaint(why)| complain(why))?;
     let mut opening =
         Opening::run(format!("the scenario {title}"), Opened::Scenario(title, script))?;

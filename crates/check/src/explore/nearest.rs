@@ -4,7 +4,7 @@ use super::journey::{self, Journey};
 use crate::walk::Random;
 use chinwag_models::{
     engine::{Interned, InternedState},
-    story::Action,
+    explain::Action,
     system::System,
 };
 use stateright::Model as _;

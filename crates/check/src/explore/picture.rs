@@ -3,10 +3,10 @@
 use super::journey::Choice;
 use chinwag_models::{
     engine::{Envelope, Expectation, Interned, PropertyInfo, Stage, System as _, Trace},
+    explain::{self, About, Action},
     mutants::Mutant,
-    party::Local,
+    node::NodeState,
     render::{self, Run},
-    story::{self, About, Action},
     system::System,
 };
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, scene: &Sce
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
     let trace = &scene.trace;
     let about = About { mutant, property: scene.property.as_ref(), replay: "" };
-    let run = story::tell(system, trace, &about);
+    let run = explain::tell(system, trace, &about);
     let last = last_steps(scene);
     let after = trace.end();
     let before = trace.steps.get(last).map_or(after, |step| &step.before);
@@ -50,9 +50,9 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, scene: &Sce
     let sentences = |of: Vec<&PropertyInfo>| of.into_iter().map(|p| p.name).collect::<Vec<_>>();
     let choices = scene.choices.iter().enumerate();
     json!({
-        "about": story::describe_model(&system.model, mutant),
+        "about": explain::describe_model(&system.model, mutant),
         "purpose": system.model.purpose,
-        "assumption": mutant.map(|mutant| mutant.slip),
+        "assumption": mutant.map(|mutant| mutant.assumption),
         "at": scene.at,
         "length": scene.length,
         "texts": scene.texts,
@@ -98,7 +98,7 @@ fn happened(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> 
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
     let line = |step: &chinwag_models::engine::PathStep<System>| {
-        let (node, words, _) = story::happening(system, &step.action, &step.before);
+        let (node, words, _) = explain::happening(system, &step.action, &step.before);
         match step.action {
             Action::LoseAll => words,
             _ => format!("{} {words}", system.node_name(node)),
@@ -107,17 +107,17 @@ fn happened(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> 
     steps.map(line).collect()
 }
 
-fn party(name: &str, before: &Local, after: &Local) -> Value {
+fn party(name: &str, before: &NodeState, after: &NodeState) -> Value {
     let kind = match after {
-        Local::Manager(_) => "manager",
-        Local::Client(_) => "front-end",
+        NodeState::Replica(_) => "manager",
+        NodeState::Client(_) => "front-end",
     };
-    let changes = render::diff(&story::describe(before), &story::describe(after));
+    let changes = render::diff(&explain::describe(before), &explain::describe(after));
     json!({
         "name": name,
         "kind": kind,
-        "before": story::portrait(before),
-        "after": story::portrait(after),
+        "before": explain::portrait(before),
+        "after": explain::portrait(after),
         "changes": changes,
     })
 }
@@ -128,7 +128,7 @@ type Letters = [Envelope<chinwag::protocol::Message<chinwag_models::application:
 fn messages(before: &Letters, after: &Letters, names: &[String]) -> Value {
     let row = |letter: &Envelope<_>, mark: &str| {
         let kind = chinwag::protocol::Message::kind(&letter.message);
-        json!({ "text": story::describe_envelope(letter, names), "kind": kind, "mark": mark })
+        json!({ "text": explain::describe_envelope(letter, names), "kind": kind, "mark": mark })
     };
     let mut old: Vec<_> = before.iter().collect();
     let mut rows = Vec::new();

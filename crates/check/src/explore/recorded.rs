@@ -7,9 +7,9 @@ use crate::{
     show::{self, SCENARIO},
 };
 use chinwag_models::{
-    recording::{Beside, DRAWN_MAX, Flying, Judged, Recording},
+    recording::{Beside, DRAWN_MAX, Flying, Recording, Verdict},
     render::{self, LaneKind},
-    scenario::{By, PROTOCOL, Script},
+    scenario::{PROTOCOL, ProtocolVariant, Script},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -47,17 +47,17 @@ pub enum Opened {
 struct Bug {
     name: &'static str,
     slip: &'static str,
-    by: By,
+    by: ProtocolVariant,
 }
 
 impl Bug {
     fn named(name: &str) -> Result<Self, Complaint> {
-        if let Some((of_host, by)) = By::of_host(name) {
+        if let Some((of_host, by)) = ProtocolVariant::of_host(name) {
             let slip = "a replica may accept updates as soon as it starts";
             return Ok(Bug { name: of_host, slip, by });
         }
         let mutant = names::mutant(name)?;
-        Ok(Bug { name: mutant.name, slip: mutant.slip, by: By::from(mutant) })
+        Ok(Bug { name: mutant.name, slip: mutant.assumption, by: ProtocolVariant::from(mutant) })
     }
 }
 
@@ -89,7 +89,11 @@ pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> 
 }
 
 /// Plays a scenario with the rules of `by`. The default is the correct protocol.
-pub fn record(title: &str, script: &Script, by: Option<By>) -> Result<Recording, Complaint> {
+pub fn record(
+    title: &str,
+    script: &Script,
+    by: Option<ProtocolVariant>,
+) -> Result<Recording, Complaint> {
     if by.is_some() && script.has_its_own_bug() {
         let why = "the scenario already names a seeded bug: remove its line `bug ..` first";
         return Err(Complaint(why.to_owned()));
@@ -141,10 +145,10 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
         "claim": run.claim,
         "verdict": run.verdict,
         "headline": said.then_some(&recording.headline),
-        "judged": match recording.judged {
-            Judged::Not => "not",
-            Judged::Good => "good",
-            Judged::Bad => "bad",
+        "judged": match recording.verdict {
+            Verdict::Unchecked => "not",
+            Verdict::AsExpected => "good",
+            Verdict::Unexpected => "bad",
         },
         "explain": if is_end { recording.why.as_slice() } else { &[] },
         "beside": said.then(|| beside(&recording.beside)),

@@ -3,10 +3,10 @@
 use crate::{lab, steps};
 use chinwag_models::{
     engine::{Interned, InternedState, Move, PathStep, Stage, System as _, Trace},
+    explain::{self, About, Action},
     model::Model,
     mutants::Mutant,
     render,
-    story::{self, About, Action},
     system::System,
 };
 use serde_json::Value;
@@ -49,13 +49,13 @@ impl fmt::Debug for Readable {
         let snapshot = self.state.snapshot();
         for (name, local) in self.names.iter().zip(&snapshot.locals) {
             writeln!(f, "{name}")?;
-            let Value::Object(fields) = story::describe(local) else { continue };
+            let Value::Object(fields) = explain::describe(local) else { continue };
             for (field, value) in fields.iter().filter(|(_, value)| !is_empty(value)) {
                 writeln!(f, "  {field}: {}", value.to_string().replace('"', ""))?;
             }
         }
         for letter in &snapshot.in_flight {
-            writeln!(f, "in flight: {}", story::describe_envelope(letter, &self.names))?;
+            writeln!(f, "in flight: {}", explain::describe_envelope(letter, &self.names))?;
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl Chinwag {
         let path = path.into_vec();
         let shots: Vec<_> = path.iter().map(|(s, _)| Arc::new(s.state.snapshot())).collect();
         let actions = path.iter().filter_map(|(_, action)| action.as_ref().map(Move::action));
-        let step = |(action, pair): (Action, &[Arc<story::Snapshot>])| PathStep {
+        let step = |(action, pair): (Action, &[Arc<explain::Snapshot>])| PathStep {
             action,
             stage: Stage::Chosen,
             before: Arc::clone(&pair[0]),
@@ -114,10 +114,10 @@ impl stateright::Model for Chinwag {
 
     fn format_step(&self, last: &Readable, action: Self::Action) -> Option<String> {
         let before = last.state.snapshot();
-        let (node, words, _) = story::happening(self.system(), &action.action(), &before);
+        let (node, words, _) = explain::happening(self.system(), &action.action(), &before);
         let after = self.inner.next_state(&last.state, action)?.snapshot();
-        let was = story::describe(&before.locals[node]);
-        let is = story::describe(&after.locals[node]);
+        let was = explain::describe(&before.locals[node]);
+        let is = explain::describe(&after.locals[node]);
         let mut text = format!("{} {words}\n", self.system().node_name(node));
         for change in render::diff(&was, &is) {
             let side = |value: Option<String>| value.unwrap_or_else(|| "nothing".to_owned());
@@ -131,7 +131,7 @@ impl stateright::Model for Chinwag {
     fn as_svg(&self, path: Path<Readable, Self::Action>) -> Option<String> {
         let trace = self.trace(path)?;
         let about = About { mutant: self.mutant, property: None, replay: "" };
-        Some(render::svg(&story::tell(self.system(), &trace, &about)))
+        Some(render::svg(&explain::tell(self.system(), &trace, &about)))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {

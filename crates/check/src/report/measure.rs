@@ -21,7 +21,7 @@ const INTERVALS: usize = 40;
 
 /// A cluster whose network delivers everything at once, in order, and one client at each of some replicas.
 struct Cluster {
-    managers: Vec<(ReplicaManager, ManagerState<Counter>)>,
+    replicas: Vec<(ReplicaManager, ManagerState<Counter>)>,
     clients: Vec<(FrontEnd, FrontEndState<Counter>)>,
     network: VecDeque<(Sender, Sender, Message<Counter>)>,
     messages: usize,
@@ -42,9 +42,9 @@ impl Cluster {
             let state = party.start(membership.zero());
             (party, state)
         };
-        let managers = membership.members().map(manager).collect();
+        let replicas = membership.members().map(manager).collect();
         let clients = (0..loaded).map(client).collect();
-        Cluster { managers, clients, network: VecDeque::new(), messages: 0 }
+        Cluster { replicas, clients, network: VecDeque::new(), messages: 0 }
     }
 
     /// Sends one update from each client, and delivers all resulting messages.
@@ -57,8 +57,8 @@ impl Cluster {
 
     /// Every gossip timer fires, and then everything arrives.
     fn gossip(&mut self) {
-        for from in 0..self.managers.len() {
-            for to in self.managers[from].0.partners.clone() {
+        for from in 0..self.replicas.len() {
+            for to in self.replicas[from].0.partners.clone() {
                 self.step_manager(from, Input::Timer(Timer::Gossip { to }));
             }
         }
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// How many updates a replica's value reflects.
     fn ran(&self, manager: usize) -> usize {
-        self.managers[manager].1.replica.value().answer(&()) as usize
+        self.replicas[manager].1.replica.value().answer(&()) as usize
     }
 
     fn deliver(&mut self) {
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     fn step_manager(&mut self, manager: usize, input: Input<Counter>) {
-        let (party, state) = &mut self.managers[manager];
+        let (party, state) = &mut self.replicas[manager];
         let mut fx = Effects::default();
         party.handle(state, input, &mut fx);
         let from = Sender::Replica(party.id);

@@ -17,10 +17,10 @@ use crate::{
     verified::Verified,
 };
 use chinwag_models::{
-    model::Expected,
-    properties::{self, Kind, PROPERTIES, Premise, Promise, Property, SILENCE, premise_of},
+    explain,
+    model::ExpectedVerdict,
+    properties::{self, Invariant, Kind, PROPERTIES, Premise, Property, SILENCE, premise_of},
     render::{self, Run},
-    story,
 };
 use page::{escape, inked, section};
 use std::{fs, path::Path};
@@ -128,7 +128,7 @@ fn models(all: &[Verified]) -> String {
 }
 
 fn model(one: &Verified) -> Vec<String> {
-    let bounds = story::describe_bounds(one.model, None);
+    let bounds = explain::describe_bounds(one.model, None);
     let about = format!(
         "<b>{}</b><small>{}</small><small>{}</small>",
         escape(one.model.name),
@@ -157,7 +157,7 @@ fn model(one: &Verified) -> Vec<String> {
     for problem in &one.problems {
         verdict += &format!("<small class=\"bad\">{}</small>", escape(problem));
     }
-    if let Expected::Refuted(sentence) = one.model.expected {
+    if let ExpectedVerdict::Violated(sentence) = one.model.expected {
         verdict += &format!("<small>not propertyd: {}</small>", escape(sentence));
     }
     let idle = vacuity::never_happened(one);
@@ -169,14 +169,14 @@ fn model(one: &Verified) -> Vec<String> {
 }
 
 fn promises(all: &[Verified]) -> String {
-    let row = |p: Promise| {
-        let premise = match premise_of(p.sentence) {
+    let row = |p: Invariant| {
+        let premise = match premise_of(p.name) {
             Some(Premise::Seen(witness)) => witness.to_owned(),
             Some(Premise::Happens(kind)) => format!("an action \"{kind}\""),
-            None if p.sentence == SILENCE.sentence => "the end of all faults".to_owned(),
+            None if p.name == SILENCE.name => "the end of all faults".to_owned(),
             None => String::new(),
         };
-        vec![escape(p.sentence), escape(&premise), tested_in(all, p.sentence)]
+        vec![escape(p.name), escape(&premise), tested_in(all, p.name)]
     };
     section(
         "Properties",
@@ -215,11 +215,11 @@ fn tested_in(all: &[Verified], promise: &str) -> String {
 
 fn witnesses(all: &[Verified], vacuous: &Vacuous) -> String {
     let row = |p: &Property| {
-        let seen = match summary::where_seen(all, p.sentence, &vacuous.unseen) {
+        let seen = match summary::where_seen(all, p.name, &vacuous.unseen) {
             (Some(ink), words) => inked(ink, &words),
             (None, words) => escape(&words),
         };
-        vec![escape(p.sentence), seen]
+        vec![escape(p.name), seen]
     };
     section(
         "Reachability checks",
@@ -276,7 +276,11 @@ fn bug(one: &Studied) -> Vec<String> {
         by += &format!("<small>also by: {} ({depth})</small>", escape(sentence));
     }
     vec![
-        format!("<b>{}</b><small>{}</small>", escape(one.mutant.name), escape(one.mutant.slip)),
+        format!(
+            "<b>{}</b><small>{}</small>",
+            escape(one.mutant.name),
+            escape(one.mutant.assumption)
+        ),
         escape(one.model),
         named.map_or_else(String::new, |(_, depth)| depth.to_string()),
         count(one.states),

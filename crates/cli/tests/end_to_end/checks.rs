@@ -6,7 +6,7 @@ use super::{
     workload::{BASE, Event},
 };
 use chinwag::services::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
-use chinwag_history::{Outcome, Question, Recorder, Verdict, judge};
+use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A kind of violation.
@@ -198,9 +198,11 @@ fn inconsistency(events: &[Event]) -> Option<String> {
     }
     let history = recorder.finish().expect("each value is written once");
     // Causal memory is left out, because its cost grows with the square of the number of sessions.
-    let questions: Vec<_> =
-        Question::ALL.into_iter().filter(|question| *question != Question::CausalMemory).collect();
-    judge(&history, &questions).answers.into_iter().find_map(|(question, verdict)| match verdict {
+    let questions: Vec<_> = ConsistencyModel::ALL
+        .into_iter()
+        .filter(|question| *question != ConsistencyModel::CausalMemory)
+        .collect();
+    check(&history, &questions).answers.into_iter().find_map(|(question, verdict)| match verdict {
         Verdict::Holds => None,
         Verdict::Violated(violation) => Some(format!("{}: {violation}", question.name())),
         Verdict::Undecided(why) => Some(format!("{} is undecided: {why}", question.name())),

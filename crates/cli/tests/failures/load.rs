@@ -14,7 +14,7 @@ use chinwag::{
     ClientError, Config, ReplicaId, Route,
     services::{OrSet, OrSetOp},
 };
-use chinwag_history::{Outcome, Question, Recorder, judge};
+use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use rand::RngExt;
 use std::{
     collections::BTreeSet,
@@ -195,7 +195,7 @@ fn judged(sessions: &Sessions) -> Result<(), String> {
         }
     }
     let history = recorder.finish().map_err(|mistake| mistake.to_string())?;
-    let judgement = judge(&history, &Question::ALL);
+    let judgement = check(&history, &ConsistencyModel::ALL);
     if judgement.is_decided() && !judgement.is_violated() {
         Ok(())
     } else {

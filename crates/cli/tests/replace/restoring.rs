@@ -7,7 +7,7 @@ use chinwag::{
     protocol::Refusal,
     services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery},
 };
-use chinwag_history::{Outcome, Question, Recorder, judge};
+use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -180,7 +180,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }
-    let judgement = judge(&recorder.finish().unwrap(), &Question::ALL);
+    let judgement = check(&recorder.finish().unwrap(), &ConsistencyModel::ALL);
     assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
     cluster.wait_until_all_agree::<Store>();
 }

@@ -13,7 +13,7 @@ struct Fan {
 const HEARD_ALONE: u32 = 0;
 
 impl System for Fan {
-    type Local = u8;
+    type NodeState = u8;
     type Message = u8;
     type Event = ();
 

@@ -74,9 +74,9 @@ fn send<M: Hash + PartialEq>(
 
 fn successors<S: System>(
     system: &S,
-    world: &World<S::Local, S::Message>,
+    world: &World<S::NodeState, S::Message>,
     rules: ModelOptions,
-) -> Vec<World<S::Local, S::Message>> {
+) -> Vec<World<S::NodeState, S::Message>> {
     let mut out = deliveries(system, world, rules);
     if rules.lossy && rules.network != Network::Set {
         for at in first_copies(world) {
@@ -99,9 +99,9 @@ fn successors<S: System>(
 
 fn deliveries<S: System>(
     system: &S,
-    world: &World<S::Local, S::Message>,
+    world: &World<S::NodeState, S::Message>,
     rules: ModelOptions,
-) -> Vec<World<S::Local, S::Message>> {
+) -> Vec<World<S::NodeState, S::Message>> {
     let mut out = Vec::new();
     for at in first_copies(world) {
         let envelope = &world.net[at];
@@ -129,7 +129,7 @@ fn first_copies<L, M: PartialEq>(world: &World<L, M>) -> impl Iterator<Item = us
 fn note<S: System>(
     counted: &mut Counted,
     system: &S,
-    world: &World<S::Local, S::Message>,
+    world: &World<S::NodeState, S::Message>,
     rules: ModelOptions,
     depth: usize,
 ) {

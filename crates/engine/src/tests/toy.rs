@@ -6,7 +6,7 @@ use crate::{Evaluation, Expectation, PropertyInfo, Receivers, System, Transition
 const NUMBERS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Local {
+pub enum NodeState {
     /// A server: its updates, its knowledge of each peer, and its number of crashes.
     Server { known: u32, peers: [u32; 3], crashes: u8 },
     /// A client: how many of its numbers were acknowledged.
@@ -92,14 +92,14 @@ impl Toy {
         has_more.then_some((to, Message::Remember { number: acked })).into_iter().collect()
     }
 
-    fn has_news(&self, node: usize, local: &Local) -> bool {
-        let Local::Server { known, peers, .. } = local else { return false };
+    fn has_news(&self, node: usize, local: &NodeState) -> bool {
+        let NodeState::Server { known, peers, .. } = local else { return false };
         (0..self.servers).any(|peer| peer != node && known & !peers[peer] != 0)
     }
 }
 
 impl System for Toy {
-    type Local = Local;
+    type NodeState = NodeState;
     type Message = Message;
     type Event = Event;
 
@@ -109,47 +109,47 @@ impl System for Toy {
 
     fn start(&self, node: usize) -> Transition<Self> {
         if node < self.servers {
-            return Transition::quiet(Local::Server { known: 0, peers: [0; 3], crashes: 0 });
+            return Transition::quiet(NodeState::Server { known: 0, peers: [0; 3], crashes: 0 });
         }
-        Transition { local: Local::Client { acked: 0 }, sends: self.request(node, 0) }
+        Transition { local: NodeState::Client { acked: 0 }, sends: self.request(node, 0) }
     }
 
     fn deliver(
         &self,
         node: usize,
-        local: &Local,
+        local: &NodeState,
         src: usize,
         message: &Message,
     ) -> Option<Transition<Self>> {
         match (*local, *message) {
-            (Local::Server { known, peers, crashes }, Message::Remember { number }) => {
+            (NodeState::Server { known, peers, crashes }, Message::Remember { number }) => {
                 let known = known | self.bit(src, number);
                 let answer = (Receivers::Node(src), Message::Remembered { number });
                 Some(Transition {
-                    local: Local::Server { known, peers, crashes },
+                    local: NodeState::Server { known, peers, crashes },
                     sends: vec![answer],
                 })
             }
-            (Local::Server { known, mut peers, crashes }, Message::Gossip { known: heard }) => {
+            (NodeState::Server { known, mut peers, crashes }, Message::Gossip { known: heard }) => {
                 peers[src] |= heard;
                 let mut all = known | heard;
                 if self.bug == Bug::Invents && heard & 1 == 1 && heard & !known != 0 {
                     all |= 2;
                 }
                 let answer = (Receivers::Node(src), Message::Heard { known: all });
-                let next = Local::Server { known: all, peers, crashes };
+                let next = NodeState::Server { known: all, peers, crashes };
                 let sends: Vec<_> = self.answers.then_some(answer).into_iter().collect();
                 (next != *local || !sends.is_empty()).then_some(Transition { local: next, sends })
             }
-            (Local::Server { known, mut peers, crashes }, Message::Heard { known: heard }) => {
+            (NodeState::Server { known, mut peers, crashes }, Message::Heard { known: heard }) => {
                 peers[src] |= heard;
-                let next = Local::Server { known, peers, crashes };
+                let next = NodeState::Server { known, peers, crashes };
                 (next != *local).then_some(Transition::quiet(next))
             }
-            (Local::Client { acked }, Message::Remembered { number }) if number == acked => {
+            (NodeState::Client { acked }, Message::Remembered { number }) if number == acked => {
                 let acked = acked + 1;
                 Some(Transition {
-                    local: Local::Client { acked },
+                    local: NodeState::Client { acked },
                     sends: self.request(node, acked),
                 })
             }
@@ -157,14 +157,14 @@ impl System for Toy {
         }
     }
 
-    fn events(&self, node: usize, local: &Local) -> Vec<Event> {
+    fn events(&self, node: usize, local: &NodeState) -> Vec<Event> {
         let mut events = Vec::new();
         match local {
-            Local::Server { crashes, .. } => {
+            NodeState::Server { crashes, .. } => {
                 events.extend(self.has_news(node, local).then_some(Event::Gossip));
                 events.extend((*crashes < self.crashes).then_some(Event::Crash));
             }
-            Local::Client { acked } => {
+            NodeState::Client { acked } => {
                 let may_ask = self.retries && !self.request(node, *acked).is_empty();
                 events.extend(may_ask.then_some(Event::Retry));
             }
@@ -172,9 +172,9 @@ impl System for Toy {
         events
     }
 
-    fn fire(&self, node: usize, local: &Local, event: &Event) -> Transition<Self> {
+    fn fire(&self, node: usize, local: &NodeState, event: &Event) -> Transition<Self> {
         match (*local, event) {
-            (Local::Server { known, mut peers, crashes }, Event::Gossip) => {
+            (NodeState::Server { known, mut peers, crashes }, Event::Gossip) => {
                 let mut sends = Vec::new();
                 for peer in (0..self.servers).filter(|peer| *peer != node) {
                     if known & !peers[peer] != 0 || self.bug == Bug::Chatters {
@@ -182,22 +182,22 @@ impl System for Toy {
                         peers[peer] |= if self.answers { 0 } else { known };
                     }
                 }
-                Transition { local: Local::Server { known, peers, crashes }, sends }
+                Transition { local: NodeState::Server { known, peers, crashes }, sends }
             }
-            (Local::Server { known, crashes, .. }, Event::Crash) => {
-                Transition::quiet(Local::Server { known, peers: [0; 3], crashes: crashes + 1 })
+            (NodeState::Server { known, crashes, .. }, Event::Crash) => {
+                Transition::quiet(NodeState::Server { known, peers: [0; 3], crashes: crashes + 1 })
             }
-            (Local::Client { acked }, Event::Retry) => {
+            (NodeState::Client { acked }, Event::Retry) => {
                 Transition { local: *local, sends: self.request(node, acked) }
             }
             _ => unreachable!("{event:?} is not an event of node {node}"),
         }
     }
 
-    fn is_dead(&self, _: usize, local: &Local, src: usize, message: &Message) -> bool {
+    fn is_dead(&self, _: usize, local: &NodeState, src: usize, message: &Message) -> bool {
         match (local, message) {
-            (Local::Client { acked }, Message::Remembered { number }) => number < acked,
-            (Local::Server { peers, .. }, Message::Heard { known }) => {
+            (NodeState::Client { acked }, Message::Remembered { number }) => number < acked,
+            (NodeState::Server { peers, .. }, Message::Heard { known }) => {
                 self.bug == Bug::BuriesAnswers && known & !peers[src] == 0
             }
             (_, Message::Gossip { .. }) => self.bug == Bug::BuriesGossip,
@@ -205,59 +205,59 @@ impl System for Toy {
         }
     }
 
-    fn is_eager(&self, _: usize, _: &Local, _: usize, message: &Message) -> bool {
+    fn is_eager(&self, _: usize, _: &NodeState, _: usize, message: &Message) -> bool {
         matches!(message, Message::Remembered { .. })
     }
 
-    fn fair(&self, node: usize, local: &Local) -> Vec<Event> {
+    fn fair(&self, node: usize, local: &NodeState) -> Vec<Event> {
         match local {
-            Local::Server { known, .. } => {
+            NodeState::Server { known, .. } => {
                 let chatters = self.bug == Bug::Chatters && *known != 0;
                 let gossips = self.has_news(node, local) || chatters;
                 gossips.then_some(Event::Gossip).into_iter().collect()
             }
-            Local::Client { acked } => {
+            NodeState::Client { acked } => {
                 let asks = self.bug != Bug::GivesUp && !self.request(node, *acked).is_empty();
                 asks.then_some(Event::Retry).into_iter().collect()
             }
         }
     }
 
-    fn judge_node(&self, _: usize, local: &Local) -> Evaluation {
-        let crashed = matches!(local, Local::Server { crashes: 1.., .. });
+    fn judge_node(&self, _: usize, local: &NodeState) -> Evaluation {
+        let crashed = matches!(local, NodeState::Server { crashes: 1.., .. });
         Evaluation::NOTHING.sometimes(CRASHED, crashed)
     }
 
-    fn judge_pair(&self, _: usize, la: &Local, b: usize, lb: &Local) -> Evaluation {
+    fn judge_pair(&self, _: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
         match (la, lb) {
-            (Local::Server { known, .. }, Local::Client { acked }) => {
+            (NodeState::Server { known, .. }, NodeState::Client { acked }) => {
                 let count = (*acked + 1).min(self.clients[b - self.servers]);
                 let asked = (0..count).fold(0, |set, number| set | self.bit(b, number));
                 let all = (0..NUMBERS as u8).fold(0, |set, number| set | self.bit(b, number));
                 Evaluation::NOTHING.always(INVENTED, known & all & !asked == 0)
             }
-            (Local::Server { known: a, .. }, Local::Server { known: b, .. }) => {
+            (NodeState::Server { known: a, .. }, NodeState::Server { known: b, .. }) => {
                 Evaluation::NOTHING.sometimes(BEHIND, a != b && a & b == *a)
             }
             _ => Evaluation::NOTHING,
         }
     }
 
-    fn judge_idle(&self, locals: &[&Local]) -> Evaluation {
-        let known = |local: &&Local| match local {
-            Local::Server { known, .. } => Some(*known),
-            Local::Client { .. } => None,
+    fn judge_idle(&self, locals: &[&NodeState]) -> Evaluation {
+        let known = |local: &&NodeState| match local {
+            NodeState::Server { known, .. } => Some(*known),
+            NodeState::Client { .. } => None,
         };
         let mut sets: Vec<_> = locals.iter().filter_map(known).collect();
         sets.dedup();
         Evaluation::NOTHING.always(AGREE, sets.len() == 1).sometimes(IDLE, true)
     }
 
-    fn judge_end(&self, locals: &[&Local]) -> Evaluation {
+    fn judge_end(&self, locals: &[&NodeState]) -> Evaluation {
         let clients = locals[self.servers..].iter().zip(&self.clients);
         let done = clients
             .into_iter()
-            .all(|(local, all)| matches!(local, Local::Client { acked } if acked == all));
+            .all(|(local, all)| matches!(local, NodeState::Client { acked } if acked == all));
         Evaluation::NOTHING.always(DONE, done)
     }
 

@@ -1,7 +1,7 @@
 //! Histories of dbcop: JSON, with or without its wrapper, the events of version 0.1, and its text.
 
 use super::{has_room, json_line, json_reason, lines::Name, mistake};
-use crate::record::{Mistake, Outcome, Recorder};
+use crate::record::{HistoryError, Outcome, Recorder};
 use serde::Deserialize;
 
 /// Of the whole file only the sessions matter.
@@ -58,7 +58,7 @@ enum Letter {
 }
 
 /// Reads a text. Version 0 is the initial one, as null is, unless it is written.
-pub fn read(text: &str) -> Result<Recorder, Mistake> {
+pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let text = text.trim_start();
     let first = text.trim_start_matches(|c: char| c.is_whitespace() || c == '[');
     if !first.starts_with(['{', ']']) {
@@ -86,7 +86,7 @@ fn record(
     events: Vec<DbcopEvent>,
     committed: bool,
     line: usize,
-) -> Result<(), Mistake> {
+) -> Result<(), HistoryError> {
     let session = format!("session {session}");
     let (took_place, failed): (Vec<_>, Vec<_>) = events
         .into_iter()
@@ -119,7 +119,7 @@ fn record(
 }
 
 /// `[x:=1 y==2]`, with `!` after it if it was not committed; `---` between sessions; `//` before comments.
-fn read_text(text: &str) -> Result<Recorder, Mistake> {
+fn read_text(text: &str) -> Result<Recorder, HistoryError> {
     let mut recorder = Recorder::new().initial_is("0");
     let mut session = 1;
     for (number, line) in super::lines_of(text).filter(|(_, line)| !line.starts_with("//")) {

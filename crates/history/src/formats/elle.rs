@@ -4,7 +4,7 @@ use super::{
     edn, has_room, mistake,
     values::{self, Strict, each},
 };
-use crate::record::{Mistake, Outcome, Recorder};
+use crate::record::{HistoryError, Outcome, Recorder};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const REGISTER: &str = "register";
 const NO_CLIENT: &str = "events of processes that are not clients, such as the nemesis";
 
 /// Reads a text. The outcome is that of the completion. An invocation without one has an unknown outcome.
-pub fn read(text: &str) -> Result<Recorder, Mistake> {
+pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let mut events = Events::default();
     if is_json(text) {
         each(text, &values::json(), |line, Strict(event)| events.take(line, &event))?;
@@ -50,7 +50,7 @@ struct Operation {
 }
 
 impl Events {
-    fn take(&mut self, line: usize, event: &Value) -> Result<(), Mistake> {
+    fn take(&mut self, line: usize, event: &Value) -> Result<(), HistoryError> {
         let refuse = |what: String| mistake(line, what);
         if !event.is_object() {
             return Err(refuse("an event is a map with :type, :process, :f and :value".to_owned()));

@@ -2,14 +2,14 @@
 //! of its clients in a variable `history`, as records like the lines of chinwag's own format.
 
 use super::{json_line, json_reason, lines::Line, mistake, values::Strict};
-use crate::record::{Mistake, Recorder};
+use crate::record::{HistoryError, Recorder};
 use serde_json::{Map, Value};
 
 /// The variable that holds the history, in the main module or in an instance: `main::store::history`.
 const VARIABLE: &str = "history";
 
 /// Reads a text. Errors name the place in the list.
-pub fn read(text: &str) -> Result<Recorder, Mistake> {
+pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let trace: Result<Strict, _> = serde_json::from_str(text);
     let Strict(trace) = trace.map_err(|error| mistake(json_line(&error), json_reason(&error)))?;
     let states = trace.get("states").and_then(Value::as_array);

@@ -4,7 +4,7 @@ use super::{
     has_room, mistake,
     values::{self, each},
 };
-use crate::record::{Mistake, Outcome, Recorder};
+use crate::record::{HistoryError, Outcome, Recorder};
 use serde::{Deserialize, Deserializer, de};
 use std::fmt;
 
@@ -86,7 +86,7 @@ impl<'de> Deserialize<'de> for Name {
 }
 
 /// Reads a text. The objects may also be the elements of one list, or take several lines each.
-pub fn read(text: &str) -> Result<Recorder, Mistake> {
+pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let mut recorder = Recorder::new();
     each(text, &values::json::<Line>(), |number, line| {
         line.record(number, &mut recorder)?;
@@ -97,7 +97,7 @@ pub fn read(text: &str) -> Result<Recorder, Mistake> {
 
 impl Line {
     /// Records the operations of this line under the given line number.
-    pub fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), Mistake> {
+    pub fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), HistoryError> {
         let outcome = match self.outcome {
             Told::Committed => Outcome::Committed,
             Told::Failed => Outcome::Failed,

@@ -9,7 +9,7 @@ mod lines;
 mod plume;
 mod values;
 
-use super::record::{History, Mistake, OPERATIONS_MAX, Recorder};
+use super::record::{History, HistoryError, OPERATIONS_MAX, Recorder};
 use std::str::FromStr;
 
 /// Maximum size of a file in bytes, because it is read as a whole.
@@ -83,7 +83,7 @@ impl FromStr for Format {
 /// Reads a history. Errors name the line, and the expected text.
 ///
 /// `initial` is a value that stands for the initial one ([`Recorder::initial_is_certainly`]).
-pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History, Mistake> {
+pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History, HistoryError> {
     let recorder = match format {
         Format::Lines => lines::read(text),
         Format::Itf => itf::read(text),
@@ -107,17 +107,17 @@ fn lines_of(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// Fails once a file has more operations than can be judged, so that the rest is not read.
-fn has_room(recorder: &Recorder, line: usize) -> Result<(), Mistake> {
+fn has_room(recorder: &Recorder, line: usize) -> Result<(), HistoryError> {
     if recorder.operations() > OPERATIONS_MAX {
         let what = format!("more than {OPERATIONS_MAX} operations, the limit of the checker");
-        return Err(Mistake { line, what });
+        return Err(HistoryError { line, what });
     }
     Ok(())
 }
 
 /// A mistake in a line.
-fn mistake(line: usize, what: impl Into<String>) -> Mistake {
-    Mistake { line, what: what.into() }
+fn mistake(line: usize, what: impl Into<String>) -> HistoryError {
+    HistoryError { line, what: what.into() }
 }
 
 /// Returns the line of an error. `serde_json` names the next line, and no column, for a line break within a

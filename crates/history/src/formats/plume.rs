@@ -1,7 +1,7 @@
 //! Plume's text: a line is `r(KEY,VALUE,SESSION,TRANSACTION)` or `w(...)`.
 
 use super::{has_room, lines_of, mistake};
-use crate::record::{Mistake, Outcome, Recorder};
+use crate::record::{HistoryError, Outcome, Recorder};
 use hashbrown::{HashMap, HashSet};
 
 struct Access<'a> {
@@ -32,7 +32,7 @@ const ABORTED: &str = "-1";
 
 /// Reads a text. Value 0 is the initial one unless it is written. Transactions of different sessions may be
 /// interleaved; a session's operations are in the order of their lines.
-pub fn read(text: &str) -> Result<Recorder, Mistake> {
+pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let mut recorder = Recorder::new().initial_is("0");
     let mut open: HashMap<&str, Session<'_>> = HashMap::new();
     let mut names = Vec::new();

@@ -1,6 +1,6 @@
 //! The values of a file: one after the other, or as the elements of one list.
 
-use super::{Mistake, json_line, json_reason, mistake};
+use super::{HistoryError, json_line, json_reason, mistake};
 use serde::{
     Deserialize, Deserializer,
     de::{self, DeserializeOwned},
@@ -24,8 +24,8 @@ pub struct Syntax<T> {
 pub fn each<T>(
     text: &str,
     syntax: &Syntax<T>,
-    mut visit: impl FnMut(usize, T) -> Result<(), Mistake>,
-) -> Result<(), Mistake> {
+    mut visit: impl FnMut(usize, T) -> Result<(), HistoryError>,
+) -> Result<(), HistoryError> {
     let mut at = 0;
     let mut line = 1;
     let mut close = None;

@@ -5,7 +5,7 @@ use chinwag::{
     protocol::{Input, Message},
     services::{Store, StoreQuery},
 };
-use chinwag_oracle::{Happened, TraceEvent};
+use chinwag_oracle::{TraceEvent, TraceEventKind};
 
 /// Alters an event. Returns whether this is possible for the event.
 pub type Alteration = fn(&mut TraceEvent<Store>) -> bool;
@@ -42,7 +42,7 @@ pub const ALTERATIONS: [(&str, Alteration); 6] = [
         })
     }),
     ("gossip that arrives claims more", |event| match &mut event.happened {
-        Happened::Input(Input::Message(_, Message::Gossip(gossip))) if gossip.complete => {
+        TraceEventKind::Input(Input::Message(_, Message::Gossip(gossip))) if gossip.complete => {
             // No message claims this many records. A claim that is only one higher could become true later in
             // the run.
             gossip.ts.set(ReplicaId(0), 1_000);

@@ -6,10 +6,13 @@ use chinwag::{
 };
 use chinwag_models::{
     application::Application,
-    engine::{Cause, Options, Report, Tables, Taken, search},
+    engine::{LocalTransition, Options, Report, Tables, Trigger, search},
     model::Model,
-    party::{Disk, Life, Local, Manager, ManagerLocal, Party, Turn},
-    system::{Happens, System},
+    node::{
+        DriverMutation, MemberState, MembershipEvent, Node, NodeState, ReplicaNode,
+        ReplicaNodeState,
+    },
+    system::{NodeEvent, System},
 };
 use chinwag_oracle::{Mismatch, Oracle};
 use std::{collections::HashSet, sync::Arc};
@@ -41,7 +44,7 @@ pub fn compare(
     rules: &'static Rules,
     states_max: Option<u64>,
 ) -> (Report, Result<Compared, (String, Mismatch)>) {
-    let system = Arc::new(System::new(model, rules, Disk::Honest));
+    let system = Arc::new(System::new(model, rules, DriverMutation::None));
     let tables = Tables::new(system.clone(), system.rules());
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});
@@ -64,14 +67,14 @@ pub fn compare(
 }
 
 /// A replica's constants (by its place, and whether it has recorded a replacement), its state, and its input.
-type Situation = (usize, Life, Arc<ManagerState<Application>>, What);
+type Situation = (usize, MemberState, Arc<ManagerState<Application>>, What);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::large_enum_variant, reason = "nearly every step has an input")]
 enum What {
     Input(Input<Application>),
     /// The replica starts from its disk. After a replacement, it starts with the constants of this stage.
-    Start(Box<Replica<Application>>, Life),
+    Start(Box<Replica<Application>>, MemberState),
     /// The replica is new, and receives a copy.
     Copy(ReplicaId, Box<Replica<Application>>),
     /// The replica is new, and asks for a copy after this many others have recorded the replacement.
@@ -81,27 +84,27 @@ enum What {
 fn step(
     oracle: &Oracle,
     system: &System,
-    taken: &Taken<'_, System>,
+    taken: &LocalTransition<'_, System>,
     seen: &mut HashSet<Situation>,
 ) -> Result<(), (String, Mismatch)> {
-    let (Party::Manager(party), Local::Manager(before)) =
-        (&system.parties[taken.node], taken.before)
+    let (Node::Replica(party), NodeState::Replica(before)) =
+        (&system.nodes[taken.node], taken.before)
     else {
         return Ok(());
     };
     let after = match taken.after {
-        Some(Local::Manager(after)) => after,
+        Some(NodeState::Replica(after)) => after,
         _ => before,
     };
     let Some(what) = what(system, taken, before, after) else {
         assert_eq!(before.state, after.state, "nothing happens to it");
         return Ok(());
     };
-    let situation = (taken.node, before.life, Arc::new(before.state.clone()), what.clone());
+    let situation = (taken.node, before.member_state, Arc::new(before.state.clone()), what.clone());
     if !seen.insert(situation) {
         return Ok(());
     }
-    let orders = system.model.serves.has_order();
+    let orders = system.model.service.has_order();
     let rust = match (&what, orders) {
         (What::Input(input), true) => {
             oracle.step_ordered(&party.node, &before.state, input).map(|(state, _)| state)
@@ -117,40 +120,51 @@ fn step(
 /// Returns the input of the replica in this transition, if it has one.
 fn what(
     system: &System,
-    taken: &Taken<'_, System>,
-    before: &ManagerLocal,
-    after: &ManagerLocal,
+    taken: &LocalTransition<'_, System>,
+    before: &ReplicaNodeState,
+    after: &ReplicaNodeState,
 ) -> Option<What> {
-    let start = |disk: &Replica<_>| Some(What::Start(Box::new(disk.clone()), after.life));
+    let start = |disk: &Replica<_>| Some(What::Start(Box::new(disk.clone()), after.member_state));
     match &taken.cause {
-        Cause::Message(envelope) => {
+        Trigger::Message(envelope) => {
             let sender = system.sender(envelope.src);
-            match (&envelope.message, before.life) {
-                (Message::Tell { .. }, Life::Waits { .. }) if after.life == Life::Recorded => {
+            match (&envelope.message, before.member_state) {
+                (Message::Tell { .. }, MemberState::Joining { .. })
+                    if after.member_state == MemberState::Reconfigured =>
+                {
                     let Sender::Replica(of) = sender else { unreachable!("managers tell") };
                     Some(What::Copy(of, Box::new(after.disk.clone())))
                 }
-                (Message::Tell { .. }, _) | (_, Life::Lost | Life::Waits { .. }) => None,
-                (Message::Update(_), Life::Restored) => None,
+                (Message::Tell { .. }, _)
+                | (_, MemberState::Lost | MemberState::Joining { .. }) => None,
+                (Message::Update(_), MemberState::Restored) => None,
                 (message, _) => Some(What::Input(Input::Message(sender, message.clone()))),
             }
         }
-        Cause::Event(Happens::Timer(timer)) => Some(What::Input(Input::Timer(*timer))),
-        Cause::Event(Happens::Crash) => start(&before.disk),
-        Cause::Event(Happens::Turn(Turn::Restored | Turn::Records)) => start(&after.disk),
-        Cause::Event(Happens::Turn(Turn::Copies(_))) => {
-            let Life::Waits { confirmed, .. } = before.life else { unreachable!("it waits") };
+        Trigger::Event(NodeEvent::Timer(timer)) => Some(What::Input(Input::Timer(*timer))),
+        Trigger::Event(NodeEvent::Crash) => start(&before.disk),
+        Trigger::Event(NodeEvent::Membership(
+            MembershipEvent::Restored | MembershipEvent::RecordReplacement,
+        )) => start(&after.disk),
+        Trigger::Event(NodeEvent::Membership(MembershipEvent::RequestSnapshot(_))) => {
+            let MemberState::Joining { confirmed, .. } = before.member_state else {
+                unreachable!("it waits")
+            };
             Some(What::Asks(confirmed.count_ones() as usize))
         }
-        Cause::Event(Happens::Turn(Turn::BackedUp | Turn::Lost | Turn::Asks)) => None,
+        Trigger::Event(NodeEvent::Membership(
+            MembershipEvent::BackedUp
+            | MembershipEvent::Lost
+            | MembershipEvent::RequestConfirmations,
+        )) => None,
     }
 }
 
 fn compared(
     oracle: &Oracle,
-    party: &Manager,
-    before: &ManagerLocal,
-    after: &ManagerLocal,
+    party: &ReplicaNode,
+    before: &ReplicaNodeState,
+    after: &ReplicaNodeState,
     what: &What,
 ) -> Result<ManagerState<Application>, Mismatch> {
     match what {
@@ -173,7 +187,7 @@ fn compared(
 /// Checks that the messages of this step are cut into fragments as the proved function cuts them.
 fn is_cut(
     oracle: &Oracle,
-    party: &Manager,
+    party: &ReplicaNode,
     node: &ReplicaManager,
     fx: &Effects<Application>,
 ) -> Result<(), Mismatch> {

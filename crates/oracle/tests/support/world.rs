@@ -9,7 +9,7 @@ use chinwag::{
     },
     services::{Store, StoreOp, StoreQuery},
 };
-use chinwag_oracle::{Happened, Mismatch, Oracle, TraceEvent};
+use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind};
 
 /// A service with numbered operations and queries.
 pub trait Numbered: chinwag::protocol::Hashable {
@@ -343,7 +343,7 @@ impl<'a, S: Numbered> World<'a, S> {
         journal.clear();
         *state = self.oracle.start(node, checkpoint.clone())?;
         self.compared += 2;
-        self.record(id, Happened::Start, &Effects::default());
+        self.record(id, TraceEventKind::Start, &Effects::default());
         Ok(())
     }
 
@@ -353,12 +353,12 @@ impl<'a, S: Numbered> World<'a, S> {
         *state = after;
         journal.extend(fx.journal.iter().cloned());
         self.compared += 1;
-        self.record(id, Happened::Input(input), &fx);
+        self.record(id, TraceEventKind::Input(input), &fx);
         self.send(Sender::Replica(id), id, fx);
         Ok(())
     }
 
-    fn record(&mut self, id: ReplicaId, happened: Happened<S>, fx: &Effects<S>) {
+    fn record(&mut self, id: ReplicaId, happened: TraceEventKind<S>, fx: &Effects<S>) {
         let Some(tape) = &mut self.tape else { return };
         let journal = fx.journal.clone();
         let sends = fx.sends.clone();

@@ -5,7 +5,7 @@ use crate::{
     checker::widen::{self, Wide},
     checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
-    mutations::Slip,
+    mutations::Mutation,
     node::ClusterConfig,
     plan::Plan,
 };
@@ -20,10 +20,10 @@ use chinwag_models::{
     application::{Application, Op, Tags},
     consistency::sessions,
     histories,
-    model::Serves,
-    party::{ClientLocal, Life, ManagerLocal, broken},
+    model::ServiceKind,
+    node::{ClientNodeState, MemberState, ReplicaNodeState, violation},
     properties::{Kind, PROPERTIES, Scope},
-    view::{Setting, View},
+    view::{Constants, View},
 };
 use std::collections::BTreeSet;
 
@@ -34,15 +34,15 @@ use client::operation;
 
 /// A state of a replica that may remain after power loss, with the checker's notes about it.
 #[derive(Clone)]
-struct Snapshot(ManagerLocal);
+struct Snapshot(ReplicaNodeState);
 
 /// Checks a run by every property.
 pub struct FullChecker {
-    setting: Setting,
+    setting: Constants,
     /// Whether a replica is replaced. Then all timestamps are widened to the group after the replacement.
     is_wide: bool,
     config: ClusterConfig,
-    locals: Vec<ManagerLocal>,
+    locals: Vec<ReplicaNodeState>,
     /// For each replica, the states that may remain after power loss, oldest first: the last synced one, and
     /// all later ones.
     snapshots: Vec<Vec<Snapshot>>,
@@ -60,25 +60,32 @@ impl Checker for FullChecker {
 
     fn new(plan: &Plan, config: &ClusterConfig) -> Self {
         let membership = config.membership(true);
-        let lawful = !matches!(plan.serves, Serves::Transcript | Serves::User(_));
+        let lawful = !matches!(plan.serves, ServiceKind::Transcript | ServiceKind::User(_));
         let asked = Tags::default();
         let replaced = config.replaced;
-        let setting = Setting { membership, honest: true, whole: true, lawful, asked, replaced };
+        let setting = Constants {
+            membership,
+            honest_clients: true,
+            connected: true,
+            commutative: lawful,
+            updates: asked,
+            replaced,
+        };
         let local = |id| {
             let empty = Replica::empty(membership.writable.into());
             let node = ReplicaManager::new(id, membership);
-            ManagerLocal {
+            ReplicaNodeState {
                 state: node.start(empty.clone(), &mut Effects::default()),
                 disk: empty,
                 unwritten: Vec::new(),
                 crashes: 0,
-                life: membership::initial_state(config, id),
+                member_state: membership::initial_state(config, id),
                 backup: None,
-                said: 0,
+                gossiped_to: 0,
                 received: Default::default(),
                 forgotten: Default::default(),
                 late: false,
-                broken: 0,
+                violations: 0,
             }
         };
         let locals: Vec<_> = membership.places().map(local).collect();
@@ -143,16 +150,16 @@ impl Checker for FullChecker {
         }
         // Without a sync, the replica may send only what was synced earlier.
         let durable = self.told[me].clone();
-        next.broken |= self.check_step(&self.locals[me], &step, &durable);
+        next.violations |= self.check_step(&self.locals[me], &step, &durable);
         for (_, message) in &messages.sent {
-            next.broken |= next.judge_outcome(message);
+            next.violations |= next.check_outcome(message);
         }
         let snapshots = &mut self.snapshots[me];
         let before = &self.locals[me];
         let same = step.written.is_empty()
             && before.state.known_by_peer == next.state.known_by_peer
             && before.state.waiting == next.state.waiting
-            && before.broken == next.broken;
+            && before.violations == next.violations;
         if !same {
             self.new.insert(step.me);
         }
@@ -165,13 +172,13 @@ impl Checker for FullChecker {
     }
 
     fn lost(&mut self, me: ReplicaId) {
-        self.locals[me.index()].life = Life::Lost;
+        self.locals[me.index()].member_state = MemberState::Lost;
     }
 
     fn recorded(&mut self, me: ReplicaId) {
-        self.locals[me.index()].life = Life::Recorded;
+        self.locals[me.index()].member_state = MemberState::Reconfigured;
         for Snapshot(snapshot) in &mut self.snapshots[me.index()] {
-            snapshot.life = Life::Recorded;
+            snapshot.member_state = MemberState::Reconfigured;
         }
     }
 
@@ -212,7 +219,7 @@ impl Checker for FullChecker {
         if moment == Phase::Any {
             return self.changed(workloads, checked);
         }
-        let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.or(local.ran()));
+        let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.union(local.applied()));
         let asked = workloads.iter().zip(vanished).map(|(workload, gone)| {
             if *gone {
                 (workload.local.own.0 | workload.abandoned.0) & ran.0
@@ -220,7 +227,7 @@ impl Checker for FullChecker {
                 workload.local.own.0 | workload.abandoned.0 & ran.0
             }
         });
-        self.setting.asked = Tags(asked.fold(0, |all, one| all | one));
+        self.setting.updates = Tags(asked.fold(0, |all, one| all | one));
         self.checks += 1;
         let all = workloads.iter().map(FullClient::shown);
         let here = all.clone().zip(vanished).filter(|(_, gone)| !**gone).map(|(local, _)| local);
@@ -269,10 +276,10 @@ fn first_violation(view: &View<'_>, scopes: &[Scope]) -> Option<String> {
 }
 
 fn first_violation_except(view: &View<'_>, scopes: &[Scope], but: &[&str]) -> Option<String> {
-    let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always && p.sentence != CAUSAL);
-    let promises = promises.filter(|p| !but.contains(&p.sentence));
+    let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always && p.name != CAUSAL);
+    let promises = promises.filter(|p| !but.contains(&p.name));
     let mut promises = promises.filter(|p| scopes.contains(&p.scope));
-    promises.find(|p| !(p.holds)(view)).map(|p| p.sentence.to_owned())
+    promises.find(|p| !(p.holds)(view)).map(|p| p.name.to_owned())
 }
 
 impl FullChecker {
@@ -281,7 +288,7 @@ impl FullChecker {
     fn changed(&mut self, workloads: &[FullClient], checked: &[bool]) -> Option<String> {
         let is_checked = |id: &ReplicaId| checked[id.index()];
         let mut broken = None;
-        let mut look = |managers: &[ReplicaId], clients: &[&ClientLocal]| {
+        let mut look = |managers: &[ReplicaId], clients: &[&ClientNodeState]| {
             let scope = if managers.len() + clients.len() == 1 { Scope::Node } else { Scope::Pair };
             let view = self.view(clients, |id| managers.contains(&id));
             broken = broken.take().or_else(|| first_violation(&view, &[scope]));
@@ -313,7 +320,7 @@ impl FullChecker {
 
     fn rules(&self) -> &'static Rules {
         match self.config.slip {
-            Some(Slip::Rules(mutant)) => mutant.rules,
+            Some(Mutation::Rules(mutant)) => mutant.rules,
             _ => &STANDARD,
         }
     }
@@ -321,7 +328,7 @@ impl FullChecker {
     /// Returns the violated properties that are visible only in a single step.
     fn check_step(
         &self,
-        before: &ManagerLocal,
+        before: &ReplicaNodeState,
         step: &HostStep<'_, Application>,
         durable: &Timestamp,
     ) -> u32 {
@@ -332,17 +339,19 @@ impl FullChecker {
                 Message::UpdateReply { id, ts, .. } => {
                     let mut records = before.received.values().filter(|r| r.update.id == *id);
                     if alone && !records.all(|r| ts.covers(&r.ts)) {
-                        found |= broken::REPLY;
+                        found |= violation::REPLY;
                     }
                     let counts = step.me.index() < ts.len();
                     let synced = self.config.durability != Durability::Fsync
                         || !counts
                         || ts.get(step.me) <= durable.get(step.me);
                     if !synced {
-                        found |= broken::DURABLE;
+                        found |= violation::DURABLE;
                     }
                 }
-                Message::Gossip(gossip) if !durable.covers(&gossip.ts) => found |= broken::DURABLE,
+                Message::Gossip(gossip) if !durable.covers(&gossip.ts) => {
+                    found |= violation::DURABLE
+                }
                 _ => {}
             }
         }
@@ -357,11 +366,11 @@ impl FullChecker {
             _ => false,
         });
         if made && !self.setting.membership.is_writable(step.me) {
-            found |= broken::READ_ONLY;
+            found |= violation::READ_ONLY;
         }
         let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);
         if alone && step.messages.received.iter().any(unanswered) {
-            found |= broken::AVAILABLE;
+            found |= violation::AVAILABLE;
         }
         found
     }
@@ -369,7 +378,7 @@ impl FullChecker {
 
 /// Returns whether the replica has answered the message, if it could do so without its peers.
 fn serves(
-    before: &ManagerLocal,
+    before: &ReplicaNodeState,
     step: &HostStep<'_, Application>,
     message: &Message<Application>,
 ) -> bool {

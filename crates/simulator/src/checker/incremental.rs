@@ -13,8 +13,8 @@ use chinwag::{
     protocol::{ManagerState, Message, Sender},
     storage::Durability,
 };
-use chinwag_history::{Outcome, Question, Recorder, Verdict, judge};
-use chinwag_models::properties::needless_identifiers;
+use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
+use chinwag_models::properties::acknowledged_identifiers;
 use std::{collections::VecDeque, rc::Rc};
 
 mod client;
@@ -207,7 +207,7 @@ impl IncrementalChecker {
         known.table = state.known_by_peer.clone();
         known.left = replica.log().len() + replica.pending_count();
         if known.left == 0 {
-            known.left = needless_identifiers(replica);
+            known.left = acknowledged_identifiers(replica);
             known.shown = format!("{:x}", fingerprint(&replica.value().value.value.show()));
         }
         let within = known.replica_ts.covers(&known.value_ts);
@@ -300,7 +300,8 @@ impl IncrementalChecker {
             Ok(history) => history,
             Err(mistake) => return Some(format!("a history can be checked: {mistake}")),
         };
-        let checked = judge(&history, &[Question::Causal, Question::ReadYourWrites]);
+        let checked =
+            check(&history, &[ConsistencyModel::Causal, ConsistencyModel::ReadYourWrites]);
         let violated = checked.answers.iter().find(|(_, v)| matches!(v, Verdict::Violated(_)));
         violated.map(|(question, _)| format!("the client history satisfies {}", question.name()))
     }

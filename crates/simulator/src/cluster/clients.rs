@@ -1,7 +1,7 @@
 //! The clients of a run. Each has a deployed session, an address, and a clock.
 
 use super::*;
-use crate::mutations::ClientSlip;
+use crate::mutations::ClientMutation;
 use chinwag::{
     Route,
     session::{ClientSetup, Hedge, RequestPolicy},
@@ -131,7 +131,7 @@ impl<C: Checker> Cluster<C> {
         let process = &mut self.clients[usize::from(client)];
         process.roam();
         process.is_reconfigured |= is_reconfigured;
-        let keeps = self.config.client_slip() == Some(ClientSlip::KeepsItsIncarnation);
+        let keeps = self.config.client_slip() == Some(ClientMutation::ReusesIncarnation);
         process.incarnation += u32::from(!keeps);
         self.log(|| format!("client {client} continues in another process"));
         self.open_session(client);

@@ -1,7 +1,7 @@
 //! Begins and ends the faults of a run.
 
 use super::*;
-use crate::mutations::ClientSlip;
+use crate::mutations::ClientMutation;
 use chinwag::{
     RequestId,
     protocol::{Serial, Update},
@@ -120,7 +120,7 @@ impl<C: Checker> Cluster<C> {
             Kind::Renew => self.renew(fault.target, false),
             Kind::Return => {
                 self.vanished[client] = false;
-                let slip = Some(ClientSlip::ForgetsItsNumbers);
+                let slip = Some(ClientMutation::ReusesRequestNumbers);
                 if self.config.client_slip() == slip && self.workloads[client].is_idle() {
                     self.open_session(fault.target);
                 }
@@ -191,7 +191,7 @@ impl<C: Checker> Cluster<C> {
         // A checkpoint is always written and synced.
         if done.is_ok() {
             let disk = host.storage_mut().file.disk();
-            let mutations = matches!(self.config.slip, Some(Slip::Storage(_)));
+            let mutations = matches!(self.config.slip, Some(Mutation::Storage(_)));
             disk.dirty = disk.dirty && mutations;
             disk.truly_dirty = disk.truly_dirty && (mutations || disk.lies);
         }
@@ -230,8 +230,8 @@ impl<C: Checker> Cluster<C> {
         self.due(id, self.now);
     }
 
-    pub(super) fn disk_slip(&self) -> Option<DiskSlip> {
-        if let Some(Slip::Disk(slip)) = self.config.slip { Some(slip) } else { None }
+    pub(super) fn disk_slip(&self) -> Option<DiskMutation> {
+        if let Some(Mutation::Disk(slip)) = self.config.slip { Some(slip) } else { None }
     }
 
     pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {

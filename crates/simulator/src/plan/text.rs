@@ -10,15 +10,15 @@ use crate::{
     user_services,
 };
 use chinwag::wire::DurabilityLevel;
-use chinwag_models::model::Serves;
+use chinwag_models::model::ServiceKind;
 use std::fmt;
 
-const SERVICES: &[(Serves, &str)] = &[
-    (Serves::Transcript, "transcript"),
-    (Serves::Counter, "counter"),
-    (Serves::Set, "set"),
-    (Serves::Registers, "registers"),
-    (Serves::Board, "board"),
+const SERVICES: &[(ServiceKind, &str)] = &[
+    (ServiceKind::Transcript, "transcript"),
+    (ServiceKind::Counter, "counter"),
+    (ServiceKind::Set, "set"),
+    (ServiceKind::Registers, "registers"),
+    (ServiceKind::Board, "board"),
     (BANK, "bank"),
     (INTEREST, "interest"),
 ];
@@ -118,7 +118,9 @@ impl fmt::Display for Plan {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
         match self.serves {
-            Serves::User(_) => writeln!(f, "service model {}", user_services::number(self.serves))?,
+            ServiceKind::User(_) => {
+                writeln!(f, "service model {}", user_services::number(self.serves))?
+            }
             serves => writeln!(f, "service {}", name(serves).unwrap_or("transcript"))?,
         }
         writeln!(f, "durability {}", self.level)?;

@@ -8,7 +8,7 @@ use chinwag::{
     session::{ClientSetup, RequestPolicy},
     wire::{DurabilityLevel, Packet, Transfer},
 };
-use chinwag_models::model::Serves;
+use chinwag_models::model::ServiceKind;
 use chinwag_simulator::{
     Plan,
     checker::{Checker, Workload},
@@ -64,7 +64,7 @@ impl<S: Service> Shared<S> {
             delay_ms: 1,
             ..Settings::default()
         };
-        let serves = Serves::Transcript;
+        let serves = ServiceKind::Transcript;
         let level = DurabilityLevel::Fsync;
         let plan = Plan { seed: 0, settings, serves, level, operations: vec![], faults: vec![] };
         let cluster = Cluster::new(&plan, None, false, None);

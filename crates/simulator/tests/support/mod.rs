@@ -5,12 +5,12 @@ pub mod blocking;
 use chinwag::command::{Services, WithService};
 use chinwag_simulator::{
     End, Plan,
-    mutations::{self, Slip},
+    mutations::{self, Mutation},
     run,
 };
 
 /// The seeded bug of this name.
-pub fn slip(name: &str) -> Slip {
+pub fn slip(name: &str) -> Mutation {
     let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
     found.expect("the table has it").1
 }

@@ -1,6 +1,6 @@
 //! All small histories, and literal definitions of the checked guarantees.
 
-use chinwag_history::{Access, History, Outcome, Question, Recorder, Store};
+use chinwag_history::{Access, ConsistencyModel, History, Outcome, Recorder, Store};
 use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeMap;
@@ -179,7 +179,7 @@ fn internal_reads(small: &Small, k: usize) -> Vec<(u8, u8, Option<u8>)> {
 
 /// A session guarantee by its definition, over the causal order as a relation. Undecided, and so not
 /// broken, if that is cyclic, unless one transaction shows that it is broken.
-pub fn is_broken(small: &Small, question: Question) -> bool {
+pub fn is_broken(small: &Small, question: ConsistencyModel) -> bool {
     let n = small.len();
     let external = |k: usize| external_reads(small, k);
     let distances = distances(small, |_, _| false);
@@ -197,7 +197,7 @@ pub fn is_broken(small: &Small, question: Question) -> bool {
             }
         })
     };
-    if question == Question::ReadYourWrites && (0..n).any(misses_own_write) {
+    if question == ConsistencyModel::ReadYourWrites && (0..n).any(misses_own_write) {
         return true;
     }
     if is_cyclic {
@@ -224,12 +224,12 @@ pub fn is_broken(small: &Small, question: Question) -> bool {
                 let is_older = source.is_none_or(|source| before(source, newer));
                 is_older
                     && match question {
-                        Question::ReadYourWrites => session(newer, r),
-                        Question::MonotonicReads => {
+                        ConsistencyModel::ReadYourWrites => session(newer, r),
+                        ConsistencyModel::MonotonicReads => {
                             reads[..place].contains(&(key, Some(newer)))
                                 || (0..n).any(|q| session(q, r) && read_key(q, newer))
                         }
-                        Question::MonotonicWrites => {
+                        ConsistencyModel::MonotonicWrites => {
                             (0..n).any(|w| session(newer, w) && shown(w, r))
                         }
                         _ => (0..n).any(|w| {

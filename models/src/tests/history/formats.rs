@@ -1,9 +1,9 @@
 //! Files of histories: all formats give the same verdict, and an invalid line is reported with its number.
 
 use chinwag_history::{
-    Access, HistoryTester, Mistake, Outcome, Question, Recorder, Store, Verdict,
+    Access, ConsistencyModel, HistoryError, HistoryTester, Outcome, Recorder, Store, Verdict,
+    check,
     formats::{self, Format},
-    judge,
 };
 use proptest::prelude::*;
 use stateright::semantics::ConsistencyTester;
@@ -20,16 +20,19 @@ fn verdicts(text: &str) -> Vec<String> {
     let format = Format::guess(text).expect("its format is plain");
     let history = formats::read(text, format, None).expect("it can be read");
     let told =
-        judge(&history, &Question::ALL).answers.into_iter().map(|(_, verdict)| match verdict {
-            Verdict::Holds => "-".to_owned(),
-            Verdict::Violated(violation) => format!("{:?}", violation.pattern),
-            Verdict::Undecided(why) => why,
-        });
+        check(&history, &ConsistencyModel::ALL).answers.into_iter().map(
+            |(_, verdict)| match verdict {
+                Verdict::Holds => "-".to_owned(),
+                Verdict::Violated(violation) => format!("{:?}", violation.pattern),
+                Verdict::Undecided(why) => why,
+            },
+        );
     told.collect()
 }
 
 fn refused(text: &str, format: Format) -> (usize, String) {
-    let Mistake { line, what } = formats::read(text, format, None).expect_err("it cannot be read");
+    let HistoryError { line, what } =
+        formats::read(text, format, None).expect_err("it cannot be read");
     (line, what)
 }
 
@@ -282,7 +285,7 @@ fn a_value_can_stand_for_the_initial_one() {
     let set_up = "w(x,0,s,1)\nw(y,0,s,1)\nw(x,1,a,2)\nr(x,0,a,3)";
     let judged = |text: &str| {
         let history = formats::read(text, Format::Plume, Some("0"))?;
-        Ok::<_, Mistake>(judge(&history, &Question::ALL).is_violated())
+        Ok::<_, HistoryError>(check(&history, &ConsistencyModel::ALL).is_violated())
     };
     assert_eq!(verdicts(set_up)[3], "-", "the order of the two writes of x is unknown");
     assert_eq!(judged(set_up), Ok(true));
@@ -311,7 +314,7 @@ fn the_tester_judges_transactions_for_stateright() -> Result<(), String> {
     fn holds(tester: &Tester) -> bool {
         ConsistencyTester::<u8, Store<char, u8>>::is_consistent(tester)
     }
-    let mut tester = Tester::new(Question::Causal, None);
+    let mut tester = Tester::new(ConsistencyModel::Causal, None);
     tester.on_invoke(0, vec![Access::Write('x', 1), Access::Write('y', 1)])?;
     // The write has not returned, but a read has seen it.
     tester.on_invret(1, vec![Access::Read('x')], vec![Some(1)])?;

@@ -2,9 +2,8 @@
 
 use super::stores;
 use chinwag_history::{
-    Access, MEMORY_TRANSACTIONS_MAX, Question, Store, Verdict,
+    Access, ConsistencyModel, MEMORY_TRANSACTIONS_MAX, Store, Verdict, check,
     formats::{self, Format},
-    judge,
 };
 use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
 use stateright::semantics::ConsistencyTester;
@@ -24,7 +23,7 @@ const PLAN: Plan = Plan {
 
 /// The verdicts on CC, CM and CCv: `-` if it holds, the pattern if not.
 fn levels(plan: &Plan) -> [String; 3] {
-    let judgement = judge(&plan.history(), &Question::ALL[..3]);
+    let judgement = check(&plan.history(), &ConsistencyModel::ALL[..3]);
     std::array::from_fn(|k| match &judgement.answers[k].1 {
         Verdict::Holds => "-".to_owned(),
         Verdict::Violated(violation) => format!("{:?}", violation.pattern),
@@ -109,7 +108,7 @@ fn single_bug_in_a_long_history_is_located() {
     ] {
         let plan = Plan { bug, apart, keys: 1000, ..PLAN };
         assert_eq!(levels(&plan), expected);
-        let judgement = judge(&plan.history(), &Question::ALL);
+        let judgement = check(&plan.history(), &ConsistencyModel::ALL);
         let shown = judgement.answers.iter().find_map(|(_, verdict)| match verdict {
             Verdict::Violated(violation) => Some(violation),
             _ => None,
@@ -158,21 +157,22 @@ fn measured(plan: &Plan) -> [f64; 3] {
     let mut history = None;
     let read = timed(&mut || history = formats::read(&text, Format::Lines, None).ok());
     let history = history.expect("it can be read");
-    let ask = |questions: &[Question]| {
+    let ask = |questions: &[ConsistencyModel]| {
         timed(&mut || {
-            let judgement = judge(&history, questions);
+            let judgement = check(&history, questions);
             assert!(!judgement.is_violated() && judgement.is_decided());
         })
     };
     let [causal, convergence, sessions] =
-        [&Question::ALL[..1], &Question::ALL[2..3], &Question::ALL[3..]].map(ask);
+        [&ConsistencyModel::ALL[..1], &ConsistencyModel::ALL[2..3], &ConsistencyModel::ALL[3..]]
+            .map(ask);
     let memory = if history.transactions() <= MEMORY_TRANSACTIONS_MAX {
-        format!("{:5.2}", timed(&mut || drop(judge(&history, &[Question::CausalMemory]))))
+        format!("{:5.2}", timed(&mut || drop(check(&history, &[ConsistencyModel::CausalMemory]))))
     } else {
         "    -".to_owned()
     };
     let stale = Plan { bug: STALE, apart: plan.operations / plan.grouped / 10, ..*plan }.history();
-    let shown = timed(&mut || assert!(judge(&stale, &[Question::Causal]).is_violated()));
+    let shown = timed(&mut || assert!(check(&stale, &[ConsistencyModel::Causal]).is_violated()));
     let Plan { sessions: width, grouped, operations, .. } = plan;
     println!(
         "{width:8} {grouped:7} {operations:10} | {read:5.2}  {causal:5.2}  {convergence:5.2}      \

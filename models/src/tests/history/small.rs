@@ -3,7 +3,7 @@
 //! causal convergence.
 
 use super::definitions;
-use chinwag_history::{Access, Pattern, Question, Verdict, Violation, judge};
+use chinwag_history::{Access, ConsistencyModel, Pattern, Verdict, Violation, check};
 use chinwag_models::consistency::Level;
 use definitions::*;
 use proptest::prelude::*;
@@ -12,8 +12,8 @@ use proptest::prelude::*;
 fn judged(small: &Small) -> [bool; 3] {
     let by_definition =
         [exact(small, Level::Causal), exact(small, Level::CausalMemory), converges(small)];
-    let judgement = judge(&fast(small), &Question::ALL);
-    for (k, question) in Question::ALL[..3].iter().enumerate() {
+    let judgement = check(&fast(small), &ConsistencyModel::ALL);
+    for (k, question) in ConsistencyModel::ALL[..3].iter().enumerate() {
         match judgement.verdict(*question).expect("it was asked") {
             Verdict::Holds => assert!(by_definition[k], "{question:?} holds: {small:?}"),
             Verdict::Undecided(why) => panic!("{question:?}: {why}: {small:?}"),

@@ -4,9 +4,9 @@ use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::{
     catalogue,
     engine::{self, Options, Report, Tables, search},
-    model::{Asks, Links, Model, Net, PLAIN, Serves},
-    mutants::{self, Fate, MUTANTS, Mutant},
-    party::Disk,
+    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
+    mutants::{self, Expected, MUTANTS, Mutant},
+    node::DriverMutation,
     system::System,
 };
 use std::{
@@ -18,48 +18,47 @@ use std::{
 /// The models.
 #[rustfmt::skip]
 pub const SMALL: &[Model] = &[
-    Model { name: "pair", scripts: &["uq", "uq"], ..PLAIN },
-    Model { name: "retry", scripts: &["uq"], retries: 1, ..PLAIN },
-    Model { name: "copies", scripts: &["uq"], copies: 2, asks: Asks::Home(&[0]), ..PLAIN },
-    Model { name: "independent", scripts: &["iuq"], ..PLAIN },
-    Model { name: "hearsay", scripts: &["ut1", "wq"], ..PLAIN },
-    Model { name: "told twice", scripts: &["ut1t1", "wqu"], ..PLAIN },
-    Model { name: "lossy", scripts: &["uq"], net: Net::Lossy, ..PLAIN },
-    Model { name: "lossy retry", scripts: &["u"], retries: 1, net: Net::Lossy, ..PLAIN },
-    Model { name: "crash", scripts: &["uq"], crashes: &[1, 1], ..PLAIN },
-    Model { name: "crash retry", scripts: &["u"], crashes: &[1], retries: 1, ..PLAIN },
-    Model { name: "late", scripts: &["uu"], late: true, retries: 1, asks: Asks::Home(&[0]), ..PLAIN },
-    Model { name: "repeats", scripts: &["uq"], net: Net::Repeats, ..PLAIN },
-    Model { name: "requests", scripts: &["uq"], net: Net::RepeatsRequests, ..PLAIN },
-    Model { name: "requests late", scripts: &["uu"], net: Net::RepeatsRequests, late: true, asks: Asks::Home(&[0]), ..PLAIN },
-    Model { name: "two copies", scripts: &["uq"], net: Net::Copies, copies: 2, ..PLAIN },
-    Model { name: "two copies crash", scripts: &["u"], net: Net::Copies, copies: 2, crashes: &[1], ..PLAIN },
-    Model { name: "echoes", scripts: &["uq", "q"], net: Net::Echoes, ..PLAIN },
-    Model { name: "echoes late", scripts: &["uu"], net: Net::Echoes, crashes: &[1], late: true, ..PLAIN },
-    Model { name: "pulls", scripts: &["uu"], pulls: true, ..PLAIN },
-    Model { name: "batch", scripts: &["uu"], batch: 1, records_per_gossip_max: 1, ..PLAIN },
-    Model { name: "ring", writable: 3, links: Links::Ring, scripts: &["u"], ..PLAIN },
-    Model { name: "three", writable: 3, scripts: &["u"], ..PLAIN },
-    Model { name: "read-only", read_only: 1, scripts: &["uq"], ..PLAIN },
-    Model { name: "liar", scripts: &["u", "uq"], liar: true, ..PLAIN },
-    Model { name: "set", scripts: &["u", "uq"], serves: Serves::Set, ..PLAIN },
-    Model { name: "bank-naive", scripts: &["u", "uq"], serves: Serves::NaiveBank, ..PLAIN },
+    Model { name: "pair", scripts: &["uq", "uq"], ..DEFAULTS },
+    Model { name: "retry", scripts: &["uq"], retries: 1, ..DEFAULTS },
+    Model { name: "copies", scripts: &["uq"], copies: 2, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
+    Model { name: "independent", scripts: &["iuq"], ..DEFAULTS },
+    Model { name: "hearsay", scripts: &["ut1", "wq"], ..DEFAULTS },
+    Model { name: "told twice", scripts: &["ut1t1", "wqu"], ..DEFAULTS },
+    Model { name: "lossy", scripts: &["uq"], network: NetworkModel::Lossy, ..DEFAULTS },
+    Model { name: "lossy retry", scripts: &["u"], retries: 1, network: NetworkModel::Lossy, ..DEFAULTS },
+    Model { name: "crash", scripts: &["uq"], crashes: &[1, 1], ..DEFAULTS },
+    Model { name: "crash retry", scripts: &["u"], crashes: &[1], retries: 1, ..DEFAULTS },
+    Model { name: "late", scripts: &["uu"], tracks_late_duplicates: true, retries: 1, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
+    Model { name: "repeats", scripts: &["uq"], network: NetworkModel::DuplicatesAll, ..DEFAULTS },
+    Model { name: "requests", scripts: &["uq"], network: NetworkModel::DuplicatesRequests, ..DEFAULTS },
+    Model { name: "requests late", scripts: &["uu"], network: NetworkModel::DuplicatesRequests, tracks_late_duplicates: true, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
+    Model { name: "two copies", scripts: &["uq"], network: NetworkModel::CountsCopies, copies: 2, ..DEFAULTS },
+    Model { name: "two copies crash", scripts: &["u"], network: NetworkModel::CountsCopies, copies: 2, crashes: &[1], ..DEFAULTS },
+    Model { name: "echoes", scripts: &["uq", "q"], network: NetworkModel::DuplicatesToSameReplica, ..DEFAULTS },
+    Model { name: "echoes late", scripts: &["uu"], network: NetworkModel::DuplicatesToSameReplica, crashes: &[1], tracks_late_duplicates: true, ..DEFAULTS },
+    Model { name: "pulls", scripts: &["uu"], pulls: true, ..DEFAULTS },
+    Model { name: "batch", scripts: &["uu"], batch: 1, records_per_gossip_max: 1, ..DEFAULTS },
+    Model { name: "ring", writable: 3, links: Links::Ring, scripts: &["u"], ..DEFAULTS },
+    Model { name: "three", writable: 3, scripts: &["u"], ..DEFAULTS },
+    Model { name: "read-only", read_only: 1, scripts: &["uq"], ..DEFAULTS },
+    Model { name: "liar", scripts: &["u", "uq"], forges_dependencies: true, ..DEFAULTS },
+    Model { name: "set", scripts: &["u", "uq"], service: ServiceKind::Set, ..DEFAULTS },
+    Model { name: "bank-naive", scripts: &["u", "uq"], service: ServiceKind::NaiveBank, ..DEFAULTS },
 ];
 
 /// A seeded bug.
-pub type Bug = (&'static str, &'static Rules, Disk);
+pub type Bug = (&'static str, &'static Rules, DriverMutation);
 
 /// No bug, and all seeded bugs.
 pub fn bugs() -> Vec<Bug> {
-    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.rules, mutant.disk));
-    [("no bug", &STANDARD, Disk::Honest)].into_iter().chain(mutants).collect()
+    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.rules, mutant.driver));
+    [("no bug", &STANDARD, DriverMutation::None)].into_iter().chain(mutants).collect()
 }
 
 /// The bugs that can show in the small models, which have no ordered updates.
 pub fn some_bugs() -> impl Iterator<Item = Bug> {
-    let has_order = |name| catalogue::find(name).is_some_and(|model| model.serves.has_order());
-    let is_of_vote =
-        move |mutant: &Mutant| matches!(mutant.fate, Fate::Dies { model, .. } if has_order(model));
+    let has_order = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
+    let is_of_vote = move |mutant: &Mutant| matches!(mutant.expected, Expected::Killed { model, .. } if has_order(model));
     bugs().into_iter().filter(move |bug| !mutants::find(bug.0).is_some_and(is_of_vote))
 }
 

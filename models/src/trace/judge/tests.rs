@@ -5,7 +5,7 @@ use super::{Judge, Player, ReplicaId};
 use crate::{
     application::TAGS_MAX,
     mutants::MUTANTS,
-    trace::{shadow::Shadow, witnessed::Witnessed},
+    trace::{shadow::Shadow, witnessed::Instrumented},
 };
 use chinwag::{
     RequestId, Timestamp,
@@ -18,7 +18,7 @@ use chinwag::{
     wire::{ClusterId, Codec},
 };
 
-type S = Witnessed<Counter>;
+type S = Instrumented<Counter>;
 
 const REPLICAS: u16 = 3;
 const CLIENTS: usize = 3;

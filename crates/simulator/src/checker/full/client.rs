@@ -12,17 +12,17 @@ use chinwag::{
     session::ClientSetup,
 };
 use chinwag_models::{
-    application::{Act, Application, Op, Operations, REGISTER, TAGS_MAX, Tag, Tags, name},
-    model::Serves,
-    party::{Client, ClientLocal, Disk, Happening, Line},
+    application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
+    model::ServiceKind,
+    node::{ClientAction, ClientEvent, ClientNode, ClientNodeState, DriverMutation},
 };
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 /// A client with few requests. It contains the client of the models.
 pub struct FullClient {
-    client: Client,
+    client: ClientNode,
     driver: Driver<Application>,
-    pub(super) local: ClientLocal,
+    pub(super) local: ClientNodeState,
     /// The tags of the client's next updates. They are assigned in advance, because the actions of one client
     /// must not depend on those of others.
     tags: Vec<Tag>,
@@ -34,7 +34,7 @@ pub struct FullClient {
     pub(super) abandoned: Tags,
     /// In a run with a replacement: the length of timestamps after it, and the client's state with such
     /// timestamps.
-    wide: Option<(usize, ClientLocal)>,
+    wide: Option<(usize, ClientNodeState)>,
 }
 
 impl Workload<Application> for FullClient {
@@ -44,7 +44,7 @@ impl Workload<Application> for FullClient {
 
     fn poll(&mut self, now: Duration) {
         self.process_results(now, None);
-        while self.local.must.is_none()
+        while self.local.required.is_none()
             && let Some((from, body, datagram)) = self.held.pop_front()
         {
             self.driver.handle_datagram(now, &datagram);
@@ -54,10 +54,10 @@ impl Workload<Application> for FullClient {
 
     fn ask(&mut self, now: Duration, action: Action) {
         let line = match action {
-            Action::Update => Line::Update(self.tags.remove(0)),
-            Action::Independent => Line::Independent(self.tags.remove(0)),
-            Action::Query => Line::Query,
-            Action::Tell(to) => Line::Tell(to.into()),
+            Action::Update => ClientAction::Update(self.tags.remove(0)),
+            Action::Independent => ClientAction::Independent(self.tags.remove(0)),
+            Action::Query => ClientAction::Query,
+            Action::Tell(to) => ClientAction::Tell(to.into()),
         };
         self.client.script.push(line);
         self.poll(now);
@@ -75,17 +75,17 @@ impl Workload<Application> for FullClient {
             self.abandon(request);
         }
         self.local.state = self.driver.state().clone();
-        if let Some(seen) = &mut self.local.last {
+        if let Some(seen) = &mut self.local.last_answer {
             seen.ts = seen.ts.widened(entries);
         }
-        self.local.must = None;
+        self.local.required = None;
         self.held.clear();
         self.set_local(self.local.clone());
         self.poll(now);
     }
 
     fn left(&self) -> usize {
-        self.client.script.len() - self.local.at + self.driver.left()
+        self.client.script.len() - self.local.script_position + self.driver.left()
     }
 }
 
@@ -101,7 +101,7 @@ impl FullClient {
         let updates =
             operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        let client = Client {
+        let client = ClientNode {
             // This value only describes the session, which runs a client of its own.
             node: FrontEnd::new(ClientId(client.into()), 0, config.membership, Routing::Any),
             script: Vec::new(),
@@ -114,8 +114,8 @@ impl FullClient {
             // are not.
             keeps_history: !operations.iter().any(|e| e.action == Action::Independent),
             gives_up: false,
-            driver: Disk::Honest,
-            duties: false,
+            driver: DriverMutation::None,
+            step_properties: false,
         };
         let (local, _) = client.start();
         let tags = tags.collect();
@@ -130,16 +130,16 @@ impl FullClient {
     }
 
     /// Returns the client's state for the checker.
-    pub(super) fn shown(&self) -> &ClientLocal {
+    pub(super) fn shown(&self) -> &ClientNodeState {
         self.wide.as_ref().map_or(&self.local, |(_, wide)| wide)
     }
 
-    fn set_local(&mut self, next: ClientLocal) {
+    fn set_local(&mut self, next: ClientNodeState) {
         self.is_new.set(true);
         if let Some((entries, wide)) = &mut self.wide {
             *wide = next.clone();
             wide.state.ts = next.state.ts.widened(*entries);
-            if let Some(seen) = &mut wide.last {
+            if let Some(seen) = &mut wide.last_answer {
                 seen.ts = seen.ts.widened(*entries);
             }
         }
@@ -152,10 +152,10 @@ impl FullClient {
             Request::Update(op) | Request::Independent(op) => {
                 self.abandoned = self.abandoned.with(op.tag);
                 self.local.own.0 &= !(1 << op.tag);
-                Happening::Updated(op.tag)
+                ClientEvent::Updated(op.tag)
             }
-            Request::Query(()) => Happening::Asked,
-            Request::Tell { to, .. } => Happening::Told(to.0),
+            Request::Query(()) => ClientEvent::Queried,
+            Request::Tell { to, .. } => ClientEvent::Told(to.0),
         };
         let history = &mut self.local.history;
         if let Some(at) = history.iter().rposition(|known| *known == named_counts) {
@@ -164,10 +164,12 @@ impl FullClient {
     }
 
     /// Returns a separate session for each abandoned update, because the history checker must know of it.
-    pub(super) fn sessions_of_abandoned(&self) -> Vec<ClientLocal> {
-        let tags = (0..TAGS_MAX as Tag).filter(|tag| self.abandoned.has(*tag));
-        let session =
-            |tag| ClientLocal { history: vec![Happening::Updated(tag)], ..self.client.start().0 };
+    pub(super) fn sessions_of_abandoned(&self) -> Vec<ClientNodeState> {
+        let tags = (0..TAGS_MAX as Tag).filter(|tag| self.abandoned.contains(*tag));
+        let session = |tag| ClientNodeState {
+            history: vec![ClientEvent::Updated(tag)],
+            ..self.client.start().0
+        };
         tags.filter(|_| self.client.keeps_history).map(session).collect()
     }
 
@@ -191,31 +193,33 @@ impl FullClient {
 }
 
 /// Returns the operation of each update.
-pub(super) fn operation(serves: Serves) -> Operations {
+pub(super) fn operation(serves: ServiceKind) -> Operations {
     Operations::Of(match serves {
-        Serves::User(all) => return Operations::User(all),
-        Serves::Transcript | Serves::NaiveBank => |tag| Op { tag, act: Act::Note },
-        Serves::Bank(letters) => return Operations::Bank(letters),
-        Serves::Counter => |tag| Op { tag, act: Act::Count(1 << tag) },
-        Serves::Set => |tag| {
+        ServiceKind::User(all) => return Operations::User(all),
+        ServiceKind::Transcript | ServiceKind::NaiveBank => {
+            |tag| Op { tag, payload: Payload::Noop }
+        }
+        ServiceKind::Bank(letters) => return Operations::Bank(letters),
+        ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },
+        ServiceKind::Set => |tag| {
             let element = name(tag % 3);
             let adds = tag % 5 < 3;
             let op = if adds { OrSetOp::Add(element) } else { OrSetOp::Remove(element) };
-            Op { tag, act: Act::Set(op) }
+            Op { tag, payload: Payload::Set(op) }
         },
-        Serves::Registers => |tag| {
+        ServiceKind::Registers => |tag| {
             let key = REGISTER.to_owned();
             let op = match tag % 7 {
                 6 => StoreOp::Delete(key),
                 _ => StoreOp::Put { key, value: name(tag) },
             };
-            Op { tag, act: Act::Register(op) }
+            Op { tag, payload: Payload::Register(op) }
         },
-        Serves::Board => |tag| {
+        ServiceKind::Board => |tag| {
             let first = chinwag::RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = Post::new(name(tag));
             let reply = Post::reply(first, name(tag));
-            Op { tag, act: Act::Post(if tag % 2 == 0 { post } else { reply }) }
+            Op { tag, payload: Payload::Post(if tag % 2 == 0 { post } else { reply }) }
         },
     })
 }

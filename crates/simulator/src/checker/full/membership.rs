@@ -8,16 +8,16 @@ use chinwag::{
 };
 use chinwag_models::{
     application::{Application, Tags},
-    party::{ClientLocal, Life, ManagerLocal},
+    node::{ClientNodeState, MemberState, ReplicaNodeState},
     view::View,
 };
 
 /// Returns the first stage of a replica. A new replica waits for its copy.
-pub(super) fn initial_state(config: &ClusterConfig, id: ReplicaId) -> Life {
+pub(super) fn initial_state(config: &ClusterConfig, id: ReplicaId) -> MemberState {
     if config.membership.is_member(id) {
-        Life::Up
+        MemberState::Up
     } else {
-        Life::Waits { confirmed: 0, asked: false }
+        MemberState::Joining { confirmed: 0, asked: false }
     }
 }
 
@@ -25,14 +25,14 @@ impl FullChecker {
     /// Returns a view of the replicas that serve or are lost. Nothing is checked about the others.
     pub(super) fn view<'a>(
         &'a self,
-        clients: &[&'a ClientLocal],
+        clients: &[&'a ClientNodeState],
         which: impl Fn(ReplicaId) -> bool,
     ) -> View<'a> {
         let membership: Membership = self.setting.membership;
         let places = membership.places().zip(&self.locals).filter(|(id, _)| which(*id));
-        let there = places.filter(|(_, local)| !local.waits_for_copy());
+        let there = places.filter(|(_, local)| !local.is_joining());
         let (lost, managers) = there.partition(|(_, local)| local.is_lost());
-        View { setting: &self.setting, managers, lost, clients: clients.to_vec() }
+        View { constants: &self.setting, replicas: managers, lost, clients: clients.to_vec() }
     }
 
     /// Other replicas received the records of a new replica first, for each origin up to its timestamp. An
@@ -41,16 +41,16 @@ impl FullChecker {
         let state = widen::state(state, self.setting.membership);
         let held: &Timestamp = state.replica.replica_ts();
         let is_held = |key: &RecordKey| key.seq <= held.get(key.origin);
-        let all = self.locals.iter().flat_map(|local: &ManagerLocal| &local.received);
+        let all = self.locals.iter().flat_map(|local: &ReplicaNodeState| &local.received);
         let received =
             all.filter(|(key, _)| is_held(key)).map(|(key, r)| (*key, r.clone())).collect();
-        let mut local = ManagerLocal { received, ..self.locals[me.index()].clone() };
+        let mut local = ReplicaNodeState { received, ..self.locals[me.index()].clone() };
         let ids = local.records().map(|r| r.update.id);
         local.forgotten = ids
             .filter(|id| !state.replica.executed().contains_key(id))
             .filter(|id| !state.replica.known(*id).waiting)
             .collect();
-        local.life = Life::Recorded;
+        local.member_state = MemberState::Reconfigured;
         local.disk = state.replica.clone();
         self.told[me.index()] = held.clone();
         local.state = state;
@@ -61,9 +61,9 @@ impl FullChecker {
 
     /// An update that several replicas hold when it is acknowledged is not lost with one of them.
     pub(super) fn lost_despite_copies(&self, workloads: &[FullClient]) -> Option<String> {
-        let held = self.view(&[], |_| true).managers.into_iter().flat_map(|(_, m)| m.records());
+        let held = self.view(&[], |_| true).replicas.into_iter().flat_map(|(_, m)| m.records());
         let held: Tags = held.map(|r| r.update.op.tag).collect();
-        let stamped = |workload: &FullClient| workload.local.stamped.within(held);
+        let stamped = |workload: &FullClient| workload.local.acknowledged.is_subset(held);
         let holds = self.config.ack_replicas == 1 || workloads.iter().all(stamped);
         (!holds).then(|| "an update that several replicas acknowledged survives one loss".into())
     }

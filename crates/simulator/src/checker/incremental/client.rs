@@ -11,7 +11,7 @@ use chinwag::{
     protocol::{ClientId, Event, FrontEndState, Request},
     session::ClientSetup,
 };
-use chinwag_models::model::Serves;
+use chinwag_models::model::ServiceKind;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
@@ -27,7 +27,7 @@ pub struct IncrementalClient {
     pub(super) driver: Driver<Ledger>,
     /// The state of the protocol's client at the last check.
     pub(super) state: FrontEndState<Ledger>,
-    pub(super) serves: Serves,
+    pub(super) serves: ServiceKind,
     pub(super) tags: VecDeque<u32>,
     pub(super) causes: Causes,
     pub(super) own: Tags,

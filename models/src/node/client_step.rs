@@ -1,9 +1,9 @@
 //! The duties of a client in each single step. The judgement uses only this step: the state before and
 //! after it, the input and the effects.
 //!
-//! `Client` keeps the ghost state for properties over time.
+//! `ClientNode` keeps the ghost state for properties over time.
 
-use super::broken;
+use super::violation;
 use crate::application::Application;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -33,14 +33,14 @@ impl ClientStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
     pub fn judge(&self) -> u32 {
         let promises = [
-            (self.acknowledges_what_is_finished(), broken::ACKNOWLEDGED),
-            (self.requests_stay_the_same(), broken::SAME_REQUEST),
-            (self.sends_what_is_due(), broken::RETRIED),
-            (self.reports_each_answer_once(), broken::REPORTED),
-            (self.waits_only_for_replies(), broken::NEEDLESS_WAIT),
-            (self.has_seen_its_replies(), broken::SEEN),
-            (self.after.in_flight.len() <= self.node.limits.in_flight, broken::LIMIT),
-            (self.timers_run(), broken::TIMERS),
+            (self.acknowledges_what_is_finished(), violation::ACKNOWLEDGED),
+            (self.requests_stay_the_same(), violation::SAME_REQUEST),
+            (self.sends_what_is_due(), violation::RETRIED),
+            (self.reports_each_answer_once(), violation::REPORTED),
+            (self.waits_only_for_replies(), violation::NEEDLESS_WAIT),
+            (self.has_seen_its_replies(), violation::SEEN),
+            (self.after.in_flight.len() <= self.node.limits.in_flight, violation::LIMIT),
+            (self.timers_run(), violation::TIMERS),
         ];
         promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
     }

@@ -2,13 +2,13 @@
 
 use crate::{
     application::{Tags, name},
-    story::describe::{asked, awaited, order},
+    explain::describe::{asked, awaited, order},
     view::View,
 };
 
 pub fn idle_waiters(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let value_ts = m.state.replica.value_ts();
         for record in m.state.replica.pending().filter(|r| value_ts.covers(&r.update.prev)) {
             found.push(format!(
@@ -29,7 +29,7 @@ pub fn idle_waiters(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn unequal(view: &View<'_>) -> Vec<String> {
-    let each = view.managers.iter().map(|(id, m)| {
+    let each = view.replicas.iter().map(|(id, m)| {
         let replica = &m.state.replica;
         format!(
             "{id:?} has received {:?} and applied {} (value at {:?})",
@@ -44,8 +44,8 @@ pub fn unequal(view: &View<'_>) -> Vec<String> {
 
 pub fn not_executed(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
-        let missing = Tags(view.setting.asked.0 & !m.ran().0);
+    for (id, m) in &view.replicas {
+        let missing = Tags(view.constants.updates.0 & !m.applied().0);
         if missing != Tags::default() {
             found.push(format!("{id:?} has not applied {missing:?}: its order is {}.", order(m)));
         }
@@ -80,7 +80,7 @@ pub fn not_answered(view: &View<'_>) -> Vec<String> {
 
 pub fn leftovers(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in view.managers.iter().filter(|(_, m)| m.state.replica.log().len() > 0) {
+    for (id, m) in view.replicas.iter().filter(|(_, m)| m.state.replica.log().len() > 0) {
         let log: Vec<_> = m.state.replica.log().map(|r| format!("{:?}", r.key())).collect();
         let known = m.state.known_by_peer.iter().enumerate().map(|(j, ts)| format!("rm{j} {ts:?}"));
         let known: Vec<_> = known.collect();
@@ -95,7 +95,7 @@ pub fn leftovers(view: &View<'_>) -> Vec<String> {
 
 pub fn kept_ids(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let kept =
             replica.executed().keys().filter(|id| id.serial < replica.finished(id.front_end));

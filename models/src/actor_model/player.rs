@@ -2,7 +2,7 @@
 
 use crate::{
     application::Application,
-    party::{Local, Party, Sent},
+    node::{Node, NodeState, Outgoing},
 };
 use chinwag::{
     ReplicaId,
@@ -17,7 +17,7 @@ pub type Msg = Sortable<Application>;
 
 /// A party as an actor.
 #[derive(Clone, Debug)]
-pub struct Player(pub(super) Party);
+pub struct Player(pub(super) Node);
 
 /// The addresses for a request to any replica, and to any writable replica. No actor has these addresses,
 /// so stateright leaves the messages to this module.
@@ -29,8 +29,8 @@ pub(super) const ANY_WRITABLE: usize = 1_001;
 impl Player {
     fn membership(&self) -> Membership {
         match &self.0 {
-            Party::Manager(manager) => manager.node.membership,
-            Party::Client(client) => client.node.membership,
+            Node::Replica(manager) => manager.node.membership,
+            Node::Client(client) => client.node.membership,
         }
     }
 
@@ -42,7 +42,7 @@ impl Player {
         }
     }
 
-    fn send(&self, sends: Vec<Sent>, o: &mut Out<Self>) {
+    fn send(&self, sends: Vec<Outgoing>, o: &mut Out<Self>) {
         for (to, message) in sends {
             let dst = match to {
                 Destination::Replica(id) => id.index(),
@@ -58,8 +58,8 @@ impl Player {
 
     /// Retry timers follow from the requests in progress, because the parties do not expose the timers.
     /// (`chinwag::testing::actor` obeys the handlers.)
-    fn retime(&self, before: &Local, after: &Local, o: &mut Out<Self>) {
-        let (Local::Client(before), Local::Client(after)) = (before, after) else { return };
+    fn retime(&self, before: &NodeState, after: &NodeState, o: &mut Out<Self>) {
+        let (NodeState::Client(before), NodeState::Client(after)) = (before, after) else { return };
         for number in before.state.in_flight.keys() {
             o.cancel_timer(Timer::Retry { number: *number });
         }
@@ -68,7 +68,7 @@ impl Player {
         }
     }
 
-    fn step(&self, state: &mut Cow<'_, Local>, input: Input<Application>, o: &mut Out<Self>) {
+    fn step(&self, state: &mut Cow<'_, NodeState>, input: Input<Application>, o: &mut Out<Self>) {
         // A pull that finds nothing is used up all the same.
         let acts = matches!(input, Input::Message(_, Message::Pull { .. } | Message::Query { .. }));
         let (next, sends) = self.0.step(state, input);
@@ -85,21 +85,21 @@ impl Player {
 impl Actor for Player {
     type Msg = Msg;
     type Timer = Timer;
-    type State = Local;
+    type State = NodeState;
     type Storage = ();
     type Random = ();
 
-    fn on_start(&self, id: Id, _: &Option<()>, o: &mut Out<Self>) -> Local {
+    fn on_start(&self, id: Id, _: &Option<()>, o: &mut Out<Self>) -> NodeState {
         let (local, sends) = self.0.start();
         self.send(sends, o);
         match &local {
-            Local::Manager(_) => {
+            NodeState::Replica(_) => {
                 let peers = self.membership().members().filter(|to| to.index() != usize::from(id));
                 for to in peers {
                     o.set_timer(Timer::Gossip { to }, model_timeout());
                 }
             }
-            Local::Client(client) => {
+            NodeState::Client(client) => {
                 let numbers = client.state.in_flight.keys().copied();
                 for number in numbers {
                     o.set_timer(Timer::Retry { number }, model_timeout());
@@ -109,11 +109,11 @@ impl Actor for Player {
         local
     }
 
-    fn on_msg(&self, _: Id, state: &mut Cow<'_, Local>, src: Id, msg: Msg, o: &mut Out<Self>) {
+    fn on_msg(&self, _: Id, state: &mut Cow<'_, NodeState>, src: Id, msg: Msg, o: &mut Out<Self>) {
         self.step(state, Input::Message(self.sender(src), msg.0), o);
     }
 
-    fn on_timeout(&self, _: Id, state: &mut Cow<'_, Local>, timer: &Timer, o: &mut Out<Self>) {
+    fn on_timeout(&self, _: Id, state: &mut Cow<'_, NodeState>, timer: &Timer, o: &mut Out<Self>) {
         if let Timer::Gossip { .. } = timer {
             o.set_timer(*timer, model_timeout()); // It always runs.
         }

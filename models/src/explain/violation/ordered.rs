@@ -8,7 +8,7 @@ use crate::{
 
 /// Lists the total order of each replica.
 pub fn positions(view: &View<'_>) -> Vec<String> {
-    let lines = view.managers.iter().filter_map(|(id, m)| {
+    let lines = view.replicas.iter().filter_map(|(id, m)| {
         let all = ordered(m).map(|r| format!("{:?} at {:?}", r.update.op, r.ts));
         let all = all.collect::<Vec<_>>().join(", then ");
         (!all.is_empty()).then(|| format!("{id:?} has ordered {all}."))
@@ -18,7 +18,7 @@ pub fn positions(view: &View<'_>) -> Vec<String> {
 
 /// Lists the votes for updates with missing dependencies.
 pub fn votes(view: &View<'_>) -> Vec<String> {
-    let lines = view.managers.iter().filter_map(|(id, m)| {
+    let lines = view.replicas.iter().filter_map(|(id, m)| {
         let update = &unfounded_vote(m)?.update;
         let held = m.state.replica.replica_ts();
         Some(format!(
@@ -31,7 +31,7 @@ pub fn votes(view: &View<'_>) -> Vec<String> {
 
 /// Lists the updates that each replica applied before each immediate one.
 pub fn places(view: &View<'_>) -> Vec<String> {
-    let lines = view.managers.iter().flat_map(|(id, m)| {
+    let lines = view.replicas.iter().flat_map(|(id, m)| {
         immediate(m).filter_map(move |tag| {
             let before = &m.order()[..m.order().iter().position(|other| *other == tag)?];
             Some(format!(

@@ -3,19 +3,19 @@
 use super::{records_of, shape::both};
 use crate::{
     application::{name, names},
-    party::{ManagerLocal, broken},
-    story::describe::order,
+    explain::describe::order,
+    node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
 use chinwag::ReplicaId;
 
 pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let covered = |r: &&Record| replica.value_ts().covers(&r.ts);
-        let unrun = m.records().filter(covered).find(|r| !m.ran().has(r.update.op.tag));
-        let mut merged = view.setting.membership.zero();
+        let unrun = m.records().filter(covered).find(|r| !m.applied().contains(r.update.op.tag));
+        let mut merged = view.constants.membership.zero();
         for r in m.records().filter(covered) {
             merged.merge(&r.ts);
         }
@@ -41,9 +41,9 @@ pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
 pub fn equal_timestamps(view: &View<'_>) -> Vec<String> {
     let guilty = view.manager_pairs().find(|((_, a), (_, b))| {
         let same = a.state.replica.value_ts() == b.state.replica.value_ts();
-        same && (a.ran() != b.ran() || value_of(a) != value_of(b))
+        same && (a.applied() != b.applied() || value_of(a) != value_of(b))
     });
-    let told = |((i, a), (j, b)): ((_, &ManagerLocal), (_, &ManagerLocal))| {
+    let told = |((i, a), (j, b)): ((_, &ReplicaNodeState), (_, &ReplicaNodeState))| {
         format!(
             "At the same timestamp {:?}, {i:?} has applied {}{} and {j:?} has applied {}{}.",
             a.state.replica.value_ts(),
@@ -56,11 +56,11 @@ pub fn equal_timestamps(view: &View<'_>) -> Vec<String> {
     guilty.map(told).into_iter().collect()
 }
 
-fn value_of(m: &ManagerLocal) -> &crate::application::Value {
+fn value_of(m: &ReplicaNodeState) -> &crate::application::Value {
     &m.state.replica.value().value
 }
 
-fn shows(m: &ManagerLocal) -> String {
+fn shows(m: &ReplicaNodeState) -> String {
     let shown = m.state.replica.value().value.show();
     if shown.is_empty() { shown } else { format!(" and shows {shown}") }
 }
@@ -104,11 +104,12 @@ pub fn discarded_early(view: &View<'_>) -> Vec<String> {
 
 pub fn discarded_unrun(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let gone = m.records().filter(|r| replica.record(r.key()).is_none());
         for record in gone {
-            if !m.ran().has(record.update.op.tag) || !replica.value_ts().covers(&record.ts) {
+            if !m.applied().contains(record.update.op.tag) || !replica.value_ts().covers(&record.ts)
+            {
                 found.push(format!(
                     "{id:?} has discarded {:?} (update {} after {:?}), but has applied only {} (value at \
                      {:?}).",
@@ -129,7 +130,7 @@ pub fn namesakes(view: &View<'_>) -> Vec<String> {
         format!("{id:?} received {:?} {} at {:?}", r.update.id, name(r.update.op.tag), r.ts)
     };
     // Include lost replicas, because others may know their updates.
-    let all: Vec<_> = view.managers.iter().chain(&view.lost).copied().collect();
+    let all: Vec<_> = view.replicas.iter().chain(&view.lost).copied().collect();
     let mut found = Vec::new();
     for (at, (i, a)) in all.iter().enumerate() {
         for (j, b) in &all[at + 1..] {
@@ -154,7 +155,7 @@ pub fn namesakes(view: &View<'_>) -> Vec<String> {
 
 pub fn journals(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let disk = &m.disk;
         let memory = &m.state.replica;
         if disk != memory {
@@ -171,7 +172,7 @@ pub fn journals(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn not_durable(view: &View<'_>) -> Vec<String> {
-    let guilty = view.managers.iter().filter(|(_, m)| m.broken & broken::DURABLE != 0);
+    let guilty = view.replicas.iter().filter(|(_, m)| m.violations & violation::DURABLE != 0);
     let told = guilty.map(|(id, m)| {
         format!(
             "{id:?} sent a message that claims more than its disk has: {:?} on disk, {:?} in memory.",

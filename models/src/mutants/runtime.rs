@@ -1,31 +1,31 @@
 //! Changes of seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
 
-use super::mutant::Mutant;
+use super::Mutant;
 
 /// A seeded bug of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskSlip {
+pub enum DiskMutation {
     /// Every second sync does nothing.
     SyncsEverySecondTime,
     /// A sync of the directory does nothing.
-    NamesAreNotSynced,
+    SkipsDirectorySync,
 }
 
 /// A seeded bug between a host and its storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StorageSlip {
+pub enum StorageMutation {
     /// A sync of the storage does nothing.
     NeverSyncs,
     /// A batch is written only when the next one arrives.
     WritesLater,
     /// Records from gossip are not written to the journal.
-    ForgetsGossip,
+    SkipsGossipRecords,
     /// Recovery treats the last batch as incomplete.
     DropsTheLastBatch,
     /// Recovery ignores the image.
-    ForgetsTheImage,
+    IgnoresCheckpoint,
     /// Recovery ignores the journal if there is an image.
-    ForgetsTheJournal,
+    IgnoresJournal,
     /// The storage does not check for free space before it writes a batch.
     ReservesNothing,
     /// A checkpoint does nothing, but the host treats the data that it should contain as synced.
@@ -36,20 +36,20 @@ pub enum StorageSlip {
 
 /// A seeded bug of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientSlip {
+pub enum ClientMutation {
     /// A client that returns numbers its requests from the beginning again.
-    ForgetsItsNumbers,
+    ReusesRequestNumbers,
     /// A process that continues a session keeps the incarnation of the previous process.
-    KeepsItsIncarnation,
+    ReusesIncarnation,
 }
 
 /// A seeded bug of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HostSlip {
+pub enum HostMutation {
     /// The host does not ask its peers whether it has lost state.
-    NoGrace,
+    NoGracePeriod,
     /// The host ignores the reports of its peers about its own updates.
-    IgnoresKnown,
+    IgnoresPeerReports,
     /// The host never checks its timers.
     NoTimers,
     /// The host sends only the first of several datagrams.
@@ -60,13 +60,13 @@ pub enum HostSlip {
 
 /// A seeded bug of the wire format, which changes each packet that a node sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WireSlip {
+pub enum WireMutation {
     /// Every fragment of gossip is marked as the last one.
     AllComplete,
     /// No fragment of gossip is marked as the last one.
     NoneComplete,
     /// Gossip never asks for an acknowledgement.
-    NeverAsks,
+    NoAckRequests,
     /// The first record of each gossip message is missing.
     SkipsARecord,
     /// The dependencies of updates and queries are missing.
@@ -85,17 +85,17 @@ pub enum WireSlip {
 
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
-pub enum Slip {
+pub enum Mutation {
     /// A bug of the catalogue, in the protocol or in a client's session.
     Rules(&'static Mutant),
     /// A bug of a host.
-    Host(HostSlip),
+    Host(HostMutation),
     /// A bug of the wire format.
-    Wire(WireSlip),
+    Wire(WireMutation),
     /// A bug of the storage.
-    Storage(StorageSlip),
+    Storage(StorageMutation),
     /// A bug of a disk.
-    Disk(DiskSlip),
+    Disk(DiskMutation),
     /// A bug of a client.
-    Client(ClientSlip),
+    Client(ClientMutation),
 }

@@ -1,6 +1,6 @@
 //! A client of a model: the protocol's front end, its script and its ghosts.
 
-use super::{Disk, Sent, broken, client_duties::ClientStep};
+use super::{DriverMutation, Outgoing, client_step::ClientStep, violation};
 use crate::application::{Answer, Application, Operations, Tag, Tags};
 use chinwag::{
     RequestId, Timestamp,
@@ -11,7 +11,7 @@ use chinwag::{
 
 /// The next action of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Line {
+pub enum ClientAction {
     /// Sends an update.
     Update(Tag),
     /// Sends an update that does not depend on requests in progress.
@@ -19,7 +19,7 @@ pub enum Line {
     /// Sends a query, and waits for the answer.
     Query,
     /// Sends a query, and continues without the answer.
-    Ask,
+    AsyncQuery,
     /// Sends the timestamp of this client to another client.
     Tell(u64),
     /// Waits for a message from another client.
@@ -28,11 +28,11 @@ pub enum Line {
 
 /// A client with its front end.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct ClientNode {
     /// The protocol's node.
     pub node: FrontEnd,
     /// The actions of the client, in order.
-    pub script: Vec<Line>,
+    pub script: Vec<ClientAction>,
     /// The replica for each request, by its number. Without a route, any replica.
     pub route: Option<&'static [u16]>,
     /// How often the client may time out.
@@ -50,14 +50,14 @@ pub struct Client {
     /// lost.
     pub gives_up: bool,
     /// Which requests of the protocol the driver ignores.
-    pub driver: Disk,
+    pub driver: DriverMutation,
     /// Is each step judged by itself?
-    pub duties: bool,
+    pub step_properties: bool,
 }
 
 /// The dependencies of an update from the client's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Cause {
+pub struct Dependencies {
     /// The update.
     pub tag: Tag,
     /// The client's own earlier updates that it builds on.
@@ -70,7 +70,7 @@ pub struct Cause {
 
 /// An answer as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Seen {
+pub struct ObservedAnswer {
     /// The timestamp of the answer.
     pub ts: Timestamp,
     /// The answer.
@@ -79,11 +79,11 @@ pub struct Seen {
 
 /// One thing that a client did or saw.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Happening {
+pub enum ClientEvent {
     /// The client sent an update.
     Updated(Tag),
     /// The client sent a query, and waits for the answer.
-    Asked,
+    Queried,
     /// The client read these updates, in this order.
     Read(Vec<Tag>),
     /// The client passed its timestamp to another client.
@@ -94,11 +94,11 @@ pub enum Happening {
 
 /// The state of a client in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ClientLocal {
+pub struct ClientNodeState {
     /// The state of the protocol.
     pub state: FrontEndState<Application>,
     /// The next line of the script.
-    pub at: usize,
+    pub script_position: usize,
     /// Retries left.
     pub retries: u8,
     /// Restarts so far.
@@ -106,11 +106,11 @@ pub struct ClientLocal {
     /// Ghost: updates that were in progress at a restart. They may be lost, because nobody repeats them.
     pub abandoned: Tags,
     /// How often it asked again since the last answer, if it gives up.
-    pub in_vain: u8,
+    pub unanswered_retries: u8,
     /// Ghost: updates asked for.
     pub own: Tags,
     /// Ghost: of these, the ones that have a timestamp.
-    pub stamped: Tags,
+    pub acknowledged: Tags,
     /// Ghost: updates seen in answers.
     pub read: Tags,
     /// Ghost: updates that others told of.
@@ -118,54 +118,58 @@ pub struct ClientLocal {
     /// Ghost state: the clients that have sent a message.
     pub heard: u32,
     /// Ghost state: the dependencies of each update.
-    pub causes: Vec<Cause>,
+    pub dependencies: Vec<Dependencies>,
     /// Ghost state: the updates that the answer in progress must contain.
-    pub must: Option<Cause>,
+    pub required: Option<Dependencies>,
     /// Ghost: the last answer.
-    pub last: Option<Seen>,
+    pub last_answer: Option<ObservedAnswer>,
     /// Ghost: everything, if the model asks for it.
-    pub history: Vec<Happening>,
+    pub history: Vec<ClientEvent>,
     /// Ghost: properties broken in a step.
-    pub broken: u32,
+    pub violations: u32,
 }
 
 /// Handles a request of a client, and updates its state.
-type Ask<'a> = &'a mut dyn FnMut(&mut ClientLocal, Request<Application>);
+type Ask<'a> = &'a mut dyn FnMut(&mut ClientNodeState, Request<Application>);
 
-impl Client {
+impl ClientNode {
     /// The first state, and the first requests.
-    pub fn start(&self) -> (ClientLocal, Vec<Sent>) {
-        let mut local = ClientLocal {
+    pub fn start(&self) -> (ClientNodeState, Vec<Outgoing>) {
+        let mut local = ClientNodeState {
             state: self.node.start(self.seen.clone()),
-            at: 0,
+            script_position: 0,
             retries: self.retries,
             restarts: 0,
             abandoned: Tags::default(),
-            in_vain: 0,
+            unanswered_retries: 0,
             own: Tags::default(),
-            stamped: Tags::default(),
+            acknowledged: Tags::default(),
             read: Tags::default(),
             told: Tags::default(),
             heard: 0,
-            causes: Vec::new(),
-            must: None,
-            last: None,
+            dependencies: Vec::new(),
+            required: None,
+            last_answer: None,
             history: Vec::new(),
-            broken: 0,
+            violations: 0,
         };
-        if self.duties && local.state.ts != self.seen {
-            local.broken |= broken::SEEN;
+        if self.step_properties && local.state.ts != self.seen {
+            local.violations |= violation::SEEN;
         }
         self.begin(local)
     }
 
     /// Runs one handler and the reaction of the client.
-    pub fn step(&self, local: &ClientLocal, input: Input<Application>) -> (ClientLocal, Vec<Sent>) {
+    pub fn step(
+        &self,
+        local: &ClientNodeState,
+        input: Input<Application>,
+    ) -> (ClientNodeState, Vec<Outgoing>) {
         let mut next = local.clone();
         let mut fx = Effects::default();
         if let Input::Timer(_) = input {
             next.retries = next.retries.saturating_sub(1);
-            next.in_vain += u8::from(self.gives_up);
+            next.unanswered_retries += u8::from(self.gives_up);
         }
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.hear(&mut next, from.0, body);
@@ -182,8 +186,8 @@ impl Client {
     /// state after the step. `ask` handles a request, with the protocol's front end or a deployed session.
     pub fn react(
         &self,
-        before: &ClientLocal,
-        next: &mut ClientLocal,
+        before: &ClientNodeState,
+        next: &mut ClientNodeState,
         events: Vec<Event<Application>>,
         ask: Ask<'_>,
     ) {
@@ -191,7 +195,7 @@ impl Client {
             self.observe(before, next, event);
         }
         if !next.state.ts.covers(&before.state.ts) {
-            next.broken |= broken::MONOTONE;
+            next.violations |= violation::MONOTONE;
         }
         self.go_on(next, ask);
     }
@@ -199,7 +203,7 @@ impl Client {
     /// One handler of the front end, judged by itself.
     fn handle(
         &self,
-        local: &mut ClientLocal,
+        local: &mut ClientNodeState,
         input: Input<Application>,
         fx: &mut Effects<Application>,
     ) {
@@ -207,21 +211,21 @@ impl Client {
         let mut own = Effects::default();
         let node = self.node_of(local);
         node.handle(&mut local.state, input.clone(), &mut own);
-        if let Disk::Drops(asked) = self.driver {
+        if let DriverMutation::Drops(asked) = self.driver {
             asked.drop_from(&input, &mut own);
         }
         let node = &node;
         let before = &before;
         let after = &local.state;
-        if self.duties {
-            local.broken |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
+        if self.step_properties {
+            local.violations |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
         }
         fx.sends.append(&mut own.sends);
         fx.events.append(&mut own.events);
     }
 
     /// The front end in its present incarnation.
-    fn node_of(&self, local: &ClientLocal) -> FrontEnd {
+    fn node_of(&self, local: &ClientNodeState) -> FrontEnd {
         let mut node = self.node.clone();
         node.incarnation += u128::from(local.restarts);
         node
@@ -229,33 +233,33 @@ impl Client {
 
     /// The client loses its state and continues its script in a new session. It sends unsent requests
     /// again.
-    pub fn restart(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
+    pub fn restart(&self, local: &ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
         let unsent: Tags = local.state.outbox.iter().filter_map(tag).collect();
         let open = local.state.in_flight.values().filter_map(|sent| tag(&sent.request));
-        let mut next = ClientLocal {
+        let mut next = ClientNodeState {
             state: self.node.start(Timestamp::zero(self.seen.len())),
-            at: local.at - local.state.outbox.len(),
+            script_position: local.script_position - local.state.outbox.len(),
             restarts: local.restarts + 1,
             abandoned: open.fold(local.abandoned, Tags::with),
             own: Tags::default(),
-            stamped: Tags::default(),
+            acknowledged: Tags::default(),
             read: Tags::default(),
             told: Tags::default(),
-            must: None,
-            last: None,
+            required: None,
+            last_answer: None,
             ..local.clone()
         };
-        next.causes.retain(|cause| !unsent.has(cause.tag));
+        next.dependencies.retain(|cause| !unsent.contains(cause.tag));
         self.begin(next)
     }
 
     /// The script has grown: the client continues with it.
-    pub fn resume(&self, local: &ClientLocal) -> (ClientLocal, Vec<Sent>) {
+    pub fn resume(&self, local: &ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
         self.begin(local.clone())
     }
 
     /// Sends the first requests.
-    fn begin(&self, mut local: ClientLocal) -> (ClientLocal, Vec<Sent>) {
+    fn begin(&self, mut local: ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
         let mut fx = Effects::default();
         self.go_on(&mut local, &mut |local, request| {
             self.handle(local, Input::Request(request), &mut fx);
@@ -264,7 +268,7 @@ impl Client {
     }
 
     /// Replaces "any" by the replica that the client's route names.
-    fn routed(&self, sends: Vec<Sent>) -> Vec<Sent> {
+    fn routed(&self, sends: Vec<Outgoing>) -> Vec<Outgoing> {
         let Some(route) = self.route else { return sends };
         let to = |id: RequestId| {
             Destination::Replica(chinwag::ReplicaId(route[id.serial.number as usize]))
@@ -278,59 +282,69 @@ impl Client {
     }
 
     /// Handles a message from another client.
-    pub fn hear(&self, next: &mut ClientLocal, from: u64, body: &[u8]) {
+    pub fn hear(&self, next: &mut ClientNodeState, from: u64, body: &[u8]) {
         let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
-        next.told = next.told.or(Tags(u32::from_le_bytes(word)));
+        next.told = next.told.union(Tags(u32::from_le_bytes(word)));
         if next.heard >> from & 1 == 0 {
             next.heard |= 1 << from;
-            self.record(next, Happening::Heard(from));
+            self.record(next, ClientEvent::Heard(from));
         }
     }
 
-    fn observe(&self, before: &ClientLocal, next: &mut ClientLocal, event: Event<Application>) {
-        next.in_vain = 0;
+    fn observe(
+        &self,
+        before: &ClientNodeState,
+        next: &mut ClientNodeState,
+        event: Event<Application>,
+    ) {
+        next.unanswered_retries = 0;
         match event {
             Event::Acknowledged { id, .. } => {
                 let request = before.state.in_flight.get(&id.serial.number).map(|r| &r.request);
                 if let Some(Request::Update(op) | Request::Independent(op)) = request {
-                    next.stamped = next.stamped.with(op.tag);
+                    next.acknowledged = next.acknowledged.with(op.tag);
                 }
             }
             Event::Answered { id, answer, ts } => {
-                let must = next.must.take().unwrap_or(NOTHING);
+                let must = next.required.take().unwrap_or(NOTHING);
                 let order: Tags = answer.order.iter().copied().collect();
                 let asked = &before.state.in_flight[&id.serial.number].prev;
                 for (holds, promise) in [
-                    (must.own.within(order), broken::OWN_WRITES),
-                    (must.read.within(order), broken::READS),
-                    (must.told.within(order), broken::HEARSAY),
-                    (ts.covers(asked), broken::FRESH),
+                    (must.own.is_subset(order), violation::OWN_WRITES),
+                    (must.read.is_subset(order), violation::READS),
+                    (must.told.is_subset(order), violation::HEARSAY),
+                    (ts.covers(asked), violation::FRESH),
                 ] {
-                    next.broken |= if holds { 0 } else { promise };
+                    next.violations |= if holds { 0 } else { promise };
                 }
-                next.read = next.read.or(order);
+                next.read = next.read.union(order);
                 // The answer must contain only the updates that the client knew when it sent the query.
-                if let Some(asked) = next.history.iter_mut().rfind(|h| **h == Happening::Asked) {
-                    *asked = Happening::Read(answer.order.clone());
+                if let Some(asked) = next.history.iter_mut().rfind(|h| **h == ClientEvent::Queried)
+                {
+                    *asked = ClientEvent::Read(answer.order.clone());
                 }
-                next.last = Some(Seen { ts, answer });
+                next.last_answer = Some(ObservedAnswer { ts, answer });
             }
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
         }
     }
 
     /// The client does all that it can do without waiting.
-    fn go_on(&self, local: &mut ClientLocal, ask: Ask<'_>) {
-        while let Some(line) = self.script.get(local.at) {
-            let unheard = local.heard.count_ones() < self.waits_before(local.at + 1);
-            let asks = |line: &Line| matches!(line, Line::Query | Line::Ask);
-            let waits =
-                || self.script[..local.at].iter().rfind(|line| asks(line)) != Some(&Line::Ask);
-            let unanswered = local.must.is_some() && (asks(line) || waits());
-            if unanswered || *line == Line::Wait && unheard {
+    fn go_on(&self, local: &mut ClientNodeState, ask: Ask<'_>) {
+        while let Some(line) = self.script.get(local.script_position) {
+            let unheard = local.heard.count_ones() < self.waits_before(local.script_position + 1);
+            let asks = |line: &ClientAction| {
+                matches!(line, ClientAction::Query | ClientAction::AsyncQuery)
+            };
+            let waits = || {
+                self.script[..local.script_position].iter().rfind(|line| asks(line))
+                    != Some(&ClientAction::AsyncQuery)
+            };
+            let unanswered = local.required.is_some() && (asks(line) || waits());
+            if unanswered || *line == ClientAction::Wait && unheard {
                 return;
             }
-            local.at += 1;
+            local.script_position += 1;
             if let Some(request) = self.request(local, *line) {
                 ask(local, request);
             }
@@ -338,40 +352,44 @@ impl Client {
     }
 
     fn waits_before(&self, at: usize) -> u32 {
-        self.script[..at].iter().filter(|line| **line == Line::Wait).count() as u32
+        self.script[..at].iter().filter(|line| **line == ClientAction::Wait).count() as u32
     }
 
-    fn request(&self, local: &mut ClientLocal, line: Line) -> Option<Request<Application>> {
-        let cause = |tag, own| Cause { tag, own, read: local.read, told: local.told };
+    fn request(
+        &self,
+        local: &mut ClientNodeState,
+        line: ClientAction,
+    ) -> Option<Request<Application>> {
+        let cause = |tag, own| Dependencies { tag, own, read: local.read, told: local.told };
         match line {
-            Line::Update(tag) => {
-                local.causes.push(cause(tag, local.own));
+            ClientAction::Update(tag) => {
+                local.dependencies.push(cause(tag, local.own));
                 local.own = local.own.with(tag);
-                self.record(local, Happening::Updated(tag));
+                self.record(local, ClientEvent::Updated(tag));
                 Some(Request::Update(self.op.get(tag)))
             }
-            Line::Independent(tag) => {
-                local.causes.push(cause(tag, local.stamped));
+            ClientAction::Independent(tag) => {
+                local.dependencies.push(cause(tag, local.acknowledged));
                 local.own = local.own.with(tag);
-                self.record(local, Happening::Updated(tag));
+                self.record(local, ClientEvent::Updated(tag));
                 Some(Request::Independent(self.op.get(tag)))
             }
-            Line::Query | Line::Ask => {
-                local.must = Some(cause(0, local.own));
-                self.record(local, Happening::Asked);
+            ClientAction::Query | ClientAction::AsyncQuery => {
+                local.required = Some(cause(0, local.own));
+                self.record(local, ClientEvent::Queried);
                 Some(Request::Query(()))
             }
-            Line::Tell(to) => {
-                let knows = local.own.or(local.read).or(local.told);
-                self.record(local, Happening::Told(to));
+            ClientAction::Tell(to) => {
+                let knows = local.own.union(local.read).union(local.told);
+                self.record(local, ClientEvent::Told(to));
                 let body = knows.0.to_le_bytes().to_vec();
                 Some(Request::Tell { to: chinwag::protocol::ClientId(to), body })
             }
-            Line::Wait => None,
+            ClientAction::Wait => None,
         }
     }
 
-    fn record(&self, local: &mut ClientLocal, happening: Happening) {
+    fn record(&self, local: &mut ClientNodeState, happening: ClientEvent) {
         if self.keeps_history {
             local.history.push(happening);
         }
@@ -386,4 +404,4 @@ fn tag(request: &Request<Application>) -> Option<Tag> {
     }
 }
 
-const NOTHING: Cause = Cause { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };
+const NOTHING: Dependencies = Dependencies { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };

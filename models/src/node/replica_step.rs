@@ -1,9 +1,9 @@
 //! The duties of a replica in each single step. The judgement uses only this step: the state before and
 //! after it, the input and the effects.
 //!
-//! `Manager` keeps the ghost state for properties over time.
+//! `ReplicaNode` keeps the ghost state for properties over time.
 
-use super::broken;
+use super::violation;
 use crate::application::Application;
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
@@ -37,18 +37,18 @@ impl ManagerStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
     pub fn judge(&self) -> u32 {
         let promises = [
-            (self.gives_due_replies() && self.keeps_queries(), broken::REPLIED),
-            (self.is_sound() && self.computes_its_value(), broken::UNSOUND),
-            (self.forgets_what_is_acknowledged(), broken::FORGOT),
-            (self.keeps_limits(), broken::LIMIT),
-            (self.gossip_is_exact(), broken::GOSSIP),
-            (self.hears_all(), broken::HEARD),
-            (self.reports_loss(), broken::LOSS),
-            (self.asks_for_what_it_lacks(), broken::PULL),
-            (self.sends_full_batches(), broken::BATCH),
-            (self.collects_all(), broken::COLLECTED),
-            (self.timers_run(), broken::TIMERS),
-            (self.vote_timer_runs(), broken::VOTE_TIMER),
+            (self.gives_due_replies() && self.keeps_queries(), violation::REPLIED),
+            (self.is_sound() && self.computes_its_value(), violation::UNSOUND),
+            (self.forgets_what_is_acknowledged(), violation::FORGOT),
+            (self.keeps_limits(), violation::LIMIT),
+            (self.gossip_is_exact(), violation::GOSSIP),
+            (self.hears_all(), violation::HEARD),
+            (self.reports_loss(), violation::LOSS),
+            (self.asks_for_what_it_lacks(), violation::PULL),
+            (self.sends_full_batches(), violation::BATCH),
+            (self.collects_all(), violation::COLLECTED),
+            (self.timers_run(), violation::TIMERS),
+            (self.vote_timer_runs(), violation::VOTE_TIMER),
         ];
         promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
     }
@@ -417,8 +417,12 @@ fn starts_vote_timer(node: &ReplicaManager, state: &State, fx: &Effects<Applicat
 /// Does a replica that starts begin to gossip to every peer, and to wait for an unfinished vote?
 pub fn starts_its_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u32 {
     if !starts_vote_timer(node, state, fx) {
-        return broken::VOTE_TIMER;
+        return violation::VOTE_TIMER;
     }
     let mut peers = node.membership.members().filter(|peer| *peer != node.id);
-    if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) { 0 } else { broken::TIMERS }
+    if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) {
+        0
+    } else {
+        violation::TIMERS
+    }
 }

@@ -10,7 +10,7 @@ mod stamps;
 use super::{capitalised, describe::order};
 use crate::{
     application::{TAGS_MAX, Tag, Tags, name, names},
-    party::{Cause, ClientLocal, ManagerLocal},
+    node::{ClientNodeState, Dependencies, ReplicaNodeState},
     view::View,
 };
 
@@ -25,7 +25,7 @@ pub fn culprits(
     let mut found = match sentence {
         "updates are applied in causal order" => against_timestamps(view),
         "updates are applied after everything their clients had seen" => {
-            ran_before(view, |c| c.own.or(c.read).or(c.told), "had written, read or heard of")
+            ran_before(view, |c| c.own.union(c.read).union(c.told), "had written, read or heard of")
         }
         "monotonic writes" => ran_before(view, |c| c.own, "had written"),
         "writes follow reads" => ran_before(view, |c| c.read, "had read"),
@@ -104,7 +104,7 @@ fn against_timestamps(view: &View<'_>) -> Vec<String> {
             for record in a.records().filter(|r| r.update.op.tag == *tag) {
                 let past = a.records().chain(b.records());
                 let missing = past.filter(|r| record.update.prev.covers(&r.ts));
-                for missing in missing.filter(|r| !ran.has(r.update.op.tag)) {
+                for missing in missing.filter(|r| !ran.contains(r.update.op.tag)) {
                     found.push(format!(
                         "{id:?} applied {} (after {:?}), whose dependencies include {} ({:?} {:?}), before \
                          it applied that update. {id:?} has applied {}, {other:?} has applied {}.",
@@ -123,10 +123,10 @@ fn against_timestamps(view: &View<'_>) -> Vec<String> {
     first_of(found)
 }
 
-fn ran_before(view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<String> {
+fn ran_before(view: &View<'_>, past: fn(&Dependencies) -> Tags, knew: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (client, id, manager) in view.meetings() {
-        for cause in &client.causes {
+        for cause in &client.dependencies {
             let ran = manager.order();
             let Some(at) = ran.iter().position(|tag| *tag == cause.tag) else { continue };
             let before: Tags = ran[..at].iter().copied().collect();
@@ -146,12 +146,17 @@ fn ran_before(view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<Stri
 }
 
 /// Compares the answer in the last step with the updates that it must contain.
-fn unseen(was: &View<'_>, view: &View<'_>, past: fn(&Cause) -> Tags, knew: &str) -> Vec<String> {
-    let answer = |(id, before, now): (usize, &ClientLocal, &ClientLocal)| {
-        let must = before.must?;
-        let seen = now.last.as_ref()?;
+fn unseen(
+    was: &View<'_>,
+    view: &View<'_>,
+    past: fn(&Dependencies) -> Tags,
+    knew: &str,
+) -> Vec<String> {
+    let answer = |(id, before, now): (usize, &ClientNodeState, &ClientNodeState)| {
+        let must = before.required?;
+        let seen = now.last_answer.as_ref()?;
         let missing = minus(past(&must), seen.answer.order.iter().copied().collect());
-        (now.broken != before.broken && missing != Tags::default()).then(|| {
+        (now.violations != before.violations && missing != Tags::default()).then(|| {
             let missing = letters(missing);
 let shown = &seen.answer.order;
             let shown = if shown.is_empty() { "nothing".to_owned() } else { names(shown) };
@@ -166,8 +171,8 @@ let shown = &seen.answer.order;
 }
 
 fn older_than_asked(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let answer = |(id, before, now): (usize, &ClientLocal, &ClientLocal)| {
-        let seen = now.last.as_ref().filter(|_| now.broken != before.broken)?;
+    let answer = |(id, before, now): (usize, &ClientNodeState, &ClientNodeState)| {
+        let seen = now.last_answer.as_ref().filter(|_| now.violations != before.violations)?;
         let mut asked = before.state.in_flight.values();
         let asked = asked.find(|r| !seen.ts.covers(&r.prev))?;
         Some(format!(
@@ -183,14 +188,14 @@ fn older_than_asked(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 fn clients<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
-) -> impl Iterator<Item = (usize, &'v ClientLocal, &'v ClientLocal)> {
+) -> impl Iterator<Item = (usize, &'v ClientNodeState, &'v ClientNodeState)> {
     let pairs = was.clients.iter().zip(&view.clients).enumerate();
     pairs.map(|(id, (before, now))| (id, *before, *now))
 }
 
 fn twice(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, manager) in &view.managers {
+    for (id, manager) in &view.replicas {
         let ran = manager.order();
         let again = ran.iter().enumerate().find(|(at, tag)| ran[..*at].contains(tag));
         if let Some((_, tag)) = again {
@@ -208,11 +213,11 @@ fn twice(view: &View<'_>) -> Vec<String> {
 
 fn lost_updates(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let waiting: Tags = m.state.replica.pending().map(|r| r.update.op.tag).collect();
         let lost = m.records().find(|r| {
             let tag = r.update.op.tag;
-            !m.ran().has(tag) && !waiting.has(tag)
+            !m.applied().contains(tag) && !waiting.contains(tag)
         });
         if let Some(record) = lost {
             found.push(format!(
@@ -227,10 +232,10 @@ fn lost_updates(view: &View<'_>) -> Vec<String> {
 }
 
 fn different_answers(view: &View<'_>) -> Vec<String> {
-    let show = |m: &ManagerLocal| m.state.replica.value().value.show();
+    let show = |m: &ReplicaNodeState| m.state.replica.value().value.show();
     let mut pairs = view.manager_pairs();
-    let pair = pairs.find(|((_, a), (_, b))| a.ran() == b.ran() && show(a) != show(b));
-    let told = |((i, a), (j, b)): ((_, &ManagerLocal), (_, &ManagerLocal))| {
+    let pair = pairs.find(|((_, a), (_, b))| a.applied() == b.applied() && show(a) != show(b));
+    let told = |((i, a), (j, b)): ((_, &ReplicaNodeState), (_, &ReplicaNodeState))| {
         format!(
             "{i:?} applied {} and answers {}, but {j:?} applied {} and answers {}.",
             order(a),
@@ -243,7 +248,7 @@ fn different_answers(view: &View<'_>) -> Vec<String> {
 }
 
 fn own_properties(view: &View<'_>) -> Vec<String> {
-    let found = view.managers.iter().filter_map(|(id, m)| {
+    let found = view.replicas.iter().filter_map(|(id, m)| {
         let value = &m.state.replica.value().value;
         let property = value.violated()?;
         Some(format!(
@@ -256,7 +261,7 @@ fn own_properties(view: &View<'_>) -> Vec<String> {
 }
 
 /// The keys of the records of an operation: `rm0:1 fe0#0 [1,0]`.
-pub(super) fn records_of(manager: &ManagerLocal, tag: Tag) -> String {
+pub(super) fn records_of(manager: &ReplicaNodeState, tag: Tag) -> String {
     let records = manager.records().filter(|r| r.update.op.tag == tag);
     let each = records.map(|r| format!("{:?} {:?} {:?}", r.key(), r.update.id, r.ts));
     each.collect::<Vec<_>>().join(", ")
@@ -264,7 +269,7 @@ pub(super) fn records_of(manager: &ManagerLocal, tag: Tag) -> String {
 
 /// `a, b`.
 fn letters(tags: Tags) -> String {
-    let all = (0..TAGS_MAX as Tag).filter(|tag| tags.has(*tag));
+    let all = (0..TAGS_MAX as Tag).filter(|tag| tags.contains(*tag));
     all.map(name).collect::<Vec<_>>().join(", ")
 }
 

@@ -1,11 +1,11 @@
-//! Properties of a single step: each is judged where the step is taken (`party/client_duties.rs`,
-//! `party/manager_duties.rs`), and a node remembers that it broke one.
+//! Properties of a single step: each is judged where the step is taken (`node/client_step.rs`,
+//! `node/replica_step.rs`), and a node remembers that it broke one.
 
-use crate::{party::broken, view::View};
+use crate::{node::violation, view::View};
 
 macro_rules! kept {
     ($($(#[$doc:meta])* $name:ident => $promise:ident;)*) => {
-        $($(#[$doc])* pub fn $name(view: &View<'_>) -> bool { kept_by_all(view, broken::$promise) })*
+        $($(#[$doc])* pub fn $name(view: &View<'_>) -> bool { kept_by_all(view, violation::$promise) })*
     };
 }
 
@@ -69,11 +69,11 @@ kept! {
 
 /// Returns whether no node has violated this duty, including replicas that have lost their state since.
 fn kept_by_all(view: &View<'_>, promise: u32) -> bool {
-    kept(view, promise) && view.lost.iter().all(|(_, m)| m.broken & promise == 0)
+    kept(view, promise) && view.lost.iter().all(|(_, m)| m.violations & promise == 0)
 }
 
 /// Returns whether no client or serving replica has violated this duty.
 pub(super) fn kept(view: &View<'_>, promise: u32) -> bool {
-    let managers = view.managers.iter().map(|(_, m)| m.broken);
-    managers.chain(view.clients.iter().map(|c| c.broken)).all(|broken| broken & promise == 0)
+    let replicas = view.replicas.iter().map(|(_, m)| m.violations);
+    replicas.chain(view.clients.iter().map(|c| c.violations)).all(|broken| broken & promise == 0)
 }

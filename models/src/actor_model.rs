@@ -9,10 +9,10 @@ mod player;
 pub use player::{Msg, Player};
 
 use crate::{
-    model::{Model, Net},
-    party::{Disk, Local, Party},
+    model::{Model, NetworkModel},
+    node::{DriverMutation, Node, NodeState},
     properties::{Kind, PROPERTIES, Property, Scope},
-    view::{Setting, View},
+    view::{Constants, View},
 };
 use chinwag::{
     ReplicaId,
@@ -37,57 +37,61 @@ type Envelopes = Network<Msg>;
 #[derive(Clone)]
 pub struct Plain {
     inner: ActorModel<Player>,
-    net: Net,
+    net: NetworkModel,
     membership: Membership,
-    setting: Setting,
-    /// See [`Model::asks_on`].
+    setting: Constants,
+    /// See [`Model::retries_forever`].
     asks_on: bool,
 }
 
 impl Plain {
     /// The model under these rules and with such disks.
-    pub fn new(model: &Model, rules: &'static Rules, disk: Disk) -> Self {
-        let lossy = match model.net {
-            Net::Lossy => LossyNetwork::Yes,
+    pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
+        let lossy = match model.network {
+            NetworkModel::Lossy => LossyNetwork::Yes,
             // Where losing is no action of its own, a message that is never delivered is as good as lost.
-            Net::Once | Net::Copies | Net::Echoes | Net::RepeatsRequests | Net::Repeats => {
-                LossyNetwork::No
-            }
+            NetworkModel::Reorders
+            | NetworkModel::CountsCopies
+            | NetworkModel::DuplicatesToSameReplica
+            | NetworkModel::DuplicatesRequests
+            | NetworkModel::DuplicatesAll => LossyNetwork::No,
         };
-        let network = match model.net {
-            Net::Repeats => Network::new_unordered_duplicating([]),
-            Net::Once | Net::Copies | Net::Lossy | Net::Echoes | Net::RepeatsRequests => {
-                Network::new_unordered_nonduplicating([])
-            }
+        let network = match model.network {
+            NetworkModel::DuplicatesAll => Network::new_unordered_duplicating([]),
+            NetworkModel::Reorders
+            | NetworkModel::CountsCopies
+            | NetworkModel::Lossy
+            | NetworkModel::DuplicatesToSameReplica
+            | NetworkModel::DuplicatesRequests => Network::new_unordered_nonduplicating([]),
         };
         let inner = ActorModel::new((), ())
-            .actors(model.parties(rules, disk).into_iter().map(Player))
+            .actors(model.nodes(rules, disk).into_iter().map(Player))
             .init_network(network)
             .lossy_network(lossy)
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
-        let net = model.net;
+        let net = model.network;
         let membership = model.membership();
-        let setting = model.setting();
-        Self { inner, net, membership, setting, asks_on: model.asks_on() }
+        let setting = model.constants();
+        Self { inner, net, membership, setting, asks_on: model.retries_forever() }
     }
 
     /// The state of each party.
-    pub fn locals<'a>(&self, state: &'a PlainState) -> Vec<&'a Local> {
+    pub fn locals<'a>(&self, state: &'a PlainState) -> Vec<&'a NodeState> {
         state.actor_states.iter().map(|local| &**local).collect()
     }
 
-    fn managers(&self) -> usize {
+    fn replicas(&self) -> usize {
         self.membership.replicas.into()
     }
 
     /// Removes two details from the state. The first is the last delivered message, which the duplicating
     /// network remembers although no behaviour depends on it. The second is the number of equal messages in
     /// the other network, unless the model counts copies: one copy stays, as if the others were lost. This is
-    /// the engine's `Network::Once`. `Net::Repeats` covers repeated deliveries.
+    /// the engine's `Network::Once`. `NetworkModel::DuplicatesAll` covers repeated deliveries.
     fn tidy(&self, network: &mut Envelopes) {
         match network {
             Network::UnorderedDuplicating(_, last) => *last = None,
-            Network::UnorderedNonDuplicating(_) if self.net == Net::Copies => {}
+            Network::UnorderedNonDuplicating(_) if self.net == NetworkModel::CountsCopies => {}
             Network::UnorderedNonDuplicating(copies) => {
                 for n in copies.values_mut() {
                     *n = 1;
@@ -100,29 +104,29 @@ impl Plain {
     /// The replicas that an envelope may go to, if it is not addressed to one party.
     fn takers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
-            ANY_REPLICA => Some(0..self.managers()),
+            ANY_REPLICA => Some(0..self.replicas()),
             ANY_WRITABLE => Some(0..self.membership.writable.into()),
             _ => None,
         }
     }
 
-    /// Hides gossip timers without a reason or with already sent gossip (`ManagerLocal::said`), because
+    /// Hides gossip timers without a reason or with already sent gossip (`ReplicaNodeState::gossiped_to`), because
     /// they change nothing. Where messages can be lost permanently, repetition matters and stays. Also
     /// hides repetitions and crashes beyond the bounds of the model.
     fn happens(&self, state: &PlainState, action: &PlainAction) -> bool {
         match action {
             ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
-                let Local::Manager(local) = &*state.actor_states[usize::from(*id)] else {
+                let NodeState::Replica(local) = &*state.actor_states[usize::from(*id)] else {
                     unreachable!("only replicas have gossip timers")
                 };
-                let said = self.net != Net::Lossy && local.said >> to.0 & 1 == 1;
+                let said = self.net != NetworkModel::Lossy && local.gossiped_to >> to.0 & 1 == 1;
                 !said && self.has_reason(state, usize::from(*id), *to)
             }
             ActorModelAction::Timeout(id, Timer::Retry { .. }) => {
-                matches!(&*state.actor_states[usize::from(*id)], Local::Client(c) if c.retries > 0)
+                matches!(&*state.actor_states[usize::from(*id)], NodeState::Client(c) if c.retries > 0)
             }
             ActorModelAction::Crash(id) => {
-                matches!(&*state.actor_states[usize::from(*id)], Local::Manager(m) if m.crashes > 0)
+                matches!(&*state.actor_states[usize::from(*id)], NodeState::Replica(m) if m.crashes > 0)
             }
             _ => true,
         }
@@ -130,7 +134,7 @@ impl Plain {
 
     fn has_reason(&self, state: &PlainState, manager: usize, to: ReplicaId) -> bool {
         match (&self.inner.actors[manager].0, &*state.actor_states[manager]) {
-            (Party::Manager(party), Local::Manager(local)) => {
+            (Node::Replica(party), NodeState::Replica(local)) => {
                 party.node.has_reason(&local.state, to)
             }
             _ => false,
@@ -152,15 +156,21 @@ impl Plain {
         let action = ActorModelAction::Deliver { src, dst, msg: direct.msg.clone() };
         let mut next = self.inner.next_state(&before, action)?;
         let repeats = match (self.net, &direct.msg.0) {
-            (Net::Once | Net::Copies | Net::Lossy, _) => false,
-            (Net::RepeatsRequests | Net::Echoes, Message::Gossip(_) | Message::Pull { .. }) => {
-                false
-            }
-            (Net::RepeatsRequests | Net::Echoes | Net::Repeats, _) => true,
+            (NetworkModel::Reorders | NetworkModel::CountsCopies | NetworkModel::Lossy, _) => false,
+            (
+                NetworkModel::DuplicatesRequests | NetworkModel::DuplicatesToSameReplica,
+                Message::Gossip(_) | Message::Pull { .. },
+            ) => false,
+            (
+                NetworkModel::DuplicatesRequests
+                | NetworkModel::DuplicatesToSameReplica
+                | NetworkModel::DuplicatesAll,
+                _,
+            ) => true,
         };
         if repeats {
             take(&mut next.network, &direct);
-            let sticks = self.net == Net::Echoes;
+            let sticks = self.net == NetworkModel::DuplicatesToSameReplica;
             put(&mut next.network, posted.filter(|_| !sticks).unwrap_or(direct));
         }
         Some(next)
@@ -172,8 +182,9 @@ impl Plain {
     fn crash(&self, last: &PlainState, id: Id) -> PlainState {
         let mut next = last.clone();
         match (&self.inner.actors[usize::from(id)].0, &*last.actor_states[usize::from(id)]) {
-            (Party::Manager(party), Local::Manager(local)) => {
-                next.actor_states[usize::from(id)] = Arc::new(Local::Manager(party.crash(local)));
+            (Node::Replica(party), NodeState::Replica(local)) => {
+                next.actor_states[usize::from(id)] =
+                    Arc::new(NodeState::Replica(party.crash(local)));
             }
             _ => unreachable!("only replicas crash"),
         }
@@ -184,10 +195,10 @@ impl Plain {
     /// message.
     pub fn is_idle(&self, state: &PlainState) -> bool {
         let speaks = |node: usize| match &*state.actor_states[node] {
-            Local::Manager(_) => {
+            NodeState::Replica(_) => {
                 self.membership.members().any(|to| self.has_reason(state, node, to))
             }
-            Local::Client(client) => self.asks_on && !client.state.in_flight.is_empty(),
+            NodeState::Client(client) => self.asks_on && !client.state.in_flight.is_empty(),
         };
         if (0..state.actor_states.len()).any(speaks) {
             return false;
@@ -253,8 +264,8 @@ impl stateright::Model for Plain {
     fn properties(&self) -> Vec<stateright::Property<Self>> {
         let judged = PROPERTIES.iter().zip(CONDITIONS).filter(|(p, _)| p.scope != Scope::End);
         let property = |(p, condition): (&Property, Condition)| match p.kind {
-            Kind::Always => stateright::Property::always(p.sentence, condition),
-            Kind::Sometimes => stateright::Property::sometimes(p.sentence, condition),
+            Kind::Always => stateright::Property::always(p.name, condition),
+            Kind::Sometimes => stateright::Property::sometimes(p.name, condition),
         };
         judged.map(property).collect()
     }

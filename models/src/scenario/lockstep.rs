@@ -1,6 +1,6 @@
 //! Runs deployed hosts beside the model, with the steps of a scenario and any transport.
 
-use crate::{application::Application, party::Sent};
+use crate::{application::Application, node::Outgoing};
 use chinwag::{
     ReplicaId,
     host::{Host, HostError, Input as HostInput, Output},
@@ -22,7 +22,7 @@ pub const GOSSIP_INTERVAL: Duration = GRACE;
 
 /// One host for each replica, and the network between them. Parties have positions: replicas by their
 /// numbers, then clients.
-pub trait Beside {
+pub trait HostCluster {
     /// The storage of the hosts.
     type Storage: Storage;
 
@@ -30,13 +30,13 @@ pub trait Beside {
     fn codec(&self) -> Codec;
 
     /// Advances the clock by [`STEP`]. Returns the time since the start.
-    fn pass_time(&mut self) -> Duration;
+    fn advance_clock(&mut self) -> Duration;
 
     /// Returns the host of this replica.
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
 
     /// Carries a datagram from a party to a host. Returns the received bytes and their source address.
-    fn carry_in(
+    fn deliver_to_host(
         &mut self,
         to: ReplicaId,
         from: usize,
@@ -44,7 +44,7 @@ pub trait Beside {
     ) -> Result<(Vec<u8>, SocketAddr), String>;
 
     /// Delivers the output of a host. Returns the position of the receiver and the received datagram.
-    fn carry_out(
+    fn deliver_from_host(
         &mut self,
         from: ReplicaId,
         to: SocketAddr,
@@ -53,20 +53,20 @@ pub trait Beside {
 }
 
 /// Gives the host the same input as the model. The error describes a difference.
-pub fn step<B: Beside>(
+pub fn step<B: HostCluster>(
     hosts: &mut B,
     id: ReplicaId,
     input: &Input<Application>,
-    sends: &[Sent],
+    sends: &[Outgoing],
     state: &ManagerState<Application>,
 ) -> Result<(), String> {
-    let now = hosts.pass_time();
+    let now = hosts.advance_clock();
     let output = match input {
         Input::Message(from, message) => arrive(hosts, now, id, *from, message)?,
         Input::Timer(timer @ (Timer::Gossip { .. } | Timer::Order)) => {
             let host = hosts.host(id);
-            host.fire_timer(now, *timer).map_err(told("a timer"))?;
-            host.commit(now).map_err(told("the journal"))?
+            host.fire_timer(now, *timer).map_err(context("a timer"))?;
+            host.commit(now).map_err(context("the journal"))?
         }
         Input::Timer(Timer::Retry { .. }) | Input::Request(_) => Output::default(),
     };
@@ -84,18 +84,18 @@ pub fn step<B: Beside>(
 /// lose or repeat each request. All other messages are equal.
 fn is_allowed(
     id: ReplicaId,
-    sent: &[Sent],
-    expected: &[Sent],
+    sent: &[Outgoing],
+    expected: &[Outgoing],
     state: &ManagerState<Application>,
 ) -> bool {
-    let is_pull = |sent: &&Sent| matches!(sent.1, Message::Pull { .. });
-    let is_sound = |(to, pull): &Sent| {
+    let is_pull = |sent: &&Outgoing| matches!(sent.1, Message::Pull { .. });
+    let is_sound = |(to, pull): &Outgoing| {
         let replica_ts = state.replica.replica_ts().clone();
         *to != Destination::Replica(id) && *pull == Message::Pull { replica_ts }
     };
-    let others = |all| <[Sent]>::iter(all).filter(|sent| !is_pull(sent));
+    let others = |all| <[Outgoing]>::iter(all).filter(|sent| !is_pull(sent));
     let mut left = others(sent).peekable();
-    let is_there = |expected: &Sent| {
+    let is_there = |expected: &Outgoing| {
         // Without its records, a fragment before the last one says nothing.
         let may_miss = matches!(&expected.1, Message::Gossip(gossip) if !gossip.complete);
         left.next_if(|sent| is_part(sent, expected)).is_some() || may_miss
@@ -106,7 +106,7 @@ fn is_allowed(
 }
 
 /// Are the messages equal, except that records may be missing in the first one?
-fn is_part((to, part): &Sent, (expected_to, expected): &Sent) -> bool {
+fn is_part((to, part): &Outgoing, (expected_to, expected): &Outgoing) -> bool {
     let (Message::Gossip(part), Message::Gossip(whole)) = (part, expected) else {
         return (to, part) == (expected_to, expected);
     };
@@ -117,7 +117,7 @@ fn is_part((to, part): &Sent, (expected_to, expected): &Sent) -> bool {
 }
 
 /// Is the host in the state of the model?
-pub fn compare<B: Beside>(
+pub fn compare<B: HostCluster>(
     hosts: &mut B,
     id: ReplicaId,
     state: &ManagerState<Application>,
@@ -129,12 +129,12 @@ pub fn compare<B: Beside>(
 }
 
 /// Gives the host the input that revealed lost data in the model. The host must stop for that reason.
-pub fn lost<B: Beside>(
+pub fn lost<B: HostCluster>(
     hosts: &mut B,
     id: ReplicaId,
     input: &Input<Application>,
 ) -> Result<(), String> {
-    let now = hosts.pass_time();
+    let now = hosts.advance_clock();
     let Input::Message(from, message) = input else { return Err("only gossip tells that".into()) };
     let (bytes, from) = carried(hosts, id, *from, message)?;
     let input = HostInput::Datagram { from, bytes: &bytes };
@@ -144,7 +144,7 @@ pub fn lost<B: Beside>(
     }
 }
 
-fn arrive<B: Beside>(
+fn arrive<B: HostCluster>(
     hosts: &mut B,
     now: Duration,
     id: ReplicaId,
@@ -154,19 +154,19 @@ fn arrive<B: Beside>(
     let (bytes, from) = carried(hosts, id, from, message)?;
     let host = hosts.host(id);
     host.handle_input(now, HostInput::Datagram { from, bytes: &bytes })
-        .map_err(told("a datagram"))?;
-    host.commit(now).map_err(told("the journal"))
+        .map_err(context("a datagram"))?;
+    host.commit(now).map_err(context("the journal"))
 }
 
 /// Returns the message as the host receives it, with its source.
-fn carried<B: Beside>(
+fn carried<B: HostCluster>(
     hosts: &mut B,
     id: ReplicaId,
     from: Sender,
     message: &Message<Application>,
 ) -> Result<(Vec<u8>, SocketAddr), String> {
     let codec = hosts.codec();
-    let mut datagrams = codec.datagrams(from, message).map_err(told("a message"))?;
+    let mut datagrams = codec.datagrams(from, message).map_err(context("a message"))?;
     let (Some(bytes), true) = (datagrams.pop(), datagrams.is_empty()) else {
         return Err(format!("{message:?} takes {} datagrams", datagrams.len() + 1));
     };
@@ -174,16 +174,20 @@ fn carried<B: Beside>(
         Sender::Replica(id) => id.index(),
         Sender::FrontEnd(id) => usize::from(codec.membership.replicas) + id.0 as usize,
     };
-    hosts.carry_in(id, place, bytes)
+    hosts.deliver_to_host(id, place, bytes)
 }
 
 /// Returns the messages in the output of a host.
-fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<Sent>, String> {
+fn sent<B: HostCluster>(
+    hosts: &mut B,
+    id: ReplicaId,
+    output: Output,
+) -> Result<Vec<Outgoing>, String> {
     let codec = hosts.codec();
     let mut sent = Vec::new();
     for (to, bytes) in output.datagrams {
-        let (place, bytes) = hosts.carry_out(id, to, &bytes)?;
-        let decoded = codec.decode(&bytes).map_err(told("a datagram"))?;
+        let (place, bytes) = hosts.deliver_from_host(id, to, &bytes)?;
+        let decoded = codec.decode(&bytes).map_err(context("a datagram"))?;
         let (from, message) = match decoded {
             (from, Packet::Message(message)) => (from, message),
             // The questions after a start are lost, because gossip contains the same information here.
@@ -203,6 +207,6 @@ fn sent<B: Beside>(hosts: &mut B, id: ReplicaId, output: Output) -> Result<Vec<S
 }
 
 /// Adds a description to an error.
-pub fn told<E: Display>(what: &str) -> impl FnOnce(E) -> String {
+pub fn context<E: Display>(what: &str) -> impl FnOnce(E) -> String {
     move |error| format!("{what}: {error}")
 }

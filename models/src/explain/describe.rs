@@ -5,7 +5,7 @@
 use crate::{
     application::{Application, Tags, name, names},
     engine::{Envelope, Receivers},
-    party::{ClientLocal, FOREVER, Life, Local, ManagerLocal, broken},
+    node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
     view::Record,
 };
 use chinwag::{
@@ -15,14 +15,14 @@ use chinwag::{
 use serde_json::{Map, Value, json};
 
 /// The state of a node as people read it.
-pub fn describe(local: &Local) -> Value {
+pub fn describe(local: &NodeState) -> Value {
     match local {
-        Local::Manager(manager) => describe_manager(manager),
-        Local::Client(client) => describe_client(client),
+        NodeState::Replica(manager) => describe_manager(manager),
+        NodeState::Client(client) => describe_client(client),
     }
 }
 
-fn describe_manager(local: &ManagerLocal) -> Value {
+fn describe_manager(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let replica = &local.state.replica;
     let executed = replica.executed().iter().map(|(id, ts)| format!("{id:?} {ts:?}"));
@@ -44,7 +44,7 @@ fn describe_manager(local: &ManagerLocal) -> Value {
             shown[key] = value;
         }
     };
-    let standing = standing(local.life);
+    let standing = standing(local.member_state);
     also("stands", !standing.is_empty(), json!(standing));
     let answer = replica.value().value.show();
     also("shows", !answer.is_empty(), json!(answer));
@@ -60,20 +60,20 @@ fn describe_manager(local: &ManagerLocal) -> Value {
     );
     also("barrier", votes.barrier > 0, json!(votes.barrier));
     also("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
-    let finite = (1..FOREVER).contains(&local.crashes);
+    let finite = (1..UNLIMITED).contains(&local.crashes);
     also("crashes_left", finite, json!(local.crashes));
     let forgotten: Vec<_> = local.forgotten.iter().map(|id| format!("{id:?}")).collect();
     also("forgotten", !forgotten.is_empty(), json!(forgotten));
-    also("broken_promises", local.broken != 0, json!(promises(local.broken)));
+    also("broken_promises", local.violations != 0, json!(promises(local.violations)));
     shown
 }
 
 /// Describes the progress of a replica in a replacement.
-fn standing(life: Life) -> String {
-    match life {
-        Life::Up => String::new(),
-        Life::Recorded => "has recorded the replacement".to_owned(),
-        Life::Waits { confirmed, asked } => {
+fn standing(member_state: MemberState) -> String {
+    match member_state {
+        MemberState::Up => String::new(),
+        MemberState::Reconfigured => "has recorded the replacement".to_owned(),
+        MemberState::Joining { confirmed, asked } => {
             let recorded = (0..16).filter(|place| confirmed >> place & 1 == 1);
             let recorded: Vec<_> = recorded.map(|place| format!("rm{place}")).collect();
             let who = if recorded.is_empty() { "nobody".to_owned() } else { recorded.join(", ") };
@@ -82,17 +82,17 @@ fn standing(life: Life) -> String {
                 "is new and not a member yet: {who} confirmed that the replacement is recorded{copy}"
             )
         }
-        Life::Restored => {
+        MemberState::Restored => {
             "runs on an old copy: it accepts no updates and sends no gossip until its \
                            peers have reported its newest known timestamp"
                 .to_owned()
         }
-        Life::Lost => "is lost: it sends and receives nothing".to_owned(),
+        MemberState::Lost => "is lost: it sends and receives nothing".to_owned(),
     }
 }
 
 /// Describes a log record, and the update on which it is blocked.
-fn log_line(record: &Record, value_ts: &Timestamp, local: &ManagerLocal) -> String {
+fn log_line(record: &Record, value_ts: &Timestamp, local: &ReplicaNodeState) -> String {
     let key = record.key();
     let update = &record.update;
     let id = update.id;
@@ -111,7 +111,7 @@ pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKe
     chinwag::protocol::rules::first_beyond(prev, value_ts)
 }
 
-fn describe_client(local: &ClientLocal) -> Value {
+fn describe_client(local: &ClientNodeState) -> Value {
     let state = &local.state;
     let under_way = state.in_flight.iter().map(|(number, request)| {
         format!("{} #{number} after {:?}", asked(&request.request), request.prev)
@@ -120,19 +120,19 @@ fn describe_client(local: &ClientLocal) -> Value {
         "ts": entries(&state.ts),
         "in_flight": under_way.collect::<Vec<_>>(),
         "outbox": state.outbox.iter().map(asked).collect::<Vec<_>>(),
-        "script_line": local.at,
+        "script_line": local.script_position,
     });
-    if let Some(seen) = &local.last {
+    if let Some(seen) = &local.last_answer {
         shown["last_answer"] = json!(format!("{:?} at {:?}", seen.answer, seen.ts));
     }
     if local.told != Tags::default() {
         shown["was_told_of"] = json!(format!("{:?}", local.told));
     }
-    if local.retries > 0 && local.retries != FOREVER {
+    if local.retries > 0 && local.retries != UNLIMITED {
         shown["retries_left"] = json!(local.retries);
     }
-    if local.broken != 0 {
-        shown["broken_promises"] = json!(promises(local.broken));
+    if local.violations != 0 {
+        shown["broken_promises"] = json!(promises(local.violations));
     }
     shown
 }
@@ -153,41 +153,41 @@ pub(super) fn entries(ts: &Timestamp) -> Value {
 
 pub(super) fn promises(bits: u32) -> Vec<&'static str> {
     let known = [
-        (broken::REPLY, "replied with too small a timestamp"),
-        (broken::MONOTONE, "a timestamp decreased"),
-        (broken::DURABLE, "sent before it was durable"),
-        (broken::TWICE, "journalled a record twice"),
-        (broken::FORGOTTEN, "accepted a late duplicate as new"),
-        (broken::AVAILABLE, "left a request unanswered"),
-        (broken::OWN_WRITES, "did not read its own write"),
-        (broken::READS, "read older data than before"),
-        (broken::HEARSAY, "did not see an update that it had heard of"),
-        (broken::FRESH, "got an answer older than its session"),
-        (broken::READ_ONLY, "accepted an update although it is read-only"),
-        (broken::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
-        (broken::SAME_REQUEST, "changed a request that was open, or used its number again"),
-        (broken::RETRIED, "did not send a request in time, or sent it to the wrong replica"),
-        (broken::REPORTED, "did not report a reply to its caller exactly once"),
-        (broken::NEEDLESS_WAIT, "delayed a request needlessly, or sent it too early"),
-        (broken::SEEN, "has a timestamp that is not the sum of its replies"),
-        (broken::LIMIT, "exceeded a limit"),
-        (broken::TIMERS, "lacks a timer that it needs, or has a needless one"),
-        (broken::VOTE_TIMER, "waits for the vote without a timer"),
-        (broken::GOSSIP, "did not gossip exactly the records that its peer may lack"),
-        (broken::FRAGMENTS, "split a message into fragments with different content"),
-        (broken::HEARD, "did not store the content of a gossip message"),
-        (broken::LOSS, "did not report that it has lost updates, or reported it without reason"),
-        (broken::PULL, "did not ask for a missing update, or did not send one"),
-        (broken::BATCH, "did not send a full batch to every partner"),
-        (broken::COLLECTED, "kept a record that everyone is known to hold"),
-        (broken::UNSOUND, "has a state that no replica can have"),
-        (broken::REPLIED, "did not give the correct reply to a request"),
+        (violation::REPLY, "replied with too small a timestamp"),
+        (violation::MONOTONE, "a timestamp decreased"),
+        (violation::DURABLE, "sent before it was durable"),
+        (violation::TWICE, "journalled a record twice"),
+        (violation::FORGOTTEN, "accepted a late duplicate as new"),
+        (violation::AVAILABLE, "left a request unanswered"),
+        (violation::OWN_WRITES, "did not read its own write"),
+        (violation::READS, "read older data than before"),
+        (violation::HEARSAY, "did not see an update that it had heard of"),
+        (violation::FRESH, "got an answer older than its session"),
+        (violation::READ_ONLY, "accepted an update although it is read-only"),
+        (violation::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
+        (violation::SAME_REQUEST, "changed a request that was open, or used its number again"),
+        (violation::RETRIED, "did not send a request in time, or sent it to the wrong replica"),
+        (violation::REPORTED, "did not report a reply to its caller exactly once"),
+        (violation::NEEDLESS_WAIT, "delayed a request needlessly, or sent it too early"),
+        (violation::SEEN, "has a timestamp that is not the sum of its replies"),
+        (violation::LIMIT, "exceeded a limit"),
+        (violation::TIMERS, "lacks a timer that it needs, or has a needless one"),
+        (violation::VOTE_TIMER, "waits for the vote without a timer"),
+        (violation::GOSSIP, "did not gossip exactly the records that its peer may lack"),
+        (violation::FRAGMENTS, "split a message into fragments with different content"),
+        (violation::HEARD, "did not store the content of a gossip message"),
+        (violation::LOSS, "did not report that it has lost updates, or reported it without reason"),
+        (violation::PULL, "did not ask for a missing update, or did not send one"),
+        (violation::BATCH, "did not send a full batch to every partner"),
+        (violation::COLLECTED, "kept a record that everyone is known to hold"),
+        (violation::UNSOUND, "has a state that no replica can have"),
+        (violation::REPLIED, "did not give the correct reply to a request"),
         (
-            broken::FORGOT,
+            violation::FORGOT,
             "did not remove exactly the identifiers that a discarded record acknowledges",
         ),
-        (broken::OUTCOME, "told a client an outcome that differs from its log"),
-        (broken::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
+        (violation::OUTCOME, "told a client an outcome that differs from its log"),
+        (violation::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }
@@ -218,7 +218,7 @@ pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
 /// Describes a message between clients.
 pub(super) fn told(body: &[u8]) -> String {
     let word = <[u8; 4]>::try_from(body).map(u32::from_le_bytes);
-    word.map_or_else(|_| crate::party::word(body).to_owned(), |tags| format!("{:?}", Tags(tags)))
+    word.map_or_else(|_| crate::node::word(body).to_owned(), |tags| format!("{:?}", Tags(tags)))
 }
 
 /// A message on its way, on one line: `fe0 -> rm1: update fe0#0 a after [0,0]`.
@@ -232,6 +232,6 @@ pub fn describe_envelope(envelope: &Envelope<Message<Application>>, lanes: &[Str
 }
 
 /// An order of execution as people read it: `<a b>`.
-pub(super) fn order(local: &ManagerLocal) -> String {
+pub(super) fn order(local: &ReplicaNodeState) -> String {
     names(local.order())
 }

@@ -3,22 +3,22 @@
 use super::describe::{asked, describe, entries};
 use crate::{
     application::name,
-    party::{ClientLocal, Local, ManagerLocal},
+    node::{ClientNodeState, NodeState, ReplicaNodeState},
 };
 use chinwag::telemetry::live;
 use serde_json::{Value, json};
 
 /// Describes the state of a node, field by field. Rows of its lists have permanent identifiers.
-pub fn portrait(local: &Local) -> Value {
+pub fn portrait(local: &NodeState) -> Value {
     let mut shown = match local {
-        Local::Manager(manager) => manager_portrait(manager),
-        Local::Client(client) => client_portrait(client),
+        NodeState::Replica(manager) => manager_portrait(manager),
+        NodeState::Client(client) => client_portrait(client),
     };
     shown["notes"] = notes(local);
     shown
 }
 
-fn manager_portrait(local: &ManagerLocal) -> Value {
+fn manager_portrait(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let value = local.state.replica.value();
     let mut shown = live::portrait(state, usize::MAX, |record| json!(name(record.update.op.tag)));
@@ -27,7 +27,7 @@ fn manager_portrait(local: &ManagerLocal) -> Value {
     shown
 }
 
-fn client_portrait(local: &ClientLocal) -> Value {
+fn client_portrait(local: &ClientNodeState) -> Value {
     let state = &local.state;
     let requests = state.in_flight.iter().map(|(number, request)| {
         let what = asked(&request.request);
@@ -37,12 +37,12 @@ fn client_portrait(local: &ClientLocal) -> Value {
         "ts": entries(&state.ts),
         "requests": requests.collect::<Vec<_>>(),
         "outbox": state.outbox.iter().map(asked).collect::<Vec<_>>(),
-        "answer": local.last.as_ref().map(|seen| format!("{:?} at {:?}", seen.answer, seen.ts)),
+        "answer": local.last_answer.as_ref().map(|seen| format!("{:?} at {:?}", seen.answer, seen.ts)),
     })
 }
 
 /// Describes optional parts, one line each.
-fn notes(local: &Local) -> Value {
+fn notes(local: &NodeState) -> Value {
     let told = [
         ("stands", "it"),
         ("owes_gossip_to", "must acknowledge to"),

@@ -4,61 +4,61 @@
 //! seen. It is part of the state that the checker enumerates, so it is as small as possible.
 
 mod client;
-mod client_duties;
-mod life;
-mod manager;
-mod manager_duties;
-mod replacing;
+mod client_step;
+mod replacement;
+mod replica;
+mod replica_step;
 
-pub use client::{Cause, Client, ClientLocal, Happening, Line, Seen};
-pub use life::{Life, Part};
-pub use manager::{FOREVER, Manager, ManagerLocal};
-pub use replacing::{Turn, word};
+pub use client::{
+    ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
+};
+pub use replacement::{MemberState, MembershipEvent, Role, word};
+pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
 use crate::application::Application;
 use chinwag::protocol::{Destination, Effects, Input, Message, Rules, Timer};
 
 /// A party of a model.
 #[derive(Clone, Debug)]
-pub enum Party {
+pub enum Node {
     /// A replica.
-    Manager(Manager),
+    Replica(ReplicaNode),
     /// A client with its front end.
-    Client(Client),
+    Client(ClientNode),
 }
 
 /// The state of a party.
 #[expect(clippy::large_enum_variant, reason = "one value a node: a box would only add a step")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Local {
+pub enum NodeState {
     /// The state of a replica.
-    Manager(ManagerLocal),
+    Replica(ReplicaNodeState),
     /// The state of a client.
-    Client(ClientLocal),
+    Client(ClientNodeState),
 }
 
-impl Party {
+impl Node {
     /// The first state and messages.
-    pub fn start(&self) -> (Local, Vec<Sent>) {
+    pub fn start(&self) -> (NodeState, Vec<Outgoing>) {
         match self {
-            Party::Manager(manager) => (Local::Manager(manager.start()), Vec::new()),
-            Party::Client(client) => {
+            Node::Replica(manager) => (NodeState::Replica(manager.start()), Vec::new()),
+            Node::Client(client) => {
                 let (local, sends) = client.start();
-                (Local::Client(local), sends)
+                (NodeState::Client(local), sends)
             }
         }
     }
 
     /// One atomic step.
-    pub fn step(&self, local: &Local, input: Input<Application>) -> (Local, Vec<Sent>) {
+    pub fn step(&self, local: &NodeState, input: Input<Application>) -> (NodeState, Vec<Outgoing>) {
         match (self, local) {
-            (Party::Manager(manager), Local::Manager(local)) => {
+            (Node::Replica(manager), NodeState::Replica(local)) => {
                 let (next, sends) = manager.step(local, input);
-                (Local::Manager(next), sends)
+                (NodeState::Replica(next), sends)
             }
-            (Party::Client(client), Local::Client(local)) => {
+            (Node::Client(client), NodeState::Client(local)) => {
                 let (next, sends) = client.step(local, input);
-                (Local::Client(next), sends)
+                (NodeState::Client(next), sends)
             }
             _ => unreachable!("a party's state has the party's kind"),
         }
@@ -67,23 +67,23 @@ impl Party {
     /// Returns the party with other rules.
     pub fn with_rules(self, rules: &'static Rules) -> Self {
         match self {
-            Party::Manager(m) => {
-                let part = match m.part {
-                    Part::Stays(after) => Part::Stays(Box::new(after.with_rules(rules))),
+            Node::Replica(m) => {
+                let part = match m.role {
+                    Role::Remaining(after) => Role::Remaining(Box::new(after.with_rules(rules))),
                     other => other,
                 };
-                Party::Manager(Manager { node: m.node.with_rules(rules), part, ..m })
+                Node::Replica(ReplicaNode { node: m.node.with_rules(rules), role: part, ..m })
             }
-            Party::Client(c) => Party::Client(Client { node: c.node.with_rules(rules), ..c }),
+            Node::Client(c) => Node::Client(ClientNode { node: c.node.with_rules(rules), ..c }),
         }
     }
 }
 
 /// A message in a model.
-pub type Sent = (Destination, Message<Application>);
+pub type Outgoing = (Destination, Message<Application>);
 
 /// Violations that are visible only in the step that causes them, as bits of `broken`.
-pub mod broken {
+pub mod violation {
     /// A reply to an update does not cover a record of it that the replier holds.
     pub const REPLY: u32 = 1;
     /// A timestamp of a node went down.
@@ -152,7 +152,7 @@ pub mod broken {
 
 /// An effect of a handler, except the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum EffectKind {
     /// To start a timer.
     Timers,
     /// To tell the client of a reply.
@@ -167,40 +167,40 @@ pub enum Asked {
     Fragments,
 }
 
-impl Asked {
+impl EffectKind {
     /// Removes this effect from the effects of a step.
     fn drop_from(self, input: &Input<Application>, fx: &mut Effects<Application>) {
         match self {
-            Asked::Timers => fx.start_timers.clear(),
-            Asked::Reports => fx.events.clear(),
-            Asked::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
+            EffectKind::Timers => fx.start_timers.clear(),
+            EffectKind::Reports => fx.events.clear(),
+            EffectKind::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
                 fx.sends.clear()
             }
-            Asked::Pulls => fx.sends.retain(|(_, m)| !matches!(m, Message::Pull { .. })),
-            Asked::Batches if matches!(input, Input::Message(_, Message::Update(_))) => {
+            EffectKind::Pulls => fx.sends.retain(|(_, m)| !matches!(m, Message::Pull { .. })),
+            EffectKind::Batches if matches!(input, Input::Message(_, Message::Update(_))) => {
                 fx.sends.retain(|(_, m)| !matches!(m, Message::Gossip(_)));
             }
-            Asked::Retries | Asked::Batches | Asked::Fragments => {}
+            EffectKind::Retries | EffectKind::Batches | EffectKind::Fragments => {}
         }
     }
 }
 
 /// The behaviour of a replica's disk and driver: correct, or with a seeded bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Disk {
+pub enum DriverMutation {
     /// All journal entries are durable before a message leaves.
     #[default]
-    Honest,
+    None,
     /// The driver sends first and journals with the next step.
-    Hasty,
+    SendsBeforeSync,
     /// The disk sometimes loses data that it has confirmed: every change with exactly one record.
-    Lying,
+    LosesSyncedWrites,
     /// A handler does not write updates from gossip to the journal.
-    Forgetful,
+    SkipsGossipRecords,
     /// A handler does not write its barrier to the journal.
-    NoBarrier,
+    SkipsBarrier,
     /// The leader replies to ordered updates as soon as it proposes them.
-    Optimistic,
+    RepliesBeforeVote,
     /// The driver ignores one kind of effect.
-    Drops(Asked),
+    Drops(EffectKind),
 }

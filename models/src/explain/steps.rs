@@ -9,9 +9,9 @@ use super::{
 use crate::{
     application::Application,
     engine::{self, Envelope, Receivers, Stage, System as _},
-    party::{Local, Party, Turn},
+    node::{MembershipEvent, Node, NodeState},
     render::{MessageRef, RunStep, SentMessage, StepKind},
-    system::{Happens, System},
+    system::{NodeEvent, System},
 };
 use chinwag::{
     ReplicaId,
@@ -25,7 +25,7 @@ type Letter = Envelope<Message<Application>>;
 pub(super) struct Telling<'a> {
     system: &'a System,
     /// The first state of every node.
-    pub starts: Vec<&'a Local>,
+    pub starts: Vec<&'a NodeState>,
     /// The steps so far.
     pub steps: Vec<RunStep>,
     /// For each step of the trace, with which step of the story it begins.
@@ -43,10 +43,10 @@ impl<'a> Telling<'a> {
         let begins = Vec::new();
         let ids = HashMap::new();
         let mut telling = Self { system, starts, steps, begins, ids, next_id: 1 };
-        let scripts = system.model.lines();
+        let scripts = system.model.client_scripts();
         for node in 0..system.nodes() {
             let sends = system.start(node).sends;
-            let Party::Client(client) = &system.parties[node] else { continue };
+            let Node::Client(client) = &system.nodes[node] else { continue };
             let script = describe_script(&scripts[client.node.id.0 as usize]);
             let step =
                 RunStep { lane: node, action: format!("begins: {script}"), ..RunStep::default() };
@@ -78,7 +78,7 @@ impl<'a> Telling<'a> {
         told.fair = step.stage == Stage::Fair;
         match &step.action {
             Action::Deliver { envelope, .. } => told.received = Some(self.received(envelope)),
-            Action::Fire { event: Happens::Crash | Happens::Turn(_), .. } => {
+            Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
                 told.kind = StepKind::Fault
             }
             Action::Fire { .. } | Action::Drop(_) | Action::LoseAll => {}
@@ -145,7 +145,7 @@ pub fn happening(
         Action::Fire { node, event } => {
             let outcome = system.fire(*node, &before.locals[*node], event);
             let words = match event {
-                Happens::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => silent(*to),
+                NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => silent(*to),
                 _ => does(event),
             };
             (*node, words, outcome.sends)
@@ -196,17 +196,27 @@ pub(crate) fn silent(to: ReplicaId) -> String {
 }
 
 /// Describes an internal step of a node.
-pub fn does(event: &Happens) -> String {
+pub fn does(event: &NodeEvent) -> String {
     match event {
-        Happens::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
-        Happens::Timer(Timer::Order) => "repeats its part in the vote, or wants to lead".to_owned(),
-        Happens::Timer(Timer::Retry { number }) => format!("times out and repeats #{number}"),
-        Happens::Crash => "crashes and restarts from its disk".to_owned(),
-        Happens::Turn(Turn::BackedUp) => "is backed up".to_owned(),
-        Happens::Turn(Turn::Restored) => "restarts from an old copy of its disk".to_owned(),
-        Happens::Turn(Turn::Lost) => "is lost permanently".to_owned(),
-        Happens::Turn(Turn::Records) => "restarts and records the replacement".to_owned(),
-        Happens::Turn(Turn::Asks) => "asks which replicas have recorded it".to_owned(),
-        Happens::Turn(Turn::Copies(from)) => format!("asks {from:?} for a copy"),
+        NodeEvent::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
+        NodeEvent::Timer(Timer::Order) => {
+            "repeats its part in the vote, or wants to lead".to_owned()
+        }
+        NodeEvent::Timer(Timer::Retry { number }) => format!("times out and repeats #{number}"),
+        NodeEvent::Crash => "crashes and restarts from its disk".to_owned(),
+        NodeEvent::Membership(MembershipEvent::BackedUp) => "is backed up".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Restored) => {
+            "restarts from an old copy of its disk".to_owned()
+        }
+        NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
+        NodeEvent::Membership(MembershipEvent::RecordReplacement) => {
+            "restarts and records the replacement".to_owned()
+        }
+        NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {
+            "asks which replicas have recorded it".to_owned()
+        }
+        NodeEvent::Membership(MembershipEvent::RequestSnapshot(from)) => {
+            format!("asks {from:?} for a copy")
+        }
     }
 }

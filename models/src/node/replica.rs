@@ -1,8 +1,9 @@
 //! A replica of a model: the protocol's node, its disk and its ghosts.
 
 use super::{
-    Asked, Disk, Life, Part, Sent, broken,
-    manager_duties::{ManagerStep, starts_its_timers},
+    DriverMutation, EffectKind, MemberState, Outgoing, Role,
+    replica_step::{ManagerStep, starts_its_timers},
+    violation,
 };
 use crate::application::Application;
 use chinwag::{
@@ -19,29 +20,29 @@ use std::{
 
 /// A replica of a model.
 #[derive(Clone, Debug)]
-pub struct Manager {
+pub struct ReplicaNode {
     /// The protocol's node.
     pub node: ReplicaManager,
-    /// How often the replica may crash; [`FOREVER`] for any number of times.
+    /// How often the replica may crash; [`UNLIMITED`] for any number of times.
     pub crashes: u8,
     /// Records that fit in one message.
     pub records_per_gossip_max: usize,
     /// Whether ghost state records a repeated request for a forgotten update.
-    pub watches_late: bool,
+    pub tracks_late_duplicates: bool,
     /// The disk.
-    pub disk: Disk,
+    pub driver: DriverMutation,
     /// The role in a replacement.
-    pub part: Part,
+    pub role: Role,
     /// Is each step judged by itself?
-    pub duties: bool,
+    pub step_properties: bool,
 }
 
 /// A budget that is never used up.
-pub const FOREVER: u8 = u8::MAX;
+pub const UNLIMITED: u8 = u8::MAX;
 
 /// The state of a replica in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ManagerLocal {
+pub struct ReplicaNodeState {
     /// The state of the protocol.
     pub state: ManagerState<Application>,
     /// The replica on the disk, recovered from the journal.
@@ -51,12 +52,12 @@ pub struct ManagerLocal {
     /// Crashes left.
     pub crashes: u8,
     /// The progress in a replacement.
-    pub life: Life,
+    pub member_state: MemberState,
     /// A copy of its disk that may come back.
     pub backup: Option<Box<Replica<Application>>>,
     /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
     /// model where messages stay in the network.
-    pub said: u16,
+    pub gossiped_to: u16,
     /// Ghost: every record that it ever logged.
     pub received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
     /// Ghost: identifiers that left its deduplication table.
@@ -64,20 +65,20 @@ pub struct ManagerLocal {
     /// Ghost: an update that it had forgotten was requested once more, and refused.
     pub late: bool,
     /// Ghost: properties broken in a step.
-    pub broken: u32,
+    pub violations: u32,
 }
 
-impl ManagerLocal {
+impl ReplicaNodeState {
     /// Compares a reply to an ordered update with the log. Returns the violated bits of [`broken`].
-    pub fn judge_outcome(&self, sent: &Message<Application>) -> u32 {
+    pub fn check_outcome(&self, sent: &Message<Application>) -> u32 {
         let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
         match self
             .received
             .values()
             .find(|r| r.origin == ReplicaId::SEQUENCER && r.update.id == *id)
         {
-            Some(r) if (Some(&r.update.op), &r.ts) != (decided.as_ref(), ts) => broken::OUTCOME,
-            None if decided.is_some() => broken::UNCHOSEN,
+            Some(r) if (Some(&r.update.op), &r.ts) != (decided.as_ref(), ts) => violation::OUTCOME,
+            None if decided.is_some() => violation::UNCHOSEN,
             Some(_) | None => 0,
         }
     }
@@ -92,10 +93,10 @@ impl ManagerLocal {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
                 if before.forgotten.contains(&record.update.id) {
-                    self.broken |= broken::FORGOTTEN;
+                    self.violations |= violation::FORGOTTEN;
                 }
                 if self.received.insert(record.key(), Arc::clone(record)).is_some() {
-                    self.broken |= broken::TWICE;
+                    self.violations |= violation::TWICE;
                 }
             }
         }
@@ -108,73 +109,73 @@ impl ManagerLocal {
             && is.value_ts().covers(was.value_ts())
             && rows.into_iter().all(|(was, is)| is.covers(was));
         if !monotone {
-            self.broken |= broken::MONOTONE;
+            self.violations |= violation::MONOTONE;
         }
     }
 }
 
-impl Manager {
+impl ReplicaNode {
     /// The first state.
-    pub fn start(&self) -> ManagerLocal {
+    pub fn start(&self) -> ReplicaNodeState {
         let empty = Replica::empty(self.node.membership.writable.into());
         let (state, broken) = self.boot(&self.node, empty.clone());
-        ManagerLocal {
+        ReplicaNodeState {
             state,
             disk: empty,
             unwritten: Vec::new(),
             crashes: self.crashes,
-            life: match self.part {
-                Part::New => Life::Waits { confirmed: 0, asked: false },
-                Part::Gone => Life::Lost,
-                Part::None | Part::Old | Part::Stays(_) => Life::Up,
+            member_state: match self.role {
+                Role::Replacement => MemberState::Joining { confirmed: 0, asked: false },
+                Role::Removed => MemberState::Lost,
+                Role::None | Role::Replaced | Role::Remaining(_) => MemberState::Up,
             },
             backup: None,
-            said: 0,
+            gossiped_to: 0,
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
             late: false,
-            broken,
+            violations: broken,
         }
     }
 
     /// One handler, its journal and its sends: one atomic step.
     pub fn step(
         &self,
-        local: &ManagerLocal,
+        local: &ReplicaNodeState,
         input: Input<Application>,
-    ) -> (ManagerLocal, Vec<Sent>) {
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
         if let Some(done) = self.apart(local, &input) {
             return done;
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
-        next.late |= self.watches_late && is_late(local, &input);
+        next.late |= self.tracks_late_duplicates && is_late(local, &input);
         let node = self.node_of(local);
         node.handle(&mut next.state, input.clone(), &mut fx);
         fx.assert_no_panic();
-        if let Disk::Drops(asked) = self.disk {
+        if let DriverMutation::Drops(asked) = self.driver {
             asked.drop_from(&input, &mut fx);
         }
-        if self.disk == Disk::Optimistic {
+        if self.driver == DriverMutation::RepliesBeforeVote {
             reply_to_proposals(&mut fx.sends);
         }
         let before = &local.state;
         let after = &next.state;
-        if self.duties {
-            next.broken |= ManagerStep { node, before, input: &input, after, fx: &fx }.judge();
+        if self.step_properties {
+            next.violations |= ManagerStep { node, before, input: &input, after, fx: &fx }.judge();
         }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
-        if local.life == Life::Restored && found_out {
-            next.life = Life::Lost;
+        if local.member_state == MemberState::Restored && found_out {
+            next.member_state = MemberState::Lost;
         }
         self.journal(&mut next, &fx.journal);
-        if local.life == Life::Restored {
+        if local.member_state == MemberState::Restored {
             fx.sends.retain(|(_, message)| !matches!(message, Message::Gossip(_)));
         }
-        let sends = self.cut(fx.sends, &mut next.broken);
+        let sends = self.cut(fx.sends, &mut next.violations);
         next.observe(local, &fx.journal);
-        next.broken |= self.judge_sends(local, &next, &input, &sends);
-        next.said = self.said(local, &next, &input, &sends);
+        next.violations |= self.judge_sends(local, &next, &input, &sends);
+        next.gossiped_to = self.said(local, &next, &input, &sends);
         (next, sends)
     }
 
@@ -186,24 +187,24 @@ impl Manager {
     ) -> (ManagerState<Application>, u32) {
         let mut fx = Effects::default();
         let state = node.start(saved, &mut fx);
-        if self.disk == Disk::Drops(Asked::Timers) {
+        if self.driver == DriverMutation::Drops(EffectKind::Timers) {
             fx.start_timers.clear();
         }
-        let broken = if self.duties { starts_its_timers(node, &state, &fx) } else { 0 };
+        let broken = if self.step_properties { starts_its_timers(node, &state, &fx) } else { 0 };
         (state, broken)
     }
 
     /// Stops the replica between two steps, and starts it again from its disk.
     ///
     /// How long it is down does not matter: messages wait, or never come.
-    pub fn crash(&self, local: &ManagerLocal) -> ManagerLocal {
+    pub fn crash(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
         let mut next = local.clone();
         next.unwritten.clear();
-        next.said = 0;
+        next.gossiped_to = 0;
         let (state, broken) = self.boot(self.node_of(local), local.disk.clone());
         next.state = state;
-        next.broken |= broken;
-        if local.crashes != FOREVER {
+        next.violations |= broken;
+        if local.crashes != UNLIMITED {
             next.crashes -= 1;
         }
         next
@@ -211,10 +212,10 @@ impl Manager {
 
     fn said(
         &self,
-        before: &ManagerLocal,
-        next: &ManagerLocal,
+        before: &ReplicaNodeState,
+        next: &ReplicaNodeState,
         input: &Input<Application>,
-        sends: &[Sent],
+        sends: &[Outgoing],
     ) -> u16 {
         let was = &before.state;
         let is = &next.state;
@@ -235,41 +236,45 @@ impl Manager {
         peers.fold(0, |said, to| {
             let index = to.index();
             let says = timer(to) || sent(to) && !pulled;
-            let keeps = before.said >> index & 1 == 1 && same(index);
+            let keeps = before.gossiped_to >> index & 1 == 1 && same(index);
             said | u16::from(says || keeps) << index
         })
     }
 
     /// Applies the journal to the disk, as the handler wrote it.
-    fn journal(&self, next: &mut ManagerLocal, journal: &[Change<Application>]) {
+    fn journal(&self, next: &mut ReplicaNodeState, journal: &[Change<Application>]) {
         let rules = self.node.rules();
         for change in std::mem::take(&mut next.unwritten) {
             next.disk.commit(rules, &change);
         }
         for change in journal {
             let from_gossip = |r: &Arc<LogRecord<_>>| r.origin != self.node.id;
-            let dropped = match (self.disk, change) {
-                (Disk::Lying, Change::Log { records, .. }) => records.len() == 1,
-                (Disk::Forgetful, Change::Log { records, .. }) => records.iter().any(from_gossip),
-                (Disk::NoBarrier, Change::RaiseBarrier { .. }) => true,
+            let dropped = match (self.driver, change) {
+                (DriverMutation::LosesSyncedWrites, Change::Log { records, .. }) => {
+                    records.len() == 1
+                }
+                (DriverMutation::SkipsGossipRecords, Change::Log { records, .. }) => {
+                    records.iter().any(from_gossip)
+                }
+                (DriverMutation::SkipsBarrier, Change::RaiseBarrier { .. }) => true,
                 _ => false,
             };
-            match self.disk {
-                Disk::Hasty => next.unwritten.push(change.clone()),
+            match self.driver {
+                DriverMutation::SendsBeforeSync => next.unwritten.push(change.clone()),
                 _ if dropped => {}
                 _ => next.disk.commit(rules, change),
             }
         }
     }
 
-    fn cut(&self, sends: Vec<Sent>, broken: &mut u32) -> Vec<Sent> {
+    fn cut(&self, sends: Vec<Outgoing>, broken: &mut u32) -> Vec<Outgoing> {
         let mut whole = |(to, message)| match message {
             Message::Gossip(gossip) => {
                 let mut cut = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
-                if self.disk == Disk::Drops(Asked::Fragments) {
+                if self.driver == DriverMutation::Drops(EffectKind::Fragments) {
                     cut.truncate(1);
                 }
-                if self.duties {
+                if self.step_properties {
                     *broken |= fragments_are_faithful(&gossip, &cut);
                 }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
@@ -281,44 +286,51 @@ impl Manager {
 
     fn judge_sends(
         &self,
-        before: &ManagerLocal,
-        next: &ManagerLocal,
+        before: &ReplicaNodeState,
+        next: &ReplicaNodeState,
         input: &Input<Application>,
-        sends: &[Sent],
+        sends: &[Outgoing],
     ) -> u32 {
         let mut found = 0;
         let durable = next.disk.replica_ts();
         for (_, message) in sends {
-            found |= next.judge_outcome(message);
+            found |= next.check_outcome(message);
             match message {
                 Message::UpdateReply { id, ts, .. } => {
                     let mut records = next.received.values().filter(|r| r.update.id == *id);
                     if !records.all(|r| ts.covers(&r.ts)) {
-                        found |= broken::REPLY;
+                        found |= violation::REPLY;
                     }
                     if !self.node.membership.is_writable(self.node.id)
                         && !before.state.replica.known(*id).executed
                         && !before.state.replica.known(*id).waiting
                     {
-                        found |= broken::READ_ONLY;
+                        found |= violation::READ_ONLY;
                     }
                     if next.disk.count_of(self.node.id) < next.state.replica.count_of(self.node.id)
                     {
-                        found |= broken::DURABLE;
+                        found |= violation::DURABLE;
                     }
                 }
-                Message::Gossip(gossip) if !durable.covers(&gossip.ts) => found |= broken::DURABLE,
+                Message::Gossip(gossip) if !durable.covers(&gossip.ts) => {
+                    found |= violation::DURABLE
+                }
                 _ => {}
             }
         }
-        if !self.serves(before, input, sends) {
-            found |= broken::AVAILABLE;
+        if !self.serves_clients(before, input, sends) {
+            found |= violation::AVAILABLE;
         }
         found
     }
 
     /// Returns whether the replica serves all requests that it can serve alone.
-    fn serves(&self, before: &ManagerLocal, input: &Input<Application>, sends: &[Sent]) -> bool {
+    fn serves_clients(
+        &self,
+        before: &ReplicaNodeState,
+        input: &Input<Application>,
+        sends: &[Outgoing],
+    ) -> bool {
         let replica = &before.state.replica;
         match input {
             Input::Message(_, Message::Update(update)) => {
@@ -339,7 +351,7 @@ impl Manager {
     }
 }
 
-fn reply_to_proposals(sends: &mut Vec<Sent>) {
+fn reply_to_proposals(sends: &mut Vec<Outgoing>) {
     for (_, message) in sends.clone() {
         let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
         sends.extend(proposal.records.iter().map(|r| {
@@ -351,7 +363,7 @@ fn reply_to_proposals(sends: &mut Vec<Sent>) {
     }
 }
 
-fn is_late(local: &ManagerLocal, input: &Input<Application>) -> bool {
+fn is_late(local: &ReplicaNodeState, input: &Input<Application>) -> bool {
     match input {
         Input::Message(_, Message::Update(update)) => local.forgotten.contains(&update.id),
         _ => false,
@@ -361,7 +373,7 @@ fn is_late(local: &ManagerLocal, input: &Input<Application>) -> bool {
 /// Returns whether the fragments have the same content as their message, and none claims more than it
 /// carries.
 fn fragments_are_faithful(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> u32 {
-    let Some((last, others)) = cut.split_last() else { return broken::FRAGMENTS };
+    let Some((last, others)) = cut.split_last() else { return violation::FRAGMENTS };
     let carries = |g: &Gossip<Application>| {
         let mut ts = Timestamp::zero(whole.ts.len());
         for r in &g.log {
@@ -378,5 +390,5 @@ fn fragments_are_faithful(whole: &Gossip<Application>, cut: &[Gossip<Application
     let rest = Gossip { log: last.log.clone(), ..whole.clone() };
     let all = cut.iter().flat_map(|g| &g.log);
     let holds = others.iter().all(is_part) && *last == rest && all.eq(&whole.log);
-    if holds { 0 } else { broken::FRAGMENTS }
+    if holds { 0 } else { violation::FRAGMENTS }
 }

@@ -4,34 +4,34 @@
 //! Knows the protocol's types and the renderer's [`Run`]; searches nothing.
 
 mod describe;
-mod explain;
 mod named;
 mod portrait;
 mod steps;
+mod violation;
 
 pub use describe::{describe, describe_envelope, label};
-pub(crate) use explain::culprits;
 pub(crate) use named::named;
 pub use portrait::portrait;
 pub(crate) use steps::takes;
 pub use steps::{does, happening};
+pub(crate) use violation::culprits;
 
 use crate::{
     application::name,
     engine::{self, Expectation, PropertyInfo, SILENCE, Stage, System as _, Trace},
-    model::{Asks, Links, Model, Net},
+    model::{Links, Model, NetworkModel, ReplicaChoice},
     mutants::Mutant,
-    party::{FOREVER, Line, Local},
+    node::{ClientAction, NodeState, UNLIMITED},
     properties::{PROPERTIES, Scope},
     render::{Ending, Lane, LaneKind, Run, RunStep},
-    system::{Happens, System},
+    system::{NodeEvent, System},
     view::View,
 };
 use chinwag::protocol::{Limits, Message};
 use steps::Telling;
 
 /// An action of a model.
-pub type Action = engine::Action<Message<crate::application::Application>, Happens>;
+pub type Action = engine::Action<Message<crate::application::Application>, NodeEvent>;
 
 /// A state of a model.
 pub type Snapshot = engine::Snapshot<System>;
@@ -102,17 +102,17 @@ fn judge(
         _ => format!("violated at step {at}"),
     };
     let (before, after) = around(trace, property, system);
-    let setting = system.model.setting();
+    let setting = system.model.constants();
     let was = View::of(&setting, before.locals.iter().enumerate());
     let view = View::of(&setting, after.locals.iter().enumerate());
     let restless = || restless(system, after);
-    let culprits = explain::culprits(property.name, &was, &view, restless);
+    let culprits = violation::culprits(property.name, &was, &view, restless);
     if let Some(step) = hit.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
         step.violates = Some(culprits.first().cloned().unwrap_or_else(|| property.name.to_owned()));
     }
     run.explain = culprits;
     if let Some(mutant) = about.mutant {
-        let Mutant { name, slip, .. } = mutant;
+        let Mutant { name, assumption: slip, .. } = mutant;
         run.explain.push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {slip}."));
     }
 }
@@ -140,13 +140,13 @@ fn around<'t>(
 /// Does this state by itself violate the property, or show the witness?
 fn hits(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool {
     let Some(info) = info.filter(|info| info.bit != SILENCE) else { return false };
-    let Some(property) = PROPERTIES.iter().find(|property| property.sentence == info.name) else {
+    let Some(property) = PROPERTIES.iter().find(|property| property.name == info.name) else {
         return false;
     };
     if matches!(property.scope, Scope::Idle | Scope::End) {
         return false; // Judged only where nothing is left to do: the trace ends there.
     }
-    let setting = system.model.setting();
+    let setting = system.model.constants();
     let holds = (property.holds)(&View::of(&setting, state.locals.iter().enumerate()));
     holds == (info.expectation == Expectation::Sometimes)
 }
@@ -180,12 +180,12 @@ pub(crate) fn capitalised(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-fn lanes(names: &[String], starts: &[&Local]) -> Vec<Lane> {
-    let lane = |(name, local): (&String, &&Local)| Lane {
+fn lanes(names: &[String], starts: &[&NodeState]) -> Vec<Lane> {
+    let lane = |(name, local): (&String, &&NodeState)| Lane {
         name: name.clone(),
         kind: match local {
-            Local::Manager(_) => LaneKind::Manager,
-            Local::Client(_) => LaneKind::FrontEnd,
+            NodeState::Replica(_) => LaneKind::Manager,
+            NodeState::Client(_) => LaneKind::FrontEnd,
         },
         start: describe(local),
     };
@@ -215,16 +215,16 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     if model.read_only > 0 {
         parts.push(format!("{} read-only", model.read_only));
     }
-    parts.push(match model.asks {
-        Asks::Any => {
+    parts.push(match model.replica_choice {
+        ReplicaChoice::Any => {
             let ask = if model.scripts.len() == 1 { "asks" } else { "ask" };
             format!("{} {ask} any replica", clients_at(model, &[]))
         }
-        Asks::Home(homes) => {
+        ReplicaChoice::Home(homes) => {
             let homes: Vec<_> = homes.iter().map(|home| format!("rm{home}")).collect();
             clients_at(model, &homes)
         }
-        Asks::Route(routes) => {
+        ReplicaChoice::Route(routes) => {
             let route =
                 |route: &&[u16]| route.iter().map(|rm| format!("rm{rm}")).collect::<Vec<_>>();
             let routes: Vec<_> = routes.iter().map(|r| route(r).join(" then ")).collect();
@@ -232,13 +232,15 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
         }
     });
     let crashes: u32 = model.crashes.iter().map(|n| u32::from(*n)).sum();
-    let net = match model.net {
-        Net::Once => "delay and any order",
-        Net::Lossy => "delay, any order and loss",
-        Net::Copies => "delay, any order, loss and two copies of each update",
-        Net::Echoes => "delay, any order, loss and requests repeated to the same replica",
-        Net::RepeatsRequests => "delay, any order, loss and repeated requests",
-        Net::Repeats => "delay, any order, loss and repetition",
+    let net = match model.network {
+        NetworkModel::Reorders => "delay and any order",
+        NetworkModel::Lossy => "delay, any order and loss",
+        NetworkModel::CountsCopies => "delay, any order, loss and two copies of each update",
+        NetworkModel::DuplicatesToSameReplica => {
+            "delay, any order, loss and requests repeated to the same replica"
+        }
+        NetworkModel::DuplicatesRequests => "delay, any order, loss and repeated requests",
+        NetworkModel::DuplicatesAll => "delay, any order, loss and repetition",
     };
     parts.push(net.to_owned());
     let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
@@ -250,7 +252,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(model.restarts > 0, "clients lose their state and start again".to_owned());
     also(model.retries > 0, format!("clients repeat a request at most {again}"));
     let times = model.crashes.iter().map(|times| match *times {
-        FOREVER => "any number".to_owned(),
+        UNLIMITED => "any number".to_owned(),
         times => times.to_string(),
     });
     let times = times.collect::<Vec<_>>().join(", ");
@@ -269,11 +271,11 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     let records = if fragments == 1 { "one record" } else { "few records" };
     also(fragments < usize::MAX, format!("{records} per message"));
     also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
-    let gone: Vec<_> = model.gone.iter().map(|old| format!("rm{old}")).collect();
+    let gone: Vec<_> = model.replaced_before.iter().map(|old| format!("rm{old}")).collect();
     also(!gone.is_empty(), format!("{} were replaced before", gone.join(", ")));
     also(model.limits != Limits::STANDARD, "low limits".to_owned());
     also(
-        model.liar,
+        model.forges_dependencies,
         "the last client claims to have seen an update that does not exist".to_owned(),
     );
     also(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
@@ -282,7 +284,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
 
 /// Describes the requests of each client and the replicas that it uses.
 fn clients_at(model: &Model, whom: &[String]) -> String {
-    let each = model.lines().into_iter().enumerate().map(|(i, script)| {
+    let each = model.client_scripts().into_iter().enumerate().map(|(i, script)| {
         let at = whom.get(i).map_or_else(String::new, |at| format!(" at {at}"));
         format!("fe{i} ({}){at}", describe_script(&script))
     });
@@ -290,20 +292,20 @@ fn clients_at(model: &Model, whom: &[String]) -> String {
 }
 
 /// Describes the script of a client: `updates a, queries`.
-pub fn describe_script(lines: &[Line]) -> String {
-    let word = |line: &Line| match line {
-        Line::Update(tag) => format!("updates {}", name(*tag)),
-        Line::Independent(tag) => format!("updates {} independently", name(*tag)),
-        Line::Query => "queries".to_owned(),
-        Line::Ask => "asks without waiting".to_owned(),
-        Line::Tell(to) => format!("tells fe{to}"),
-        Line::Wait => "waits for a message".to_owned(),
+pub fn describe_script(lines: &[ClientAction]) -> String {
+    let word = |line: &ClientAction| match line {
+        ClientAction::Update(tag) => format!("updates {}", name(*tag)),
+        ClientAction::Independent(tag) => format!("updates {} independently", name(*tag)),
+        ClientAction::Query => "queries".to_owned(),
+        ClientAction::AsyncQuery => "asks without waiting".to_owned(),
+        ClientAction::Tell(to) => format!("tells fe{to}"),
+        ClientAction::Wait => "waits for a message".to_owned(),
     };
     lines.iter().map(word).collect::<Vec<_>>().join(", ")
 }
 
 /// Adds the changes of a step.
-pub(crate) fn with_change(mut step: RunStep, before: &Local, after: &Local) -> RunStep {
+pub(crate) fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
     if before != after {
         step.state = describe(after);
         step.changes = named(crate::render::diff(&describe(before), &step.state));

@@ -3,8 +3,8 @@
 use super::records_of;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, name, names},
-    party::{ManagerLocal, broken},
-    story::describe::{order, promises},
+    explain::describe::{order, promises},
+    node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
 use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 pub fn bad_shape(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    let entries = usize::from(view.setting.membership.writable);
-    for (id, m) in &view.managers {
+    let entries = usize::from(view.constants.membership.writable);
+    for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let value_ts = m.state.replica.value_ts();
         let beyond = replica.executed().iter().find(|(_, ts)| !value_ts.covers(ts));
@@ -33,8 +33,8 @@ pub fn bad_shape(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn from_the_future(view: &View<'_>) -> Vec<String> {
-    let made = |ts: &Timestamp, k: ReplicaId, m: &ManagerLocal| {
-        if !view.setting.membership.is_writable(k) {
+    let made = |ts: &Timestamp, k: ReplicaId, m: &ReplicaNodeState| {
+        if !view.constants.membership.is_writable(k) {
             return None; // It has no entry.
         }
         let says = ts.get(k);
@@ -58,7 +58,7 @@ pub fn from_the_future(view: &View<'_>) -> Vec<String> {
     }
     for (id, client) in view.clients.iter().enumerate() {
         let ts = &client.state.ts;
-        let first = view.managers.iter().find_map(|(k, m)| Some((*k, made(ts, *k, m)?)));
+        let first = view.replicas.iter().find_map(|(k, m)| Some((*k, made(ts, *k, m)?)));
         let what = "The timestamp";
         found.extend(first.map(|(k, counts)| told(format!("fe{id}"), what, k, counts)));
     }
@@ -68,7 +68,7 @@ pub fn from_the_future(view: &View<'_>) -> Vec<String> {
 
 pub fn wrong_stamps(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         for r in m.records() {
             let RecordKey { origin, seq } = r.key();
             let update = name(r.update.op.tag);
@@ -94,7 +94,7 @@ pub fn wrong_stamps(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn ahead_of_the_log(view: &View<'_>) -> Vec<String> {
-    let replicas = view.managers.iter().map(|(id, m)| (id, m, &m.state.replica));
+    let replicas = view.replicas.iter().map(|(id, m)| (id, m, &m.state.replica));
     let ahead = replicas.filter(|(_, _, r)| !r.replica_ts().covers(r.value_ts()));
     let told = ahead.map(|(id, m, replica)| {
         format!(
@@ -109,7 +109,7 @@ pub fn ahead_of_the_log(view: &View<'_>) -> Vec<String> {
 
 pub fn holes(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let held = m.state.replica.replica_ts();
         let gone = m.state.replica.discarded();
         let counted = held
@@ -142,7 +142,7 @@ pub fn holes(view: &View<'_>) -> Vec<String> {
 }
 
 pub fn not_closed(view: &View<'_>) -> Vec<String> {
-    let lacks = |ts: &Timestamp, m: &ManagerLocal| -> Option<Record> {
+    let lacks = |ts: &Timestamp, m: &ReplicaNodeState| -> Option<Record> {
         m.records().find(|r| ts.get(r.origin) == r.key().seq && !ts.covers(&r.ts)).cloned()
     };
     let told = |what: String, ts: &Timestamp, r: Record| {
@@ -161,7 +161,7 @@ pub fn not_closed(view: &View<'_>) -> Vec<String> {
     }
     for (id, client) in view.clients.iter().enumerate() {
         let ts = &client.state.ts;
-        let record = view.managers.iter().find_map(|(_, m)| lacks(ts, m));
+        let record = view.replicas.iter().find_map(|(_, m)| lacks(ts, m));
         found.extend(record.map(|r| told(format!("The timestamp of fe{id}"), ts, r)));
     }
     found.truncate(2);
@@ -170,7 +170,7 @@ pub fn not_closed(view: &View<'_>) -> Vec<String> {
 
 pub fn recorded_again(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.managers {
+    for (id, m) in &view.replicas {
         let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for r in m.records().filter(|r| r.origin == *id) {
             own.entry(r.update.id).or_default().push(r);
@@ -216,9 +216,9 @@ pub fn gone_down(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 pub fn both<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
-) -> impl Iterator<Item = (ReplicaId, &'v ManagerLocal, &'v ManagerLocal)> {
-    view.managers.iter().filter_map(|(id, now)| {
-        let before = was.managers.iter().find(|(other, _)| other == id);
+) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState, &'v ReplicaNodeState)> {
+    view.replicas.iter().filter_map(|(id, now)| {
+        let before = was.replicas.iter().find(|(other, _)| other == id);
         before.map(|(_, before)| (*id, *before, *now))
     })
 }
@@ -228,25 +228,27 @@ fn newly<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
     promise: u32,
-) -> impl Iterator<Item = (ReplicaId, &'v ManagerLocal)> {
-    let broke = both(was, view).filter(move |(_, a, b)| (b.broken & !a.broken) & promise != 0);
+) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState)> {
+    let broke =
+        both(was, view).filter(move |(_, a, b)| (b.violations & !a.violations) & promise != 0);
     broke.map(|(id, _, now)| (id, now))
 }
 
 /// Describes all parties that violated a duty in the last step.
 pub fn newly_broken(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let managers = both(was, view).map(|(id, a, b)| (format!("{id:?}"), b.broken & !a.broken));
+    let replicas =
+        both(was, view).map(|(id, a, b)| (format!("{id:?}"), b.violations & !a.violations));
     let clients = was.clients.iter().zip(&view.clients).enumerate();
-    let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.broken & !a.broken));
-    let all = managers.chain(clients).filter(|(_, broken)| *broken != 0);
+    let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.violations & !a.violations));
+    let all = replicas.chain(clients).filter(|(_, broken)| *broken != 0);
     all.map(|(who, broken)| format!("{who} {}.", promises(broken).join(", and "))).collect()
 }
 
 pub fn replied_too_little(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let told = newly(was, view, broken::REPLY).map(|(id, m)| {
+    let told = newly(was, view, violation::REPLY).map(|(id, m)| {
         let tags: Tags = m.records().map(|r| r.update.op.tag).collect();
         let several = |tag: &Tag| m.records().filter(|r| r.update.op.tag == *tag).count() > 1;
-        let all = (0..TAGS_MAX as Tag).filter(|tag| tags.has(*tag));
+        let all = (0..TAGS_MAX as Tag).filter(|tag| tags.contains(*tag));
         let records: Vec<_> = all
             .filter(several)
             .map(|tag| format!("of {} it has {}", name(tag), records_of(m, tag)))
@@ -262,7 +264,7 @@ pub fn replied_too_little(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 }
 
 pub fn took_updates(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let told = newly(was, view, broken::READ_ONLY).map(|(id, m)| {
+    let told = newly(was, view, violation::READ_ONLY).map(|(id, m)| {
         let keys: Vec<_> = m.records().filter(|r| r.origin == id).map(|r| r.key()).collect();
         let recorded = if keys.is_empty() { String::new() } else { format!(", as {keys:?}") };
         format!("{id:?} is read-only, but has accepted an update{recorded}.")
@@ -271,7 +273,7 @@ pub fn took_updates(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 }
 
 pub fn left_waiting(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let told = newly(was, view, broken::AVAILABLE).map(|(id, m)| {
+    let told = newly(was, view, violation::AVAILABLE).map(|(id, m)| {
         format!(
             "{id:?} received a request that needs no other replica (its value is at {:?}, its log at \
              {:?}), but \
@@ -284,7 +286,7 @@ pub fn left_waiting(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 }
 
 pub fn written_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let told = newly(was, view, broken::TWICE).map(|(id, m)| {
+    let told = newly(was, view, violation::TWICE).map(|(id, m)| {
         let had: Vec<_> = m.records().map(|r| format!("{:?}", r.key())).collect();
         format!("{id:?} wrote a record to its journal again; it already had {}.", had.join(", "))
     });
@@ -294,11 +296,12 @@ pub fn written_again(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 pub fn answers_without(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, client) in view.clients.iter().enumerate() {
-        let Some(seen) = &client.last else { continue };
+        let Some(seen) = &client.last_answer else { continue };
         let shown: Tags = seen.answer.order.iter().copied().collect();
-        let managers = view.managers.iter().flat_map(|(_, m)| m.records());
-        let missing =
-            managers.into_iter().find(|r| seen.ts.covers(&r.ts) && !shown.has(r.update.op.tag));
+        let replicas = view.replicas.iter().flat_map(|(_, m)| m.records());
+        let missing = replicas
+            .into_iter()
+            .find(|r| seen.ts.covers(&r.ts) && !shown.contains(r.update.op.tag));
         found.extend(missing.map(|r| {
             format!(
                 "fe{id} got the answer {} at {:?}. This timestamp covers {} ({:?} {:?}), which the answer \

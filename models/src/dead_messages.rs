@@ -2,7 +2,7 @@
 
 use crate::{
     application::Application,
-    party::{ClientLocal, Life, Manager, ManagerLocal},
+    node::{ClientNodeState, MemberState, ReplicaNode, ReplicaNodeState},
 };
 use chinwag::{
     RequestId, Timestamp,
@@ -15,15 +15,15 @@ pub(crate) fn hears(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool
 
 /// Returns whether the message can never affect this replica again.
 pub(crate) fn is_spent(
-    party: &Manager,
-    local: &ManagerLocal,
+    party: &ReplicaNode,
+    local: &ReplicaNodeState,
     src: usize,
     message: &Message<Application>,
 ) -> bool {
     let replica = &local.state.replica;
-    match (local.life, message) {
-        (Life::Lost, _) | (Life::Restored, Message::Update(_)) => return true,
-        (Life::Waits { .. }, _) | (_, Message::Tell { .. }) => return false,
+    match (local.member_state, message) {
+        (MemberState::Lost, _) | (MemberState::Restored, Message::Update(_)) => return true,
+        (MemberState::Joining { .. }, _) | (_, Message::Tell { .. }) => return false,
         // The replica ignores gossip of an earlier or a later epoch.
         (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
             return gossip.epoch < party.node_of(local).membership.epoch;
@@ -52,7 +52,7 @@ pub(crate) fn is_spent(
 }
 
 /// Returns whether the replica ignores this step of the vote forever.
-fn is_old(local: &ManagerLocal, vote: &Sequencing<Application>) -> bool {
+fn is_old(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> bool {
     let votes = local.state.replica.votes();
     let phase = &local.state.sequencer.phase;
     match vote {
@@ -82,12 +82,12 @@ fn is_old(local: &ManagerLocal, vote: &Sequencing<Application>) -> bool {
 }
 
 /// Returns whether the replica ignores the request forever.
-fn is_finished(party: &Manager, local: &ManagerLocal, id: RequestId) -> bool {
-    local.state.replica.known(id).finished && (local.late || !party.watches_late)
+fn is_finished(party: &ReplicaNode, local: &ReplicaNodeState, id: RequestId) -> bool {
+    local.state.replica.known(id).finished && (local.late || !party.tracks_late_duplicates)
 }
 
 /// Has the request been answered?
-pub(crate) fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
+pub(crate) fn is_settled(client: &ClientNodeState, id: &RequestId) -> bool {
     let state = &client.state;
     let number = id.serial.number;
     id.serial.incarnation < client.restarts.into()
@@ -96,7 +96,11 @@ pub(crate) fn is_settled(client: &ClientLocal, id: &RequestId) -> bool {
 
 /// Returns whether the message can never affect this client again. `from` is the sender of a message between
 /// clients.
-pub(crate) fn is_stale(client: &ClientLocal, from: usize, message: &Message<Application>) -> bool {
+pub(crate) fn is_stale(
+    client: &ClientNodeState,
+    from: usize,
+    message: &Message<Application>,
+) -> bool {
     let state = &client.state;
     let settled = |id| is_settled(client, id);
     match message {

@@ -4,10 +4,7 @@
 //! member has recorded the replacement, the new replica requests a copy, and the whole copy. The tests of the
 //! runtime cover its transfer in pieces.
 
-use super::{
-    Manager, ManagerLocal, Sent, broken,
-    life::{Life, Part},
-};
+use super::{Outgoing, ReplicaNode, ReplicaNodeState, violation};
 use crate::application::Application;
 use chinwag::{
     ReplicaId, RequestId, Service,
@@ -21,9 +18,47 @@ use std::{
     sync::Arc,
 };
 
+/// The role of a replica in a replacement.
+#[derive(Clone, Debug, Default)]
+pub enum Role {
+    /// No replica is replaced.
+    #[default]
+    None,
+    /// The replica is lost, or an old copy of it comes back, at any moment; it is replaced, lost or not.
+    Replaced,
+    /// The replica records the replacement at any moment, and continues as this node.
+    Remaining(Box<ReplicaManager>),
+    /// The replica takes the old one's place.
+    Replacement,
+    /// The replica was replaced before the start.
+    Removed,
+}
+
+/// The progress of a replica in a replacement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum MemberState {
+    /// The replica runs with its original configuration and data.
+    #[default]
+    Up,
+    /// The replica has recorded the replacement, or is the new one and has its copy.
+    Reconfigured,
+    /// A new replica. It waits until enough members have recorded the replacement, and then for its copy.
+    Joining {
+        /// The members that have confirmed this, as bits.
+        confirmed: u16,
+        /// The replica has asked for a copy.
+        asked: bool,
+    },
+    /// The replica runs with an old copy of its data. It accepts no updates and sends no gossip until its
+    /// peers have reported the lost updates (`src/host/joining.rs`).
+    Restored,
+    /// The replica has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
+    Lost,
+}
+
 /// An event in the life of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Turn {
+pub enum MembershipEvent {
     /// A copy of its directory is made.
     BackedUp,
     /// That copy is put back; an empty directory, if none was made.
@@ -31,11 +66,11 @@ pub enum Turn {
     /// The replica is gone.
     Lost,
     /// The replica starts with the configuration that contains the replacement.
-    Records,
+    RecordReplacement,
     /// The new replica asks the others again whether they have recorded the replacement.
-    Asks,
+    RequestConfirmations,
     /// The new replica asks this member for a copy.
-    Copies(ReplicaId),
+    RequestSnapshot(ReplicaId),
 }
 
 /// The copy for a new replica: the data, and the ghost state of its source.
@@ -50,30 +85,33 @@ const RECORDED: &[u8] = b"recorded";
 const ASKS: &[u8] = b"recorded?";
 const COPY: &[u8] = b"copy, please";
 
-impl Manager {
+impl ReplicaNode {
     /// Returns the current settings of the replica.
-    pub fn node_of(&self, local: &ManagerLocal) -> &ReplicaManager {
-        match (&self.part, local.life) {
-            (Part::Stays(after), Life::Recorded) => after,
+    pub fn node_of(&self, local: &ReplicaNodeState) -> &ReplicaManager {
+        match (&self.role, local.member_state) {
+            (Role::Remaining(after), MemberState::Reconfigured) => after,
             _ => &self.node,
         }
     }
 
     /// Returns the possible events.
-    pub fn turns(&self, local: &ManagerLocal) -> Vec<Turn> {
-        match (&self.part, local.life) {
-            (Part::Old, Life::Up) => {
-                let backup = local.backup.is_none().then_some(Turn::BackedUp);
-                [Turn::Restored, Turn::Lost].into_iter().chain(backup).collect()
+    pub fn turns(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+        match (&self.role, local.member_state) {
+            (Role::Replaced, MemberState::Up) => {
+                let backup = local.backup.is_none().then_some(MembershipEvent::BackedUp);
+                [MembershipEvent::Restored, MembershipEvent::Lost]
+                    .into_iter()
+                    .chain(backup)
+                    .collect()
             }
-            (Part::Old, Life::Restored) => vec![Turn::Lost],
-            (Part::Stays(_), Life::Up) => vec![Turn::Records],
-            (Part::New, Life::Waits { confirmed, asked: false }) => {
+            (Role::Replaced, MemberState::Restored) => vec![MembershipEvent::Lost],
+            (Role::Remaining(_), MemberState::Up) => vec![MembershipEvent::RecordReplacement],
+            (Role::Replacement, MemberState::Joining { confirmed, asked: false }) => {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
                 let peers: Vec<_> = peers.collect();
                 let confirmed = confirmed.count_ones() as usize;
                 if self.node.rules().may_copy(confirmed, peers.len()) {
-                    peers.into_iter().map(Turn::Copies).collect()
+                    peers.into_iter().map(MembershipEvent::RequestSnapshot).collect()
                 } else {
                     Vec::new()
                 }
@@ -83,56 +121,62 @@ impl Manager {
     }
 
     /// Returns the events that must happen in the end: the lost replica is stopped and replaced.
-    pub fn fair_turns(&self, local: &ManagerLocal) -> Vec<Turn> {
+    pub fn fair_turns(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
         let mut turns = self.turns(local);
-        if let Life::Waits { confirmed, .. } = local.life {
-            turns = self.turns(&ManagerLocal {
-                life: Life::Waits { confirmed, asked: false },
+        if let MemberState::Joining { confirmed, .. } = local.member_state {
+            turns = self.turns(&ReplicaNodeState {
+                member_state: MemberState::Joining { confirmed, asked: false },
                 ..local.clone()
             });
-            turns.push(Turn::Asks);
+            turns.push(MembershipEvent::RequestConfirmations);
         }
-        turns.retain(|turn| !matches!(turn, Turn::BackedUp | Turn::Restored));
+        turns.retain(|turn| !matches!(turn, MembershipEvent::BackedUp | MembershipEvent::Restored));
         turns.truncate(1);
         turns
     }
 
     /// Applies a change in the life cycle of the replica.
-    pub fn turn(&self, local: &ManagerLocal, turn: Turn) -> (ManagerLocal, Vec<Sent>) {
+    pub fn turn(
+        &self,
+        local: &ReplicaNodeState,
+        turn: MembershipEvent,
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
         let mut next = local.clone();
         match turn {
-            Turn::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
-            Turn::Restored => {
+            MembershipEvent::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
+            MembershipEvent::Restored => {
                 let empty = || Replica::empty(self.node.membership.writable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
                 self.reboot(&mut next);
-                next.life = Life::Restored;
-                next.said = 0;
+                next.member_state = MemberState::Restored;
+                next.gossiped_to = 0;
             }
-            Turn::Lost => {
-                next.life = Life::Lost;
+            MembershipEvent::Lost => {
+                next.member_state = MemberState::Lost;
                 next.backup = None;
             }
-            Turn::Records => {
-                next.life = Life::Recorded;
-                next.said = 0;
+            MembershipEvent::RecordReplacement => {
+                next.member_state = MemberState::Reconfigured;
+                next.gossiped_to = 0;
                 let starts_epoch =
                     self.node_of(&next).membership.epoch == self.node.membership.epoch + 1;
-                if self.duties && !(starts_epoch && widens_faithfully(&local.disk)) {
-                    next.broken |= broken::UNSOUND;
+                if self.step_properties && !(starts_epoch && widens_faithfully(&local.disk)) {
+                    next.violations |= violation::UNSOUND;
                 }
                 self.reboot(&mut next);
                 let newcomers = self.node_of(&next).membership;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
                 return (next, newcomer.map(|to| self.says(to, RECORDED.to_vec())).collect());
             }
-            Turn::Asks => {
+            MembershipEvent::RequestConfirmations => {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
                 return (next, peers.map(|to| self.says(to, ASKS.to_vec())).collect());
             }
-            Turn::Copies(from) => {
-                let Life::Waits { confirmed, .. } = local.life else { unreachable!("it waits") };
-                next.life = Life::Waits { confirmed, asked: true };
+            MembershipEvent::RequestSnapshot(from) => {
+                let MemberState::Joining { confirmed, .. } = local.member_state else {
+                    unreachable!("it waits")
+                };
+                next.member_state = MemberState::Joining { confirmed, asked: true };
                 return (next, vec![self.says(from, COPY.to_vec())]);
             }
         }
@@ -143,81 +187,83 @@ impl Manager {
     /// for all others.
     pub(super) fn apart(
         &self,
-        local: &ManagerLocal,
+        local: &ReplicaNodeState,
         input: &Input<Application>,
-    ) -> Option<(ManagerLocal, Vec<Sent>)> {
+    ) -> Option<(ReplicaNodeState, Vec<Outgoing>)> {
         let ignored = || Some((local.clone(), Vec::new()));
-        match (local.life, input) {
-            (Life::Lost, _) | (Life::Restored, Input::Message(_, Message::Update(_))) => ignored(),
+        match (local.member_state, input) {
+            (MemberState::Lost, _)
+            | (MemberState::Restored, Input::Message(_, Message::Update(_))) => ignored(),
             (
-                Life::Waits { confirmed, asked },
+                MemberState::Joining { confirmed, asked },
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
             ) => {
                 let mut next = local.clone();
                 match body.as_slice() {
                     RECORDED => {
-                        next.life = Life::Waits { confirmed: confirmed | 1 << from.0, asked };
+                        next.member_state =
+                            MemberState::Joining { confirmed: confirmed | 1 << from.0, asked };
                     }
                     copy => self.install(&mut next, copy),
                 }
                 Some((next, Vec::new()))
             }
-            (Life::Waits { .. }, _) => ignored(),
-            (Life::Recorded, Input::Message(Sender::Replica(from), Message::Tell { body, .. }))
-                if body == COPY =>
-            {
-                let ManagerLocal { disk, received, forgotten, .. } = local.clone();
+            (MemberState::Joining { .. }, _) => ignored(),
+            (
+                MemberState::Reconfigured,
+                Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
+            ) if body == COPY => {
+                let ReplicaNodeState { disk, received, forgotten, .. } = local.clone();
                 let copy = Copy { replica: disk, received, forgotten };
                 let body = postcard::to_allocvec(&copy).expect("a replica can be encoded");
                 Some((local.clone(), vec![self.says(*from, body)]))
             }
-            (Life::Recorded, Input::Message(Sender::Replica(from), Message::Tell { body, .. }))
-                if body == ASKS =>
-            {
-                Some((local.clone(), vec![self.says(*from, RECORDED.to_vec())]))
-            }
+            (
+                MemberState::Reconfigured,
+                Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
+            ) if body == ASKS => Some((local.clone(), vec![self.says(*from, RECORDED.to_vec())])),
             _ => None,
         }
     }
 
     /// Installs the copy, which is durable before any further message is sent.
-    fn install(&self, next: &mut ManagerLocal, copy: &[u8]) {
+    fn install(&self, next: &mut ReplicaNodeState, copy: &[u8]) {
         let Copy { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
         next.disk = replica;
         next.received = received;
         next.forgotten = forgotten;
-        next.life = Life::Recorded;
+        next.member_state = MemberState::Reconfigured;
         self.reboot(next);
     }
 
     /// Starts the replica from its disk in its present role.
-    fn reboot(&self, next: &mut ManagerLocal) {
+    fn reboot(&self, next: &mut ReplicaNodeState) {
         let (state, broken) = self.boot(self.node_of(next), next.disk.clone());
         next.state = state;
-        next.broken |= broken;
+        next.violations |= broken;
     }
 
-    fn says(&self, to: ReplicaId, body: Vec<u8>) -> Sent {
+    fn says(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
         let ts = self.node.membership.zero();
         (Destination::Replica(to), Message::Tell { ts, body })
     }
 }
 
-impl ManagerLocal {
+impl ReplicaNodeState {
     /// Returns whether the replica has left the cluster.
     pub fn is_lost(&self) -> bool {
-        matches!(self.life, Life::Restored | Life::Lost)
+        matches!(self.member_state, MemberState::Restored | MemberState::Lost)
     }
 
     /// Returns whether the replica still waits for its copy of the data.
-    pub fn waits_for_copy(&self) -> bool {
-        matches!(self.life, Life::Waits { .. })
+    pub fn is_joining(&self) -> bool {
+        matches!(self.member_state, MemberState::Joining { .. })
     }
 
     /// Returns whether the replica sends messages without being asked.
-    pub fn speaks(&self) -> bool {
-        !self.waits_for_copy() && !self.is_lost()
+    pub fn is_active(&self) -> bool {
+        !self.is_joining() && !self.is_lost()
     }
 }
 
