@@ -4,7 +4,6 @@ use crate::common::hosts::{self, address};
 use chinwag::{
     AppliedUpdate, Client, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since,
     Timestamp,
-    command::{AsJson, Syntax},
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
     host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
     net::{Clock, Transport},
@@ -17,6 +16,7 @@ use chinwag::{
     storage::{MemoryStorage, Storage},
     wire::Schema,
 };
+use chinwag_cli::Syntax;
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -79,6 +79,8 @@ data! {
     #[derive(Default)]
     struct Shelf(Vec<Item>);
 }
+
+impl Syntax for Shelf {}
 
 impl Service for Shelf {
     type Op = Item;
@@ -381,7 +383,7 @@ fn ordinary_types_survive_the_command_line() {
     for item in items.into_iter().chain(fractions) {
         let text = serde_json::to_string(&item).unwrap();
 
-        assert_eq!(AsJson::<Shelf>::parse_update(&[&text]), Ok(item));
+        assert_eq!(Shelf::parse_update(&[&text]), Ok(item));
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
 use chinwag::{
     Notification, NotificationKind, Service,
-    command::AsJson,
+    encoding::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceTable},
     host::{HostConfig, Input, POLLS_MAX},
     protocol::{Membership, Refusal, Sender, ServiceTypes},
     services::Counter,
@@ -107,5 +107,8 @@ fn subscriber_of_another_version_is_refused() {
 
 #[test]
 fn service_of_a_user_selects_its_updates() {
-    assert_eq!(AsJson::<Counter>::concerns(&0, &()), Some(true));
+    let concerns =
+        || ErasedService::concerns(&ErasedOp::new::<Counter>(0), &ErasedQuery::new::<Counter>(()));
+
+    assert_eq!(ServiceTable::of::<Counter>().scope(concerns), Some(true));
 }

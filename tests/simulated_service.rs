@@ -2,10 +2,7 @@
 //! because it selects the service for the whole process.
 
 use chinwag::{
-    AppliedUpdate, Model, Service,
-    command::{AsJson, Only},
-    model,
-    protocol::Request,
+    AppliedUpdate, Model, Service, encoding::erased::ServiceTable, model, protocol::Request,
 };
 use chinwag_simulator::{Plan, user_services};
 use serde::{Deserialize, Serialize};
@@ -36,7 +33,7 @@ impl Service for Largest {
 /// The reduced plan of a failure can have a different seed than the original run.
 #[test]
 fn plan_keeps_its_model_when_its_seed_changes() {
-    user_services::install::<Only<AsJson<Largest>>>().unwrap();
+    user_services::install(&[ServiceTable::of::<Largest>()]).unwrap();
     for seed in 0..6 {
         let plan = Plan { seed: seed + 1, ..Plan::of_seed(seed, false) };
         let again = Plan::parse(&plan.to_string()).unwrap();

@@ -11,7 +11,14 @@ use crate::{
     node::UNLIMITED,
     user_service::{SUBJECTS, Subject},
 };
-use chinwag::{AppliedUpdate, Datum, Order, Service, Timestamp, encoding, protocol::Request};
+use chinwag::{
+    AppliedUpdate, Datum, Order, Service, Timestamp,
+    encoding::{
+        self,
+        erased::{ErasedService, ServiceTable},
+    },
+    protocol::Request,
+};
 use std::sync::{PoisonError, RwLock};
 
 /// Maximum number of replicas in a user's model.
@@ -173,6 +180,24 @@ pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static 
 fn comes_back<S: Service>(what: &str, value: &impl Datum) -> Result<(), String> {
     let stored = encoding::encode_checked::<S, _>(value).map(drop);
     stored.map_err(|why| format!("the {what} {value:?} cannot be stored and read again: {why}"))
+}
+
+/// Returns the models of a program's service, and installs the service for the threads that search them. Only
+/// the program `chinwag` has several services, and these have no models.
+///
+/// # Errors
+///
+/// A message for the author of the service.
+pub fn models_of(services: &[&'static ServiceTable]) -> Result<Vec<Model>, String> {
+    let [service] = services else { return Ok(Vec::new()) };
+    service.install();
+    ErasedService::models().into_iter().map(model).collect()
+}
+
+/// Returns the error message for a command that needs models, if these services have none.
+pub fn no_models(services: &[&'static ServiceTable]) -> String {
+    let names: Vec<_> = services.iter().map(|service| service.name()).collect();
+    format!("the service {} has no models: list some in `Service::models`", names.join(", "))
 }
 
 /// Returns a user's model as one of this crate.

@@ -10,6 +10,9 @@ pub(crate) mod toml_writer;
 
 pub use toml_reader::{from_secret_toml, secret_file_name};
 
+pub mod erased;
+pub(crate) mod tracer;
+
 mod cbor_reader;
 mod cbor_writer;
 mod compact;
@@ -80,34 +83,81 @@ pub(crate) fn check_request<S: Service, T: Datum>(request: &T) -> Result<(), Dat
 
 /// Compares a value with its decoded copy. A value with a NaN equals nothing, so only its bytes count.
 #[expect(clippy::eq_op, reason = "this finds a NaN")]
-pub(crate) fn check_equal<T: PartialEq>(value: &T, decoded: &T) -> Result<(), DataError> {
+pub(crate) fn check_equal<T: Datum>(value: &T, decoded: &T) -> Result<(), DataError> {
     if value == decoded || decoded != decoded {
         return Ok(());
     }
     Err(DataError::new(format_args!(
         "`{}` differs after decoding. Look for `serde(skip)` and ambiguous untagged variants",
-        std::any::type_name::<T>()
+        erased::object(value).map_or(std::any::type_name::<T>(), |object| object.type_name())
     )))
 }
 
 /// Encodes data at the end of a buffer.
 pub(crate) fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Result<(), DataError> {
+    if const { S::IS_ERASED }
+        && let Some(object) = erased::object(value)
+    {
+        return object.append(out);
+    }
     guard(|| {
-        if const { is_compact::<S>() } {
+        if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
             compact::append(value, out)
-        } else {
+        } else if const { can_use::<S>(Encoding::SelfDescribing) } {
             cbor_writer::append(value, out)
+        } else {
+            unreachable!("a service has one of the encodings")
         }
     })
 }
 
 /// Returns the size of the encoded data, in bytes.
 pub(crate) fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
-    if const { is_compact::<S>() } {
+    if const { S::IS_ERASED }
+        && let Some(object) = erased::object(value)
+    {
+        return object.size();
+    }
+    if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
         postcard::experimental::serialized_size(value).map_err(DataError::new)
     } else {
         encode::<S, T>(value).map(|bytes| bytes.len())
     }
+}
+
+/// Encodes a struct whose first field is `value: S`. The parameter `rest` has `()` in this field.
+///
+/// The bytes are those of the whole struct. The value is encoded apart, because it is the largest part of a
+/// snapshot, and erased data are slow inside other types.
+pub(crate) fn encode_with_value<S: Service, T: Datum>(
+    value: &S,
+    rest: &T,
+) -> Result<Vec<u8>, DataError> {
+    let (head, unit) = before_rest::<S>();
+    let mut bytes = head.to_vec();
+    append::<S, S>(value, &mut bytes).map_err(in_value::<S>)?;
+    let rest = encode::<S, T>(rest)?;
+    let rest = rest.strip_prefix(head).and_then(|rest| rest.strip_prefix(unit));
+    bytes.extend_from_slice(rest.expect("the first field is `value: ()`"));
+    Ok(bytes)
+}
+
+/// Decodes the result of [`encode_with_value`].
+pub(crate) fn decode_with_value<S: Service, T: Datum>(bytes: &[u8]) -> Result<(S, T), DataError> {
+    let (head, unit) = before_rest::<S>();
+    let bytes = bytes.strip_prefix(head).ok_or_else(|| DataError::new("missing field `value`"))?;
+    let (value, rest) = take::<S, S>(bytes, Origin::Replica).map_err(in_value::<S>)?;
+    Ok((value, decode::<S, T>(&[head, unit, rest].concat())?))
+}
+
+/// Returns the bytes of a struct before the content of its first field `value`, and the bytes of `()`.
+fn before_rest<S: Service>() -> (&'static [u8], &'static [u8]) {
+    // In CBOR: the beginning of a map and a text of five bytes, and null.
+    if is_compact::<S>() { (b"", b"") } else { (b"\xbf\x65value", b"\xf6") }
+}
+
+fn in_value<S: Service>(error: DataError) -> DataError {
+    if is_compact::<S>() { error } else { error.inside("value") }
 }
 
 /// Decodes the data at the beginning of `bytes`, and returns them with the remaining bytes.
@@ -118,11 +168,18 @@ pub(crate) fn take<S: Service, T: Datum>(
     bytes: &[u8],
     origin: Origin,
 ) -> Result<(T, &[u8]), DataError> {
+    if const { S::IS_ERASED }
+        && let Some(taken) = erased::take(bytes, origin)
+    {
+        return taken;
+    }
     let (value, rest) = guard(|| {
-        if const { is_compact::<S>() } {
+        if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
             compact::take::<T>(bytes, origin)
-        } else {
+        } else if const { can_use::<S>(Encoding::SelfDescribing) } {
             cbor_reader::take::<T>(bytes, origin.depth_max())
+        } else {
+            unreachable!("a service has one of the encodings")
         }
     })?;
     // The schema of a compact service is complete, so the other replica has exactly the same types.
@@ -152,9 +209,14 @@ pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
     cbor_reader::typed_integers::<T>(&bytes)
 }
 
-/// In a `const` block, this keeps the compiler from generating code for the unused encoding.
-const fn is_compact<S: Service>() -> bool {
-    matches!(S::ENCODING, Encoding::Compact)
+/// Returns whether a service can have this encoding. In a `const` block, this keeps the compiler from
+/// generating code for the other one.
+pub(crate) const fn can_use<S: Service>(encoding: Encoding) -> bool {
+    S::IS_ERASED || S::ENCODING as u8 == encoding as u8
+}
+
+fn is_compact<S: Service>() -> bool {
+    S::encoding() == Encoding::Compact
 }
 
 fn whole<T>((value, rest): (T, &[u8])) -> Result<T, DataError> {

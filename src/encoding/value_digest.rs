@@ -4,12 +4,14 @@
 //! prefix of another one. A set or map contributes the sorted digests of its entries, because a sum of
 //! digests would not resist collisions.
 
-use super::{DEPTH_MAX, DataError, is_compact, sequence_order::SequenceOrder};
+use super::{
+    DEPTH_MAX, DataError, erased::ErasedService, is_compact, sequence_order::SequenceOrder,
+};
 use crate::protocol::{Service, Timestamp};
 use serde::{Deserialize, Serialize, Serializer, ser};
 use sha2::{Digest, Sha256};
 use std::{
-    any::type_name,
+    any::{Any, type_name},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     ptr,
@@ -41,6 +43,11 @@ impl ValueDigest {
     /// Returns `None` if the service opts out. Fails if the service panics, if its `Serialize` fails, or if
     /// the data exceed [`DEPTH_MAX`]. The time is proportional to the size of the value.
     pub fn of<S: Service>(value: &S, value_ts: &Timestamp) -> Result<Option<Self>, DataError> {
+        if const { S::IS_ERASED }
+            && let Some(erased) = (value as &dyn Any).downcast_ref::<ErasedService>()
+        {
+            return erased.digest(value_ts);
+        }
         // Unwinding is safe, because the service gets only a shared reference to the value.
         catch_unwind(AssertUnwindSafe(|| {
             // Cloning a value that is too deep would overflow the stack, which ends the process.

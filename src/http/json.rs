@@ -5,8 +5,7 @@
 //! In a request, every integer can be text or a number.
 
 use crate::{
-    encoding::check_json_fields,
-    encoding::typed_integers,
+    encoding::{can_use, check_json_fields, typed_integers},
     protocol::{Datum, Encoding, Service},
 };
 use serde::{
@@ -73,7 +72,7 @@ pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
 /// Writes data of a service. An integer stays a number where serde would take text for a string, as in a
 /// [`Value`] or a tagged enum, unless JavaScript would round it.
 pub fn write_data<S: Service>(value: &impl Datum) -> Result<Vec<u8>, serde_json::Error> {
-    if const { matches!(S::ENCODING, Encoding::Compact) } {
+    if const { !can_use::<S>(Encoding::SelfDescribing) } || S::encoding() == Encoding::Compact {
         return write(value);
     }
     let typed = typed_integers(value).map_err(serde_json::Error::custom)?.into_iter();

@@ -61,9 +61,9 @@ pub use sequencer::{
     BARRIER_TRIES_MAX, Ballot, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX, Proposal, Sequencing,
     View, Votes,
 };
+pub(crate) use service::reason_to_decline;
 pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Model, Order, Request, Service,
     ServiceTypes,
 };
-pub(crate) use service::{Property, reason_to_decline};
 pub use timestamp::{ReplicaId, Timestamp};

@@ -50,33 +50,6 @@ impl<S: Service> Model<S> {
         self.losses = true;
         self
     }
-
-    /// Adapts the model to a service that wraps this one.
-    pub(crate) fn wrapped<W>(self, inner: fn(&W) -> &S) -> Model<W>
-    where
-        W: Service<Op = S::Op, Query = S::Query>,
-    {
-        let request = |request| match request {
-            Request::Update(op) => Request::Update(op),
-            Request::Independent(op) => Request::Independent(op),
-            Request::Query(query) => Request::Query(query),
-            Request::Tell { to, body } => Request::Tell { to, body },
-        };
-        let clients = self.clients.into_iter();
-        let property = |(name, holds): (String, crate::protocol::Property<S>)| {
-            let holds: crate::protocol::Property<W> =
-                Arc::new(move |value: &W| holds(inner(value)));
-            (name, holds)
-        };
-        Model {
-            name: self.name,
-            replicas: self.replicas,
-            clients: clients.map(|all| all.into_iter().map(request).collect()).collect(),
-            properties: self.properties.into_iter().map(property).collect(),
-            crashes: self.crashes,
-            losses: self.losses,
-        }
-    }
 }
 
 impl<S: Service> fmt::Debug for Model<S> {

@@ -12,7 +12,7 @@ pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
-    AppliedUpdate, ClientId, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
+    AppliedUpdate, ClientId, Datum, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
     ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Timestamp, View, Votes, Watermarks,
     pending::Pending,
     rules::{Forgetting, Known},
@@ -64,12 +64,13 @@ pub enum Change<S: Service> {
 /// The data with its log and timestamps.
 ///
 /// The fields are private, because [`Replica::commit`] is the only way to change them.
+/// `V` differs from `S` only while a snapshot is written or read: see [`Replica::with_value`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[derive_where(Eq, Hash; S: Hashable)]
-#[serde(bound = "")]
-pub struct Replica<S: Service> {
-    /// The data.
-    value: S,
+#[derive_where(Eq, Hash; S: Hashable, V)]
+#[serde(bound = "V: Datum")]
+pub struct Replica<S: Service, V = S> {
+    /// The data. Snapshots rely on the name of this field, and on its being the first.
+    value: V,
     /// The merged timestamps of all applied records. `replica_ts` covers it.
     value_ts: Timestamp,
     /// For each origin, the number of its records that have arrived, without gaps.

@@ -148,6 +148,10 @@ pub trait Service: Datum + Default {
     /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
     const ENCODING: Encoding = Encoding::SelfDescribing;
 
+    /// Whether this type stands for a service that is chosen at run time: see `encoding/erased`.
+    #[doc(hidden)]
+    const IS_ERASED: bool = false;
+
     /// Returns the name: [`Service::NAME`], or else the name of the type.
     fn name() -> &'static str {
         if !Self::NAME.is_empty() {
@@ -362,7 +366,7 @@ pub enum Request<S: Service> {
 }
 
 /// A property of the value of a service.
-pub(crate) type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
+type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
 
 /// A small cluster and the requests of its clients, for the model checker.
 ///
@@ -396,15 +400,19 @@ pub struct Model<S: Service> {
 
 /// How a service reads data of earlier versions.
 pub struct Migrations<S: Service> {
-    /// The conversions, each an `Earlier<S>` of the runtime. The protocol does not depend on that type.
-    pub(crate) earlier: Vec<Box<dyn Any + Send + Sync>>,
+    /// The migration from the version before. Its type belongs to `encoding`, which the protocol does not know.
+    pub(crate) last: Option<&'static (dyn Any + Send + Sync)>,
     service: PhantomData<S>,
 }
 
 impl<S: Service> Migrations<S> {
     /// This version reads no data of earlier versions.
     pub fn none() -> Self {
-        Self { earlier: Vec::new(), service: PhantomData }
+        Self::new(None)
+    }
+
+    pub(crate) fn new(last: Option<&'static (dyn Any + Send + Sync)>) -> Self {
+        Self { last, service: PhantomData }
     }
 }
 

@@ -3,12 +3,12 @@
 
 use crate::{
     config::Config,
+    encoding::erased::Earlier,
     host::{HostError, replica_manager},
     protocol::{ReplicaId, ReplicaManager, Service},
     storage::{
         Disk, FileStorage, Identity, Storage, StorageError, migration::recover_from, snapshot,
     },
-    wire::earlier::earlier,
 };
 use std::path::Path;
 
@@ -34,7 +34,8 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
         |config: &Config| Identity { types: types.clone(), ..config.identity::<S>(id) } == found;
     let Some(epoch) = all.iter().position(is_found) else { return Ok(Recorded::default()) };
     let replaced = all.len() - 1 - epoch;
-    let version = Some(types.types().version).filter(|version| earlier::<S>(*version).is_some());
+    let version =
+        Some(types.types().version).filter(|version| Earlier::find::<S>(*version).is_some());
     if replaced == 0 && version.is_none() {
         return Ok(Recorded::default());
     }

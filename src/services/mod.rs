@@ -26,3 +26,17 @@ pub use or_set::{OrSet, OrSetOp};
 pub use stamps::Stamps;
 pub use store::{PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 pub use transcript::Transcript;
+
+/// The services of the program `chinwag`, with the default first. The programs share this one compiled copy.
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub static READY_MADE: [&crate::encoding::erased::ServiceTable; 5] = {
+    use crate::encoding::erased::ServiceTable;
+    [
+        ServiceTable::of::<Store>(),
+        ServiceTable::of::<Counter>(),
+        ServiceTable::of::<OrSet>(),
+        ServiceTable::of::<BulletinBoard>(),
+        ServiceTable::of::<BankAccount>(),
+    ]
+};

@@ -10,7 +10,8 @@ use crate::{
 
 /// Encodes a replica, and checks that its value can be recovered from the result.
 pub(crate) fn encode<S: Service>(replica: &Replica<S>) -> Result<Vec<u8>, StateError> {
-    let snapshot = encoding::encode::<S, _>(replica).map_err(StateError::Unwritable)?;
+    let snapshot = encoding::encode_with_value(replica.value(), &replica.with_value(()))
+        .map_err(StateError::Unwritable)?;
     check_length(&snapshot)?;
     let recovered = decode::<S>(&snapshot).map_err(StateError::Unwritable)?;
     encoding::check_equal(replica.value(), recovered.value()).map_err(StateError::Unwritable)?;
@@ -18,7 +19,8 @@ pub(crate) fn encode<S: Service>(replica: &Replica<S>) -> Result<Vec<u8>, StateE
 }
 
 pub(crate) fn decode<S: Service>(snapshot: &[u8]) -> Result<Replica<S>, DataError> {
-    encoding::decode::<S, _>(snapshot)
+    let (value, rest) = encoding::decode_with_value::<S, Replica<S, ()>>(snapshot)?;
+    Ok(rest.with_value(value))
 }
 
 /// Encodes a replica for another program. The types follow the snapshot, because that program can have others.

@@ -8,12 +8,12 @@
 
 pub(crate) use crate::wire::{DecodeError, EncodeError};
 use crate::{
-    encoding::{self, Append, DataError, Origin},
+    encoding::{self, Append, DataError, Origin, erased::Earlier},
     protocol::{
         ClientId, Datum, LogRecord, Membership, RecordKey, ReplicaId, RequestId, Serial, Service,
         ServiceTypes, Timestamp, Update,
     },
-    wire::{Earlier, earlier::earlier},
+    wire::Schema,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
@@ -235,12 +235,12 @@ impl<'a> Reader<'a> {
     }
 
     /// The version of the service that wrote the bytes, if it is another one.
-    fn earlier<S: Service>(&self) -> Result<Option<Earlier<S>>, DecodeError> {
+    fn earlier<S: Service>(&self) -> Result<Option<Earlier>, DecodeError> {
         match self.types::<S>().version {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
             version if version == S::version() => Ok(None),
-            version => earlier(version)
-                .filter(|earlier| earlier.schema.types().fits(self.types::<S>()))
+            version => Earlier::find::<S>(version)
+                .filter(|earlier| Schema::of_table(earlier.table()).types().fits(self.types::<S>()))
                 .map(Some)
                 .ok_or(DecodeError::ServiceVersion),
         }
@@ -250,7 +250,7 @@ impl<'a> Reader<'a> {
     pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
         match self.earlier::<S>()? {
             None => self.data(encoding::take::<S, _>),
-            Some(earlier) => self.data(&*earlier.op),
+            Some(earlier) => self.data(|bytes, origin| earlier.take_op::<S>(bytes, origin)),
         }
     }
 
@@ -258,7 +258,9 @@ impl<'a> Reader<'a> {
     pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
         match self.earlier::<S>()? {
             None => self.data(encoding::take::<S, _>),
-            Some(earlier) => self.data(&*earlier.query)?.ok_or(DecodeError::ServiceVersion),
+            Some(earlier) => self
+                .data(|bytes, origin| earlier.take_query::<S>(bytes, origin))?
+                .ok_or(DecodeError::ServiceVersion),
         }
     }
 

@@ -7,7 +7,7 @@
 //! sender's types, and those between replicas also with a [`InstanceId`](crate::wire::InstanceId).
 
 use crate::{
-    encoding::DataError,
+    encoding::{DataError, erased::Earlier},
     protocol::{
         ClientId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
         ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
@@ -17,7 +17,6 @@ use crate::{
         GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, INSTANCE_ID_BYTES, MAGIC,
         MESSAGE_BYTES_MAX, Packet, Reader, Writer,
         codec::record_bytes,
-        earlier::earlier,
         long::check_length,
         payload::{self, direction},
         versions::{service_version, version_byte},
@@ -176,7 +175,8 @@ impl Codec {
         if version == S::version() {
             out.data::<S>(answer);
         } else {
-            let written = earlier::<S>(version).and_then(|earlier| (earlier.answer)(answer));
+            let written =
+                Earlier::find::<S>(version).and_then(|earlier| earlier.encode_answer::<S>(answer));
             let missing = || EncodeError::Service(DataError::new("the answer has no migration"));
             out.raw(&written.ok_or_else(missing)?);
         }

@@ -15,7 +15,6 @@ pub(crate) use chunks::{IncomingTransfer, OutgoingTransfer, TransferId};
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub(crate) use codec::{Reader, Writer};
 pub use conflict::{Conflict, Rejection};
-pub(crate) use earlier::{Earlier, Recover};
 pub(crate) use evidence::Evidence;
 pub use instance::{INSTANCE_ID_BYTES, InstanceId};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
@@ -38,7 +37,6 @@ pub(crate) mod codec;
 pub(crate) mod compact;
 pub(crate) mod comparison;
 mod datagram;
-pub(crate) mod earlier;
 pub(crate) mod error;
 mod evidence;
 pub(crate) mod long;
@@ -51,7 +49,6 @@ mod status;
 pub(crate) mod status_payload;
 #[cfg(test)]
 mod tests;
-mod tracer;
 pub(crate) mod transfers;
 pub(crate) mod versions;
 

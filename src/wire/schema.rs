@@ -1,8 +1,13 @@
-//! The schema of a service, by which a changed type with an unchanged version is noticed. `tracer.rs` finds
-//! the structure of the types.
+//! The schema of a service, by which a changed type with an unchanged version is noticed.
+//! `encoding/tracer.rs` finds the structure of the types.
 
-use super::tracer::{OPAQUE, describe};
-use crate::protocol::{Encoding, Service, ServiceTypes};
+use crate::{
+    encoding::{
+        erased::ServiceTable,
+        tracer::{OPAQUE, describe_service},
+    },
+    protocol::{Encoding, Service, ServiceTypes},
+};
 use std::{
     any::TypeId,
     collections::BTreeMap,
@@ -25,20 +30,23 @@ pub struct Schema {
 impl Schema {
     /// Returns the schema of a service.
     pub fn of<S: Service>() -> Self {
-        // The result is cached, because every session needs it.
+        if const { S::IS_ERASED } {
+            Self::of_table(ServiceTable::current())
+        } else {
+            Self::cached(TypeId::of::<S>(), S::version(), describe_service::<S>)
+        }
+    }
+
+    /// Returns the schema of an erased service.
+    pub(crate) fn of_table(table: &ServiceTable) -> Self {
+        Self::cached(table.type_id, table.version, table.describe)
+    }
+
+    /// The result is cached, because every session needs it.
+    fn cached(service: TypeId, version: u32, describe: fn() -> String) -> Self {
         static KNOWN: Mutex<BTreeMap<TypeId, Schema>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        let trace = || {
-            let parts = [
-                format!("encoding: {:?}\n", S::encoding()),
-                describe::<S>("value", S::encoding()),
-                describe::<S::Op>("operation", S::encoding()),
-                describe::<S::Query>("query", S::encoding()),
-                describe::<S::Answer>("answer", S::encoding()),
-            ];
-            Self::new(S::version(), &parts.concat())
-        };
-        known.entry(TypeId::of::<S>()).or_insert_with(trace).clone()
+        known.entry(service).or_insert_with(|| Self::new(version, &describe())).clone()
     }
 
     pub(crate) fn new(version: u32, text: &str) -> Self {

@@ -31,7 +31,7 @@ mod verified;
 mod verify;
 mod walk;
 
-use chinwag::command::Services;
+use chinwag::encoding::erased::ServiceTable;
 use cli::{Cli, Command};
 use console::Console;
 use lab::Wanted;
@@ -67,9 +67,13 @@ pub fn main() -> ExitCode {
 
 /// Runs the commands of `check` for the services of another program: `words` are those that follow its word
 /// `check`.
-pub fn check<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub fn check(
+    program: &str,
+    services: &[&'static ServiceTable],
+    words: impl IntoIterator<Item = OsString>,
+) -> ExitCode {
     let cli = Cli::read(&format!("{program} check"), words);
-    match Subject::of::<P>(program, cli.command.as_ref()) {
+    match Subject::of(program, services, cli.command.as_ref()) {
         Ok(subject) => subject.install(),
         Err(Complaint(why)) => {
             Console::of(&cli.common).error(&why);

@@ -14,7 +14,7 @@ use std::{path::Path, time::Instant};
 /// Checks a directory: exit 0 if the run is one of the model's, 1 if not, 3 if the trace is incomplete.
 pub fn trace(directory: &Path, common: &Common, console: &Console) -> Ended {
     let started = Instant::now();
-    let verdict = (subject().check_traces)(directory);
+    let verdict = chinwag_models::trace::check_directory(directory, &subject().services);
     let verdict = verdict.map_err(|error| Complaint(error.to_string()))?;
     let elapsed = started.elapsed().as_secs_f64();
     let exit = match &verdict {

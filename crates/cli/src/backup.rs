@@ -1,9 +1,9 @@
 //! `chinwag backup` and `chinwag restore`.
 
-use crate::{Failure, config_with, contents, read_config, status, with};
+use crate::{CliError, config_with, contents, read_config, services, status};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    Config, ReplicaId,
-    command::{Services, Syntax, WithService},
+    ReplicaId,
     storage::{Backup, BackupError, is_empty, restore_start},
     wire::{Readiness, Status},
 };
@@ -64,170 +64,132 @@ pub struct RestoreArgs {
 }
 
 /// Takes a backup.
-pub fn backup<P: Services>(args: &BackupArgs) -> Result<(), Failure> {
+pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     if args.file.symlink_metadata().is_ok() {
         let file = args.file.display();
-        return Err(Failure::operator(format!("{file}: already exists; name another file")));
+        return Err(CliError::usage(format!("{file}: already exists; name another file")));
     }
-    let service = config.service.clone();
-    with::<P, _, _>(&args.config, &service, Take { args, config })
-}
-
-struct Take<'a> {
-    args: &'a BackupArgs,
-    config: Config,
-}
-
-impl WithService for Take<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { args, config } = self;
-        let wait = Duration::from_millis(args.timeout_ms);
-        let mut client = status::data_client::<S>(&config, wait)?;
-        let at = match args.at {
-            Some(at) if at < config.membership().replicas => ReplicaId(at),
-            Some(at) => {
-                let most = config.membership().replicas - 1;
-                return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
-            }
-            None => fullest(&client.statuses(wait.min(Duration::from_secs(1))))?,
-        };
-        let backup = client.backup(&config, at, wait).map_err(|error| failed(&error))?;
-        let to_output = args.file == Path::new("-");
-        if to_output {
-            backup.write(&mut io::stdout().lock()).map_err(|error| Failure::new(1, error))?
-        } else {
-            backup.save(&args.file).map_err(|error| failed(&error))?;
+    services::select_for(&config, &args.config)?;
+    let wait = Duration::from_millis(args.timeout_ms);
+    let mut client = status::data_client(&config, wait)?;
+    let at = match args.at {
+        Some(at) if at < config.membership().replicas => ReplicaId(at),
+        Some(at) => {
+            let most = config.membership().replicas - 1;
+            return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
-        let file = args.file.display();
-        let header = &backup.header;
-        let said = if args.json {
-            json!({ "file": file.to_string(), "backup": header }).to_string()
-        } else {
-            format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
-        };
-        if to_output {
-            eprintln!("{said}");
-        } else {
-            println!("{said}");
-        }
-        Ok(())
+        None => fullest(&client.statuses(wait.min(Duration::from_secs(1))))?,
+    };
+    let backup = client.backup(&config, at, wait).map_err(|error| failed(&error))?;
+    let to_output = args.file == Path::new("-");
+    if to_output {
+        backup.write(&mut io::stdout().lock()).map_err(|error| CliError::new(1, error))?
+    } else {
+        backup.save(&args.file).map_err(|error| failed(&error))?;
     }
+    let file = args.file.display();
+    let header = &backup.header;
+    let said = if args.json {
+        json!({ "file": file.to_string(), "backup": header }).to_string()
+    } else {
+        format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
+    };
+    if to_output {
+        eprintln!("{said}");
+    } else {
+        println!("{said}");
+    }
+    Ok(())
 }
 
 /// Returns the ready replica that holds the most updates.
-fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, Failure> {
+fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
     let ready = found.filter(|(_, status)| status.readiness() != Readiness::Recovering);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
-        .ok_or_else(|| Failure::new(1, "no replica is reachable and ready; see `chinwag status`"))
+        .ok_or_else(|| CliError::new(1, "no replica is reachable and ready; see `chinwag status`"))
 }
 
-fn failed(error: &BackupError) -> Failure {
+fn failed(error: &BackupError) -> CliError {
     let code = match error {
         BackupError::Silent(_) | BackupError::State(_) => 1,
         _ => 2,
     };
-    Failure::new(code, error)
+    CliError::new(code, error)
 }
 
 /// Makes the data directories of a new cluster. If anything is wrong with one of them, none is made.
-pub fn restore<P: Services>(args: &RestoreArgs) -> Result<(), Failure> {
+pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let configs: Vec<_> =
         args.config.iter().map(|path| read_config(path)).collect::<Result<_, _>>()?;
     for (path, config) in args.config.iter().zip(&configs) {
         let Some(replica) = &config.replica else {
             let path = path.display();
             let problem = "replica: missing; name the configuration of a replica";
-            return Err(Failure::operator(format!("{path}: {problem}")));
+            return Err(CliError::usage(format!("{path}: {problem}")));
         };
-        is_empty(&replica.data_dir).map_err(Failure::operator)?;
+        is_empty(&replica.data_dir).map_err(CliError::usage)?;
     }
-    let service = configs[0].service.clone();
-    with::<P, _, _>(&args.config[0], &service, Restore { args, configs })
-}
-
-struct Restore<'a> {
-    args: &'a RestoreArgs,
-    configs: Vec<Config>,
-}
-
-impl WithService for Restore<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { args, configs } = self;
-        let backup = read::<S>(&args.backup)?;
-        for config in &configs {
-            backup.check_service(&config.service).map_err(|error| failed(&error))?;
-        }
-        backup.replica::<S>().map_err(|error| failed(&error))?;
-        let start = restore_start();
-        for config in &configs {
-            config.restore::<S>(&backup, start).map_err(|error| failed(&error))?;
-            let replica = config.replica.as_ref().expect("it was just looked at");
-            let id = ReplicaId(replica.id);
-            let path = replica.data_dir.display();
-            if args.json {
-                let id = id.0;
-                let path = path.to_string();
-                println!("{}", json!({ "replica": id, "data_dir": path, "backup": backup.header }));
-            } else {
-                println!(
-                    "{path}: {id:?} of cluster {:?}, with {:?}",
-                    config.cluster, backup.header.holds
-                )
-            }
-        }
-        if !args.json {
-            println!("Restore all replicas from this backup, then start them without --init.");
-        }
-        Ok(())
+    services::select_for(&configs[0], &args.config[0])?;
+    let backup = read(&args.backup)?;
+    for config in &configs {
+        backup.check_service(&config.service).map_err(|error| failed(&error))?;
     }
+    backup.replica::<ErasedService>().map_err(|error| failed(&error))?;
+    let start = restore_start();
+    for config in &configs {
+        config.restore::<ErasedService>(&backup, start).map_err(|error| failed(&error))?;
+        let replica = config.replica.as_ref().expect("it was just looked at");
+        let id = ReplicaId(replica.id);
+        let path = replica.data_dir.display();
+        if args.json {
+            let id = id.0;
+            let path = path.to_string();
+            println!("{}", json!({ "replica": id, "data_dir": path, "backup": backup.header }));
+        } else {
+            println!(
+                "{path}: {id:?} of cluster {:?}, with {:?}",
+                config.cluster, backup.header.holds
+            )
+        }
+    }
+    if !args.json {
+        println!("Restore all replicas from this backup, then start them without --init.");
+    }
+    Ok(())
 }
 
 /// A backup from a file, or made of a copy of a data directory.
-fn read<S: Syntax>(path: &Path) -> Result<Backup, Failure> {
-    let backup = if path.is_dir() { Backup::of_directory::<S>(path) } else { Backup::read(path) };
+fn read(path: &Path) -> Result<Backup, CliError> {
+    let backup = if path.is_dir() {
+        Backup::of_directory::<ErasedService>(path)
+    } else {
+        Backup::read(path)
+    };
     backup.map_err(|error| failed(&error))
 }
 
 /// Checks a backup and prints its content.
-pub fn look<P: Services>(path: &Path, json: bool, all: bool) -> Result<(), Failure> {
+pub fn look(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
     let backup = Backup::read(path).map_err(|error| match error {
-        BackupError::Damaged(..) => Failure::new(1, error),
-        error => Failure::operator(error),
+        BackupError::Damaged(..) => CliError::new(1, error),
+        error => CliError::usage(error),
     })?;
-    let service = backup.header.service.clone();
-    with::<P, _, _>(path, &service, Look { backup, json, all })
-}
-
-struct Look {
-    backup: Backup,
-    json: bool,
-    all: bool,
-}
-
-impl WithService for Look {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { backup, json, all } = self;
-        let header = &backup.header;
-        contents::print(json, "backup", &json!(header), || {
-            let of = ReplicaId(header.replica);
-            let cluster = &header.cluster;
-            format!(
-                "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
-                header.service, header.made
-            )
-        });
-        let replica = backup.replica::<S>().map_err(|error| Failure::new(1, error))?;
-        contents::tell(&replica, json, all);
-        Ok(())
-    }
+    services::select(&backup.header.service)
+        .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))?;
+    let header = &backup.header;
+    contents::print(json, "backup", &json!(header), || {
+        let of = ReplicaId(header.replica);
+        let cluster = &header.cluster;
+        format!(
+            "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
+            header.service, header.made
+        )
+    });
+    let replica = backup.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
+    contents::tell(&replica, json, all);
+    Ok(())
 }

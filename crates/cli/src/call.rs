@@ -1,14 +1,19 @@
 //! `chinwag update` and `chinwag query`.
 
-use crate::{Failure, config_with, output::program_name, stop_flag, with};
+use crate::services::ErasedSyntax;
+use crate::{CliError, config_with, output::program_name, services, stop_flag};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     ClientError, Config, NotificationKind, Order, ReplicaId, Route, SessionError, SessionToken,
     Since,
     client::{self, Acknowledged, UdpClient},
-    command::{Services, Syntax, WithService},
     protocol::Refusal,
     server,
     wire::{MESSAGE_BYTES_MAX, SessionFile},
+};
+use chinwag::{
+    Position, Service,
+    encoding::erased::{ErasedOp, ErasedQuery},
 };
 use clap::Args;
 use serde_json::json;
@@ -43,7 +48,7 @@ pub struct CallArgs {
     #[arg(long)]
     token: Option<String>,
     /// Send the request to this replica only.
-    #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
+    #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
     /// How long to wait before giving up, in milliseconds.
     #[arg(long, default_value_t = 10_000)]
@@ -57,9 +62,11 @@ pub struct CallArgs {
     words: Vec<String>,
 }
 
-/// Options of `chinwag query` and `watch` only.
-#[derive(Args, Default)]
+/// Options of `chinwag query` and `watch`.
+#[derive(Args)]
 pub struct QueryArgs {
+    #[command(flatten)]
+    call: CallArgs,
     /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
     #[arg(long)]
     fresh: bool,
@@ -74,116 +81,115 @@ pub struct QueryArgs {
     limit: Option<u32>,
 }
 
-/// The kind of request.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Kind {
-    /// An update.
-    Update,
-    /// One answer.
-    Query,
-    /// Each new answer.
-    Watch(Since),
+/// Options of `chinwag watch`.
+#[derive(Args)]
+pub struct WatchArgs {
+    #[command(flatten)]
+    query: QueryArgs,
+    /// Continue after the notification with this position, which --json prints.
+    #[arg(long, value_name = "POSITION")]
+    since: Option<Position>,
 }
 
-/// Sends the request and prints the result.
-pub fn call<P: Services>(args: &CallArgs, reading: &QueryArgs, kind: Kind) -> Result<(), Failure> {
+/// Sends an update, and prints its timestamp.
+pub fn update(args: &CallArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let service = config.service.clone();
-    with::<P, _, _>(&args.config, &service, Call { args, reading, config, kind })
+    let service = services::select_for(&config, &args.config)?;
+    let words = with_input(&args.words, io::stdin())?;
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let op = (service.parse_update)(&words).map_err(CliError::usage)?;
+    let (mut client, session) = session(args, &config)?;
+    let result = send_update(service, &mut client, op, args.json);
+    save_session(&mut client, session).and(result)
 }
 
-/// Returns the help on the requests of each service, without the lines that only concern the other kind.
-pub fn requests<P: Services>(kind: &Kind) -> String {
-    let (heading, own, other) = match kind {
-        Kind::Update => ("Updates", "update ", "query "),
-        Kind::Query | Kind::Watch(_) => ("Queries", "query ", "update "),
+/// Sends a query, and prints its answer.
+pub fn query(args: &QueryArgs) -> Result<(), CliError> {
+    read(args, None)
+}
+
+/// Prints the answer to a query, and each later one.
+pub fn watch(args: &WatchArgs) -> Result<(), CliError> {
+    read(&args.query, Some(args.since.clone().map_or(Since::Now, Since::Position)))
+}
+
+/// Returns the help on the updates of each service.
+pub fn updates_help() -> String {
+    requests_help("Updates", "update ", "query ")
+}
+
+/// Returns the help on the queries of each service.
+pub fn queries_help() -> String {
+    requests_help("Queries", "query ", "update ")
+}
+
+/// Leaves out the lines that concern only the other kind of request.
+fn requests_help(heading: &str, own: &str, other: &str) -> String {
+    let of_service = |service: &ErasedSyntax| {
+        let lines = service.usage.lines();
+        let lines: Vec<_> =
+            lines.filter(|line| !line.starts_with(other) || line.contains(own)).collect();
+        format!("{heading} of the service {}:\n  {}", service.table.name(), lines.join("\n  "))
     };
-    let of_service = |name| {
-        let lines = P::with(name, Usage)?.lines();
-        let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
-        let lines: Vec<_> = lines.collect();
-        Some(format!("{heading} of the service {name}:\n  {}", lines.join("\n  ")))
+    services::all().iter().map(of_service).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Prints the answer to a query, and with `since` also its changes.
+fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
+    let args = &options.call;
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let service = services::select_for(&config, &args.config)?;
+    let mut words = with_input(&args.words, io::stdin())?;
+    let limit = options.limit.map(|limit| limit.to_string());
+    let page = [("--prefix", &options.prefix), ("--after", &options.after), ("--limit", &limit)];
+    for (name, value) in page {
+        words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
+    }
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let query = (service.parse_query)(&words).map_err(CliError::usage)?;
+    let (mut client, session) = session(args, &config)?;
+    if options.fresh {
+        // The selected replica may be read-only, so any replica can take the fence.
+        client.set_route(Route::Fastest);
+        client.synchronize().map_err(|error| failed(&error))?;
+        client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
+    }
+    // Otherwise, a query directly after an update could miss it.
+    else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
+        client.catch_up().map_err(|error| failed(&error))?;
+    }
+    let result = match since {
+        Some(since) => print_changes(service, &mut client, &query, since, args.json),
+        None => print_answer(service, &mut client, query, args.json),
     };
-    P::names().into_iter().filter_map(of_service).collect::<Vec<_>>().join("\n\n")
+    save_session(&mut client, session).and(result)
 }
 
-struct Usage;
-
-impl WithService for Usage {
-    type Output = &'static str;
-
-    fn run<S: Syntax>(self) -> &'static str {
-        S::USAGE
+fn save_session(
+    client: &mut UdpClient<ErasedService>,
+    session: Option<SessionFile>,
+) -> Result<(), CliError> {
+    // A false token of `--token` must not enter the file.
+    if let Some(session) = session.filter(|_| client.check_tokens().is_ok()) {
+        let saved = session.save(&client.token());
+        saved.map_err(|error| {
+            CliError::new(
+                1,
+                format!("the request succeeded, but the session was not saved: {error}"),
+            )
+        })?;
     }
-}
-
-struct Call<'a> {
-    args: &'a CallArgs,
-    reading: &'a QueryArgs,
-    config: Config,
-    kind: Kind,
-}
-
-impl WithService for Call<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { args, reading, config, kind } = self;
-        let mut words = with_input(&args.words, io::stdin())?;
-        let limit = reading.limit.map(|limit| limit.to_string());
-        let options =
-            [("--prefix", &reading.prefix), ("--after", &reading.after), ("--limit", &limit)];
-        for (name, value) in options {
-            words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
-        }
-        let words: Vec<_> = words.iter().map(String::as_str).collect();
-        let (op, query) = match kind {
-            Kind::Update => (Some(S::parse_update(&words).map_err(Failure::operator)?), None),
-            _ => (None, Some(S::parse_query(&words).map_err(Failure::operator)?)),
-        };
-        let (mut client, session) = session::<S>(args, &config)?;
-        let mut result = Ok(());
-        if let Some(op) = op {
-            result = result.and_then(|()| self::update(&mut client, op, args.json));
-        }
-        if let Some(query) = query {
-            if reading.fresh {
-                // The selected replica may be read-only, so any replica can take the fence.
-                client.set_route(Route::Fastest);
-                client.synchronize().map_err(|error| failed(&error))?;
-                client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
-            }
-            // Otherwise, a query directly after an update could miss it.
-            else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
-                client.catch_up().map_err(|error| failed(&error))?;
-            }
-            result = result.and_then(|()| match kind {
-                Kind::Watch(since) => watch(&mut client, &query, since, args.json),
-                _ => self::query(&mut client, query, args.json),
-            });
-        }
-        // A false token of `--token` must not enter the file.
-        if let Some(session) = session.filter(|_| client.check_tokens().is_ok()) {
-            let saved = session.save(&client.token());
-            saved.map_err(|error| {
-                Failure::new(
-                    1,
-                    format!("the request succeeded, but the session was not saved: {error}"),
-                )
-            })?;
-        }
-        result
-    }
+    Ok(())
 }
 
 /// The words, with the text of `input` in the place of a `-`.
-fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, Failure> {
+fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, CliError> {
     let mut words = words.to_vec();
     let mut places = words.iter_mut().filter(|word| *word == "-");
     let (Some(place), None) = (places.next(), places.next()) else { return Ok(words) };
     place.clear();
     let read = input.take(INPUT_BYTES_MAX).read_to_string(place);
-    read.map_err(|error| Failure::operator(format!("-: cannot read standard input: {error}")))?;
+    read.map_err(|error| CliError::usage(format!("-: cannot read standard input: {error}")))?;
     // The final newline comes from the shell and is not part of the value.
     if place.ends_with('\n') {
         place.pop();
@@ -191,12 +197,17 @@ fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, Failure
     Ok(words)
 }
 
-fn update<S: Syntax>(client: &mut UdpClient<S>, op: S::Op, as_json: bool) -> Result<(), Failure> {
+fn send_update(
+    service: &ErasedSyntax,
+    client: &mut UdpClient<ErasedService>,
+    op: ErasedOp,
+    as_json: bool,
+) -> Result<(), CliError> {
     let Acknowledged { id, ts } = client.update(op.clone()).map_err(|error| failed(&error))?;
     // The update is recorded, so an error of this query does not matter.
-    let answer = S::afterthought(&op).and_then(|query| client.query(query).ok());
-    let remark = answer.and_then(|answer| S::remark(&op, &answer));
-    let position = (S::order(&op) != Order::Causal).then(|| ts.ordered());
+    let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
+    let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
+    let position = (ErasedService::order(&op) != Order::Causal).then(|| ts.ordered());
     match (as_json, position) {
         (true, _) => {
             let token = client.token();
@@ -214,11 +225,12 @@ fn update<S: Syntax>(client: &mut UdpClient<S>, op: S::Op, as_json: bool) -> Res
     Ok(())
 }
 
-fn query<S: Syntax>(
-    client: &mut UdpClient<S>,
-    query: S::Query,
+fn print_answer(
+    service: &ErasedSyntax,
+    client: &mut UdpClient<ErasedService>,
+    query: ErasedQuery,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let mut next = Some(query);
     let mut is_first = true;
     while let Some(query) = next {
@@ -228,35 +240,36 @@ fn query<S: Syntax>(
             let answer = serde_json::to_value(&answer)
                 .map(|value| value.to_string())
                 .or_else(|_| serde_json::to_string(&answer))
-                .map_err(|error| Failure::new(1, format!("--json: {error}")))?;
+                .map_err(|error| CliError::new(1, format!("--json: {error}")))?;
             println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
-        } else if !S::is_nothing(&answer) {
-            println!("{}", S::render(&answer));
+        } else if !(service.is_empty)(&answer) {
+            println!("{}", (service.render)(&answer));
         } else if is_first {
             // Print this to standard error, because a line of output would look like a value.
             eprintln!("{}: no value found", program_name());
         }
-        next = S::next_page(&query, &answer);
+        next = (service.next_page)(&query, &answer);
         is_first = false;
     }
     Ok(())
 }
 
 /// Prints each notification until the process is asked to stop.
-fn watch<S: Syntax>(
-    client: &mut UdpClient<S>,
-    query: &S::Query,
+fn print_changes(
+    service: &ErasedSyntax,
+    client: &mut UdpClient<ErasedService>,
+    query: &ErasedQuery,
     since: Since,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let stop = stop_flag()?;
-    client.subscribe(query, since).map_err(Failure::operator)?;
+    client.subscribe(query, since).map_err(CliError::usage)?;
     while !stop.load(Ordering::Relaxed) {
         let next = client.next_notification(server::STOP_POLL).map_err(|error| failed(&error))?;
         let Some(news) = next else { continue };
         if as_json {
             let line = serde_json::to_string(&news);
-            println!("{}", line.map_err(|error| Failure::new(1, format!("--json: {error}")))?);
+            println!("{}", line.map_err(|error| CliError::new(1, format!("--json: {error}")))?);
         } else if let Some(answer) = &news.answer {
             if news.kind == NotificationKind::TooOld {
                 eprintln!(
@@ -264,13 +277,13 @@ fn watch<S: Syntax>(
                     program_name()
                 );
             }
-            println!("{}", S::render(answer));
+            println!("{}", (service.render)(answer));
         }
     }
     Ok(())
 }
 
-fn failed(error: &ClientError) -> Failure {
+fn failed(error: &ClientError) -> CliError {
     let code = match error {
         ClientError::OutcomeUnknown { .. } => 3,
         ClientError::TooLarge(_)
@@ -281,14 +294,14 @@ fn failed(error: &ClientError) -> Failure {
         | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
         _ => 1,
     };
-    Failure::new(code, error)
+    CliError::new(code, error)
 }
 
-fn session<S: Syntax>(
+fn session(
     args: &CallArgs,
     config: &Config,
-) -> Result<(UdpClient<S>, Option<SessionFile>), Failure> {
-    let fresh = client::random_client_id().map_err(|error| Failure::new(1, error))?;
+) -> Result<(UdpClient<ErasedService>, Option<SessionFile>), CliError> {
+    let fresh = client::random_client_id().map_err(|error| CliError::new(1, error))?;
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
@@ -299,20 +312,18 @@ fn session<S: Syntax>(
     };
     let give_up = Duration::from_millis(args.timeout_ms);
     let mut client = client::connect(config, (fresh, 0), config.membership().zero(), give_up)
-        .map_err(Failure::operator)?;
+        .map_err(CliError::usage)?;
     if let Some(seen) = &seen {
-        client
-            .merge_token(seen)
-            .map_err(|error| Failure::operator(format!("--session: {error}")))?;
+        client.merge_token(seen).map_err(|error| CliError::usage(format!("--session: {error}")))?;
     }
     if let Some(token) = &args.token {
         let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
-        joined.map_err(|error| Failure::operator(format!("--token: {error}")))?;
+        joined.map_err(|error| CliError::usage(format!("--token: {error}")))?;
     }
     if let Some(at) = args.at {
         if at >= config.membership().replicas {
             let most = config.membership().replicas - 1;
-            return Err(Failure::operator(format!("--replica: use 0 to {most}, not {at}")));
+            return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
         client.set_route(Route::Only(ReplicaId(at)));
     }
@@ -324,14 +335,14 @@ fn open_session(
     path: &Path,
     config: &Config,
     patience: Duration,
-) -> Result<(SessionFile, SessionToken), Failure> {
+) -> Result<(SessionFile, SessionToken), CliError> {
     let start = Instant::now();
     loop {
         match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {
             Err(SessionError::InUse) if start.elapsed() < patience => thread::sleep(SESSION_POLL),
             Err(error) => {
                 let code = if matches!(error, SessionError::InUse) { 1 } else { 2 };
-                return Err(Failure::new(code, format!("{}: {error}", path.display())));
+                return Err(CliError::new(code, format!("{}: {error}", path.display())));
             }
             Ok(opened) => return Ok(opened),
         }

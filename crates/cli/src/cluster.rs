@@ -1,12 +1,11 @@
 //! A cluster on this machine, each replica a process.
 
 use crate::{
-    Failure, keys, live, output::program_name, paths::replica_config, read_config, reload_flag,
+    CliError, keys, live, output::program_name, paths::replica_config, read_config, reload_flag,
     stop_flag,
 };
 use chinwag::{
     Config, ReplicaId,
-    command::Services,
     config::{REPLICAS_MAX, ReplicaConfig},
     net::{self, Clock, SystemClock},
     protocol::Membership,
@@ -71,11 +70,11 @@ pub struct ClusterArgs {
 }
 
 /// Runs the cluster until the process is asked to stop.
-pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
+pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     let stop = stop_flag()?;
     let reload = reload_flag()?;
-    let configs = cluster_configs::<P>(args)?;
-    let io = |error: io::Error| Failure::new(1, error);
+    let configs = cluster_configs(args)?;
+    let io = |error: io::Error| CliError::new(1, error);
     let program = std::env::current_exe().map_err(io)?;
     let mut children: Vec<(ReplicaId, Child)> = Vec::new();
     for (id, path) in &configs {
@@ -128,7 +127,7 @@ pub fn run<P: Services>(args: &ClusterArgs) -> Result<(), Failure> {
     if stop.load(Ordering::Relaxed) {
         Ok(())
     } else {
-        Err(Failure::new(1, nobody_left(args, children.len())))
+        Err(CliError::new(1, nobody_left(args, children.len())))
     }
 }
 
@@ -137,7 +136,7 @@ fn wait_for_apis(
     configs: &[(ReplicaId, PathBuf)],
     children: &mut [(ReplicaId, Child)],
     stop: &AtomicBool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let clock = SystemClock::default();
     for ((_, path), (_, child)) in configs.iter().zip(children) {
         let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
@@ -157,7 +156,7 @@ fn started(
     main: &Path,
     configs: &[(ReplicaId, PathBuf)],
     children: &[(ReplicaId, Child)],
-) -> Result<Value, Failure> {
+) -> Result<Value, CliError> {
     let replica = |((replica, path), (_, child)): (&(ReplicaId, PathBuf), &(_, Child))| {
         let config = read_config(path)?;
         let http = config.replica.as_ref().and_then(ReplicaConfig::http_address);
@@ -171,7 +170,7 @@ fn started(
         }))
     };
     let replicas =
-        configs.iter().zip(children).map(replica).collect::<Result<Vec<_>, Failure>>()?;
+        configs.iter().zip(children).map(replica).collect::<Result<Vec<_>, CliError>>()?;
     Ok(json!({ "config": main, "replicas": replicas }))
 }
 
@@ -216,7 +215,7 @@ fn supervise(
     dir: &Path,
     stop: &AtomicBool,
     reload: &AtomicBool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let had_terminal = io::stderr().is_terminal();
     let mut gone = vec![false; children.len()];
     while !stop.load(Ordering::Relaxed) && gone.contains(&false) {
@@ -257,7 +256,7 @@ fn supervise(
 
 /// Returns the configuration files of the members. Creates them with free loopback ports if they do not
 /// exist.
-fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, Failure> {
+fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let main = args.dir.join("cluster.toml");
     let paths = |membership: Membership| {
         membership.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
@@ -266,7 +265,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         let found = read_config(&main)?;
         if let Some(wanted) = args.service.as_ref().filter(|wanted| **wanted != found.service) {
             let there = format!("{}: serves {}", main.display(), found.service);
-            return Err(Failure::operator(format!(
+            return Err(CliError::usage(format!(
                 "{there}, not {wanted}. Name another --dir or that --service"
             )));
         }
@@ -276,7 +275,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
             if let Some(wanted) =
                 wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
             {
-                return Err(Failure::operator(format!(
+                return Err(CliError::usage(format!(
                     "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
                      the number",
                     main.display()
@@ -285,21 +284,21 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
         }
         return Ok(paths(membership));
     }
-    let io = |error: io::Error| Failure::operator(format!("{}: {error}", args.dir.display()));
-    let names = P::names();
+    let io = |error: io::Error| CliError::usage(format!("{}: {error}", args.dir.display()));
+    let names = crate::services::names();
     let service = args.service.as_deref().unwrap_or(names[0]);
     if !names.contains(&service) {
-        return Err(Failure::operator(format!("--service: use one of {}", names.join(", "))));
+        return Err(CliError::usage(format!("--service: use one of {}", names.join(", "))));
     }
     let count = size(args)?;
     create_private_directory(&args.dir).map_err(io)?;
     let addresses = net::free_addresses(count).map_err(io)?;
     let http = net::free_addresses(2 * count).map_err(io)?;
-    let ring = keys::new_ring().map_err(Failure::operator)?;
-    ring.write(&args.dir.join(KEYS)).map_err(Failure::operator)?;
+    let ring = keys::new_ring().map_err(CliError::usage)?;
+    ring.write(&args.dir.join(KEYS)).map_err(CliError::usage)?;
     let mut config = Config {
         // The name is random, so that a session file of an earlier one is recognised.
-        cluster: format!("local-{:08x}", getrandom::u32().map_err(Failure::operator)?),
+        cluster: format!("local-{:08x}", getrandom::u32().map_err(CliError::usage)?),
         service: service.into(),
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
         replaced: Vec::new(),
@@ -311,7 +310,7 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
     };
     let write = |path: &Path, config: &Config| {
         let text = toml::to_string(config).expect("a configuration can be written");
-        Config::parse(path, &text).map_err(Failure::operator)?;
+        Config::parse(path, &text).map_err(CliError::usage)?;
         replace_file(path, text.as_bytes()).map_err(io)
     };
     let paths = paths(config.membership());
@@ -332,15 +331,15 @@ fn cluster_configs<P: Services>(args: &ClusterArgs) -> Result<Vec<(ReplicaId, Pa
 }
 
 /// Returns the number of replicas, if it is valid.
-fn size(args: &ClusterArgs) -> Result<u16, Failure> {
+fn size(args: &ClusterArgs) -> Result<u16, CliError> {
     let replicas = args.replicas.unwrap_or(REPLICAS);
     let read_only = args.read_only.unwrap_or(0);
     if !(1..=WRITABLE_MAX).contains(&replicas.into()) {
-        return Err(Failure::operator(format!("--replicas: use 1 to {WRITABLE_MAX}")));
+        return Err(CliError::usage(format!("--replicas: use 1 to {WRITABLE_MAX}")));
     }
     let most = REPLICAS_MAX - usize::from(replicas);
     if usize::from(read_only) > most {
-        return Err(Failure::operator(format!("--read-only: use 0 to {most}")));
+        return Err(CliError::usage(format!("--read-only: use 0 to {most}")));
     }
     Ok(replicas + read_only)
 }

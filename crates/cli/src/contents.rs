@@ -1,10 +1,11 @@
 //! Prints the contents of a replica. `directory.rs` and `backup.rs` read it.
 
-use chinwag::{command::Syntax, protocol::Replica};
+use chinwag::encoding::erased::ErasedService;
+use chinwag::protocol::Replica;
 use serde_json::{Value, json};
 
 /// Prints the content of an intact replica.
-pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
+pub fn tell(replica: &Replica<ErasedService>, json: bool, all: bool) {
     self::print(json, "replica", &of_replica(replica, all), || {
         format!(
             "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
@@ -19,7 +20,7 @@ pub fn tell<S: Syntax>(replica: &Replica<S>, json: bool, all: bool) {
     }
 }
 
-fn of_replica<S: Syntax>(replica: &Replica<S>, all: bool) -> Value {
+fn of_replica(replica: &Replica<ErasedService>, all: bool) -> Value {
     let mut value = json!({
         "replica_ts": replica.replica_ts(),
         "value_ts": replica.value_ts(),

@@ -1,12 +1,12 @@
 //! `chinwag verify` and `chinwag dump`: read a data directory without changing it.
 
 use crate::{
-    Failure, backup,
+    CliError, backup,
     contents::{print, tell},
-    unknown_service,
+    services,
 };
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    command::{Services, Syntax, WithService},
     protocol::Change,
     storage::{Inspection, inspect},
 };
@@ -31,53 +31,38 @@ pub struct DirectoryArgs {
 }
 
 /// Checks a directory for damage.
-pub fn verify<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
-    look::<P>(args, false)
+pub fn verify(args: &DirectoryArgs) -> Result<(), CliError> {
+    look(args, false)
 }
 
 /// Prints the readable content of a directory.
-pub fn dump<P: Services>(args: &DirectoryArgs) -> Result<(), Failure> {
-    look::<P>(args, true)
+pub fn dump(args: &DirectoryArgs) -> Result<(), CliError> {
+    look(args, true)
 }
 
-fn look<P: Services>(args: &DirectoryArgs, all: bool) -> Result<(), Failure> {
+fn look(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if args.directory.is_file() {
-        return backup::look::<P>(&args.directory, args.json, all);
+        return backup::look(&args.directory, args.json, all);
     }
-    let found = inspect(&args.directory).map_err(Failure::operator)?;
-    let name = found.identity.service.clone();
-    let unknown = || Failure::operator(unknown_service::<P>(&name));
-    let look = Look { found, json: args.json, all };
-    P::with(&name, look).unwrap_or_else(|| Err(unknown()))
-}
-
-struct Look {
-    found: Inspection,
-    json: bool,
-    all: bool,
-}
-
-impl WithService for Look {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { found, json, all } = self;
-        self::print(json, "directory", &summary(&found), || words(&found));
-        if all {
-            dump_all::<S>(&found, json)?;
-        }
-        if let Some(damage) = &found.damage {
-            return Err(Failure::new(1, damage));
-        }
-        let replica = found.replica::<S>().map_err(|error| Failure::new(1, error))?;
-        tell(&replica, json, all);
-        Ok(())
+    let found = inspect(&args.directory).map_err(CliError::usage)?;
+    services::select(&found.identity.service).map_err(CliError::usage)?;
+    let json = args.json;
+    self::print(json, "directory", &summary(&found), || words(&found));
+    if all {
+        dump_all(&found, json)?;
     }
+    if let Some(damage) = &found.damage {
+        return Err(CliError::new(1, damage));
+    }
+    let replica = found.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
+    tell(&replica, json, all);
+    Ok(())
 }
 
-fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
+fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
     for batch in &found.batches {
-        let changes = found.changes::<S>(batch).map_err(|error| Failure::new(1, error))?;
+        let changes =
+            found.changes::<ErasedService>(batch).map_err(|error| CliError::new(1, error))?;
         let sequence = batch.sequence;
         let offset = batch.offset;
         let as_json = crate::contents::json_or_text(&changes);
@@ -91,7 +76,7 @@ fn dump_all<S: Syntax>(found: &Inspection, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe<S: Syntax>(change: &Change<S>) -> Vec<String> {
+fn describe(change: &Change<ErasedService>) -> Vec<String> {
     let (first, records) = match change {
         Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
         Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),

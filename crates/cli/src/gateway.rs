@@ -1,13 +1,9 @@
 //! `chinwag gateway`: the HTTP API without a replica.
 
-use crate::{Failure, config_with, reload_flag, stop_flag, with};
+use crate::{CliError, config_with, reload_flag, services, stop_flag};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::http::Settings;
-use chinwag::{
-    Config,
-    command::{Services, Syntax, WithService},
-    host::Subscriptions,
-    server::STOP_POLL,
-};
+use chinwag::{Config, host::Subscriptions, server::STOP_POLL};
 use clap::Args;
 use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::atomic::Ordering, thread};
 
@@ -32,54 +28,44 @@ pub struct GatewayArgs {
     /// The private key of the certificate, as PEM.
     #[arg(long, value_name = "FILE", requires = "api_certificate")]
     api_private_key: Option<PathBuf>,
+    #[command(flatten)]
+    logs: crate::logs::LogArgs,
 }
 
 /// Serves until the process is asked to stop.
-pub fn run<P: Services>(args: &GatewayArgs) -> Result<(), Failure> {
+pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
+    args.logs.start()?;
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let service = config.service.clone();
+    services::select_for(&config, &args.config)?;
     let stop = stop_flag()?;
-    with::<P, _, _>(&args.config, &service, Gateway { args, config })?;
+    let settings = Settings {
+        address: args.listen,
+        tokens: args.api_tokens.clone(),
+        certificate: args.api_certificate.clone(),
+        private_key: args.api_private_key.clone(),
+        reload: reload_flag()?,
+    };
+    start(config, &settings, None, "--listen")?;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(STOP_POLL);
     }
     Ok(())
 }
 
-struct Gateway<'a> {
-    args: &'a GatewayArgs,
-    config: Config,
-}
-
-impl WithService for Gateway<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let settings = Settings {
-            address: self.args.listen,
-            tokens: self.args.api_tokens.clone(),
-            certificate: self.args.api_certificate.clone(),
-            private_key: self.args.api_private_key.clone(),
-            reload: reload_flag()?,
-        };
-        start::<S>(self.config, &settings, None, "--listen")
-    }
-}
-
 /// Serves the API on threads that end with the process. `setting` names its address in errors.
-pub fn start<S: Syntax>(
+pub fn start(
     config: Config,
     api: &Settings,
-    subscriptions: Option<Subscriptions<S>>,
+    subscriptions: Option<Subscriptions<ErasedService>>,
     setting: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let url = chinwag::http::serve(config, api, subscriptions).map_err(|error| {
         let code = if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData) {
             2
         } else {
             1
         };
-        Failure::new(code, format!("{setting}: {error}"))
+        CliError::new(code, format!("{setting}: {error}"))
     })?;
     tracing::info!("the HTTP API is at {url}");
     Ok(())

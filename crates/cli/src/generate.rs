@@ -1,7 +1,7 @@
 //! Generates shell completions and manual pages.
 
-use crate::{Failure, output::program_name};
-use clap::{Args, Command};
+use crate::{CliError, commands::command_line, output::program_name};
+use clap::Args;
 use clap_complete::Shell;
 use std::{io, path::PathBuf};
 
@@ -20,13 +20,13 @@ pub struct ManArgs {
 }
 
 /// Prints completions.
-pub fn completions(args: &CompletionsArgs, mut program: Command) -> Result<(), Failure> {
-    clap_complete::generate(args.shell, &mut program, program_name(), &mut io::stdout());
+pub fn completions(args: &CompletionsArgs) -> Result<(), CliError> {
+    clap_complete::generate(args.shell, &mut command_line(), program_name(), &mut io::stdout());
     Ok(())
 }
 
 /// Writes a page for the program and one for each of its commands.
-pub fn man(args: &ManArgs, program: Command) -> Result<(), Failure> {
-    clap_mangen::generate_to(program, &args.directory)
-        .map_err(|error| Failure::operator(format!("{}: {error}", args.directory.display())))
+pub fn man(args: &ManArgs) -> Result<(), CliError> {
+    clap_mangen::generate_to(command_line(), &args.directory)
+        .map_err(|error| CliError::usage(format!("{}: {error}", args.directory.display())))
 }

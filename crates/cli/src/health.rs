@@ -1,7 +1,7 @@
 //! `chinwag members` and `chinwag doctor`.
 
 use crate::{
-    Failure,
+    CliError,
     comparison::{Comparison, Verdict},
     config_with,
     output::named,
@@ -40,7 +40,7 @@ pub struct DoctorArgs {
 }
 
 /// Prints the members of a cluster, without asking them.
-pub fn members(args: &StatusArgs) -> Result<(), Failure> {
+pub fn members(args: &StatusArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let membership = config.membership();
     let places = membership.places().zip(&config.replicas);
@@ -65,7 +65,7 @@ pub fn members(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 /// Finds the problems of a cluster, and prints their remedies.
-pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), Failure> {
+pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
@@ -114,8 +114,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
     match problems.len() + differences.count() {
         0 => Ok(()),
-        1 => Err(Failure::new(1, "1 problem")),
-        n => Err(Failure::new(1, format!("{n} problems"))),
+        1 => Err(CliError::new(1, "1 problem")),
+        n => Err(CliError::new(1, format!("{n} problems"))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `chinwag keygen` and `chinwag keys`: the file of pre-shared keys.
 
-use crate::Failure;
+use crate::CliError;
 use chinwag::net::{Key, KeyRing, KeyUse, NamedKey};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
@@ -52,7 +52,6 @@ enum Action {
         used_by: Use,
     },
     /// Use this key for sending.
-    #[command(alias = "primary")]
     Activate {
         /// The key ring.
         ring: PathBuf,
@@ -108,15 +107,15 @@ pub fn new_ring() -> Result<KeyRing, String> {
 }
 
 /// Makes a ring.
-pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
+pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     let KeygenArgs { ring: path, json } = args;
     if path.exists() {
         let path = path.display();
         let why = format!("{path}: already exists. `chinwag keys add` adds a key to it");
-        return Err(Failure::operator(why));
+        return Err(CliError::usage(why));
     }
-    let ring = new_ring().map_err(Failure::operator)?;
-    ring.write(path).map_err(Failure::operator)?;
+    let ring = new_ring().map_err(CliError::usage)?;
+    ring.write(path).map_err(CliError::usage)?;
     if *json {
         list(ring.keys(), true);
         return Ok(());
@@ -127,7 +126,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), Failure> {
 }
 
 /// Lists or changes a ring.
-pub fn run(args: &KeysArgs) -> Result<(), Failure> {
+pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     let (Action::List { ring: path }
     | Action::Add { ring: path, .. }
     | Action::Activate { ring: path, .. }
@@ -135,8 +134,8 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
     | Action::Issue { ring: path, .. }
     | Action::Revoke { ring: path, .. }
     | Action::ForClients { ring: path, .. }) = &args.action;
-    let mut ring = KeyRing::read(path).map_err(Failure::operator)?;
-    let problem = |why: String| Failure::operator(format!("{}: {why}", path.display()));
+    let mut ring = KeyRing::read(path).map_err(CliError::usage)?;
+    let problem = |why: String| CliError::usage(format!("{}: {why}", path.display()));
     let mut added = None;
     match &args.action {
         Action::List { .. } => {
@@ -155,15 +154,15 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
             if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
                 let why =
                     format!("{}: has the keys of replicas; name another file", file.display());
-                return Err(Failure::operator(why));
+                return Err(CliError::usage(why));
             }
             let own = ring.issue(name).map_err(problem)?;
-            ring.write(path).map_err(Failure::operator)?;
+            ring.write(path).map_err(CliError::usage)?;
             return written(&own, file, args.json, own.keys().first().map(|key| key.id));
         }
         Action::Revoke { name, .. } => {
             ring.revoke(name).map_err(problem)?;
-            ring.write(path).map_err(Failure::operator)?;
+            ring.write(path).map_err(CliError::usage)?;
             list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
             return Ok(());
         }
@@ -181,8 +180,8 @@ pub fn run(args: &KeysArgs) -> Result<(), Failure> {
 }
 
 /// Writes the key ring, and prints the new key.
-fn written(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), Failure> {
-    ring.write(path).map_err(Failure::operator)?;
+fn written(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
+    ring.write(path).map_err(CliError::usage)?;
     match added {
         Some(id) if !json => println!("key {id}"),
         _ if !json => {}

@@ -1,6 +1,6 @@
 //! Where the log of a replica goes, and how it looks.
 
-use crate::{Failure, log_writer::LogWriter};
+use crate::{CliError, log_writer::LogWriter};
 use clap::{Args, ValueEnum};
 use sd_notify::NotifyState;
 use std::{
@@ -41,13 +41,13 @@ pub struct LogArgs {
 
 impl LogArgs {
     /// Starts logging.
-    pub fn start(&self) -> Result<(), Failure> {
+    pub fn start(&self) -> Result<(), CliError> {
         let filter: Targets = self.log.parse().map_err(|error| {
             let levels = "error, warn, info, debug, trace or off";
-            Failure::operator(format!("--log: {:?}: {error}; use {levels}", self.log))
+            CliError::usage(format!("--log: {:?}: {error}; use {levels}", self.log))
         })?;
         let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        let writer = LogWriter::start(io::stderr()).map_err(|error| Failure::new(1, error))?;
+        let writer = LogWriter::start(io::stderr()).map_err(|error| CliError::new(1, error))?;
         let writer = WRITER.get_or_init(|| writer);
         let layer =
             fmt::layer().with_writer(|| writer.clone()).with_ansi(colour).with_target(false);

@@ -1,6 +1,6 @@
 //! Writes to standard output without a panic if the reader has closed the pipe.
 
-use crate::Failure;
+use crate::CliError;
 use clap::{Command, builder::StyledStr};
 use std::{
     fmt,
@@ -59,6 +59,6 @@ pub fn line(to: &mut impl Write, text: fmt::Arguments<'_>) {
 }
 
 /// Fails if output was lost for a reason other than a closed pipe.
-pub fn check() -> Result<(), Failure> {
-    PROBLEM.get().map_or(Ok(()), |problem| Err(Failure::new(1, problem)))
+pub fn check() -> Result<(), CliError> {
+    PROBLEM.get().map_or(Ok(()), |problem| Err(CliError::new(1, problem)))
 }

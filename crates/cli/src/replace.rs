@@ -1,6 +1,6 @@
 //! `chinwag replace`: changes configurations so that a new replica takes the place of a lost one.
 
-use crate::{Failure, output::program_name, status};
+use crate::{CliError, output::program_name, status};
 use chinwag::{Config, ReplicaId, storage::replace_file};
 use clap::Args;
 use serde_json::json;
@@ -27,14 +27,14 @@ pub struct ReplaceArgs {
     /// The number of the lost replica.
     place: u16,
     /// The address of the new replica.
-    #[arg(long = "with", alias = "by", value_name = "HOST:PORT")]
+    #[arg(long = "with", value_name = "HOST:PORT")]
     by: String,
     /// The configurations to change: of the cluster, of its clients, and of each remaining replica.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Write the configuration of the new replica to this file. It gets the settings of the first replica
     /// among the files, except `listen`, `http_listen`, `api` and `record`.
-    #[arg(long = "new-config", alias = "newcomer", value_name = "FILE")]
+    #[arg(long = "new-config", value_name = "FILE")]
     newcomer: Option<PathBuf>,
     /// The data directory of the new replica.
     #[arg(long, value_name = "DIR", requires = "newcomer")]
@@ -62,7 +62,7 @@ struct Changed {
 }
 
 /// Changes all files, or none if something is wrong with any.
-pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
+pub fn replace(args: &ReplaceArgs) -> Result<(), CliError> {
     let all: Vec<_> = args.files.iter().map(|path| change(path, args)).collect::<Result<_, _>>()?;
     let first = &all[0];
     let cluster = first.config.codec().cluster;
@@ -71,7 +71,7 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         let other = other.path.display();
         let why =
             "`cluster`, `service`, `replicas` and `replaced` must be alike in number and value";
-        return Err(Failure::operator(format!("{other}: not the cluster of {one}: {why}")));
+        return Err(CliError::usage(format!("{other}: not the cluster of {one}: {why}")));
     }
     let new = ReplicaId(first.config.membership().replicas - 1);
     let newcomer =
@@ -87,20 +87,20 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         // Like the other files, the new one must be readable for the user of the service.
         let like = fs::metadata(&all[0].path).map(|like| like.permissions());
         let given = like.and_then(|permissions| fs::set_permissions(&file.path, permissions));
-        given.map_err(|error| Failure::new(1, format!("{}: {error}", file.path.display())))?;
+        given.map_err(|error| CliError::new(1, format!("{}: {error}", file.path.display())))?;
     }
     tell(args, &all, newcomer.as_ref(), new);
     Ok(())
 }
 
 /// Returns the file with the replacement added. Keeps its comments and the order of its settings.
-fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
+fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, CliError> {
     // Change the target of a symbolic link instead of replacing the link.
     let path = fs::canonicalize(path)
-        .map_err(|error| Failure::operator(format!("{}: {error}", path.display())))?;
-    let problem = |why: String| Failure::operator(format!("{}: {why}", path.display()));
+        .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+    let problem = |why: String| CliError::usage(format!("{}: {why}", path.display()));
     let text = fs::read_to_string(&path).map_err(|error| problem(error.to_string()))?;
-    let config = Config::parse(&path, &text).map_err(Failure::operator)?;
+    let config = Config::parse(&path, &text).map_err(CliError::usage)?;
     let is_new = |address: &String| *address == args.by;
     if config.replaced.last() == Some(&args.place) && config.replicas.last().is_some_and(is_new) {
         return Ok(Changed { path, text, config, already: true });
@@ -130,7 +130,7 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, Failure> {
         document["writable_replicas"] = value(i64::from(writable) + 1);
     }
     let text = document.to_string();
-    let config = Config::parse(&path, &text).map_err(Failure::operator)?;
+    let config = Config::parse(&path, &text).map_err(CliError::usage)?;
     Ok(Changed { path, text, config, already: false })
 }
 
@@ -140,12 +140,10 @@ fn newcomer(
     all: &[Changed],
     new: ReplicaId,
     args: &ReplaceArgs,
-) -> Result<Changed, Failure> {
+) -> Result<Changed, CliError> {
     if path.exists() {
         let path = path.display();
-        return Err(Failure::operator(format!(
-            "{path}: already exists; name another --new-config"
-        )));
+        return Err(CliError::usage(format!("{path}: already exists; name another --new-config")));
     }
     let like = all.iter().find(|file| file.config.replica.is_some()).unwrap_or(&all[0]);
     let mut document: DocumentMut = like.text.parse().expect("it was just parsed");
@@ -156,20 +154,20 @@ fn newcomer(
     replica["id"] = value(i64::from(new.0));
     replica["data_dir"] = value(args.data_dir.clone().unwrap_or_else(|| format!("rm{}", new.0)));
     let text = document.to_string();
-    let config = Config::parse(path, &text).map_err(Failure::operator)?;
+    let config = Config::parse(path, &text).map_err(CliError::usage)?;
     Ok(Changed { path: path.into(), text, config, already: false })
 }
 
 /// A replica that answers is not lost, and may be the only one with some updates.
-fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), Failure> {
+fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), CliError> {
     // The old configuration is used for this question. Paths of keys start at the directory of the file.
-    let read = Config::read(&args.files[0]).map_err(Failure::operator)?;
+    let read = Config::read(&args.files[0]).map_err(CliError::usage)?;
     let config = if file.already { read.earlier().pop().unwrap_or(read) } else { read };
     let place = ReplicaId(args.place);
     let wait = Duration::from_millis(args.timeout_ms);
     match status::client(&config, wait)?.status(place, wait) {
         None => Ok(()),
-        Some(_) => Err(Failure::new(
+        Some(_) => Err(CliError::new(
             1,
             format!(
                 "{place:?} answers, so nothing was changed. Stop it first; if its directory is \
@@ -180,10 +178,10 @@ fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), Failure> {
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
+fn write(path: &Path, text: &str) -> Result<(), CliError> {
     replace_file(path, text.as_bytes()).map_err(|error| {
         let why = "The earlier files were changed; repeat the command to change the rest";
-        Failure::new(1, format!("{}: {error}. {why}", path.display()))
+        CliError::new(1, format!("{}: {error}. {why}", path.display()))
     })
 }
 

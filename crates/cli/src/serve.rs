@@ -1,11 +1,9 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
-use crate::{Failure, gateway, logs, read_config, reload_flag, stop_flag, with};
+use crate::{CliError, gateway, logs, read_config, reload_flag, services, stop_flag};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    Config, Server, ServerError, ServerOptions,
-    command::{Services, Syntax, WithService},
-    config::ReplicaConfig,
-    host::HostError,
+    Config, Server, ServerError, ServerOptions, config::ReplicaConfig, host::HostError,
     storage::StorageError,
 };
 use chinwag::{http::Settings, wire::StateError};
@@ -55,17 +53,20 @@ pub struct ReplicaArgs {
     /// Stop when standard input ends, for example because the parent process has ended.
     #[arg(long)]
     stop_on_eof: bool,
+    #[command(flatten)]
+    logs: logs::LogArgs,
 }
 
 /// Serves until the process is asked to stop.
-pub fn serve<P: Services>(args: &ReplicaArgs) -> Result<(), Failure> {
+pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
+    args.logs.start()?;
     let path = &args.config;
     let stop = stop_flag()?;
     let reload = reload_flag()?;
     // A file that is not there yet can come later, for example with a mount: not exit code 2.
-    File::open(path).map_err(|error| Failure::new(1, format!("{}: {error}", path.display())))?;
+    File::open(path).map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
     let config = args.applied_to(read_config(path)?)?;
-    let service = config.service.clone();
+    services::select_for(&config, path)?;
     if args.stop_on_eof {
         let stop = Arc::clone(&stop);
         std::thread::spawn(move || {
@@ -75,11 +76,11 @@ pub fn serve<P: Services>(args: &ReplicaArgs) -> Result<(), Failure> {
     }
     let tell = Some((|state: &str| logs::tell_supervisor(&NotifyState::Status(state))) as fn(&str));
     let start = ServerOptions { init: args.init, stop, reload, tell };
-    with::<P, _, _>(path, &service, Serve { path, config, start })
+    run_server(path, config, start)
 }
 
 impl ReplicaArgs {
-    fn applied_to(&self, mut config: Config) -> Result<Config, Failure> {
+    fn applied_to(&self, mut config: Config) -> Result<Config, CliError> {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
         }
@@ -96,39 +97,29 @@ impl ReplicaArgs {
                 replica.data_dir = data_dir.clone();
             }
         }
-        config.check(&self.config).map_err(Failure::operator)?;
+        config.check(&self.config).map_err(CliError::usage)?;
         Ok(config)
     }
 }
 
-struct Serve<'a> {
-    path: &'a Path,
-    config: Config,
-    start: ServerOptions,
-}
-
-impl WithService for Serve<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { path, config, start } = self;
-        let reload = reload_flag()?;
-        let api = config
-            .replica
-            .as_ref()
-            .and_then(|replica| api(replica, reload))
-            .map(|api| (config.clone(), api));
-        let server = Server::<S>::start(config, start).map_err(|error| failed(path, error))?;
-        if let Some((config, api)) = api {
-            let setting = format!("{}: replica.api", path.display());
-            gateway::start::<S>(config, &api, Some(server.subscriptions()), &setting)?;
-        }
-        // Report readiness before the replica accepts updates, because that may need peers which start later.
-        logs::tell_supervisor(&NotifyState::Ready);
-        let served = server.run();
-        logs::tell_supervisor(&NotifyState::Stopping);
-        served.map_err(|error| failed(path, error))
+fn run_server(path: &Path, config: Config, start: ServerOptions) -> Result<(), CliError> {
+    let reload = reload_flag()?;
+    let api = config
+        .replica
+        .as_ref()
+        .and_then(|replica| api(replica, reload))
+        .map(|api| (config.clone(), api));
+    let server =
+        Server::<ErasedService>::start(config, start).map_err(|error| failed(path, error))?;
+    if let Some((config, api)) = api {
+        let setting = format!("{}: replica.api", path.display());
+        gateway::start(config, &api, Some(server.subscriptions()), &setting)?;
     }
+    // Report readiness before the replica accepts updates, because that may need peers which start later.
+    logs::tell_supervisor(&NotifyState::Ready);
+    let served = server.run();
+    logs::tell_supervisor(&NotifyState::Stopping);
+    served.map_err(|error| failed(path, error))
 }
 
 fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
@@ -141,16 +132,16 @@ fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
     })
 }
 
-fn failed(path: &Path, error: ServerError) -> Failure {
+fn failed(path: &Path, error: ServerError) -> CliError {
     match error {
-        ServerError::Host(error) => Failure::new(exit_code(&error), error),
+        ServerError::Host(error) => CliError::new(exit_code(&error), error),
         ServerError::Socket(error) => {
             let code = match error.kind() {
                 ErrorKind::InvalidInput | ErrorKind::InvalidData => 2,
                 // For example, an address or a key ring that is not there yet.
                 _ => 1,
             };
-            Failure::new(code, format!("{}: {error}", path.display()))
+            CliError::new(code, format!("{}: {error}", path.display()))
         }
     }
 }

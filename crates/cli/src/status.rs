@@ -1,6 +1,7 @@
 //! `chinwag status`: prints the status that each replica reports.
 
-use crate::{Failure, config_with};
+use crate::{CliError, config_with};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     Config, Service,
     client::{self, UdpClient},
@@ -28,7 +29,7 @@ pub struct StatusArgs {
 }
 
 /// Asks all replicas for their status and prints it.
-pub fn status(args: &StatusArgs) -> Result<(), Failure> {
+pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
@@ -79,24 +80,26 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
     match members.iter().filter(|(_, status)| status.is_none()).count() {
         0 if lost == 0 => Ok(()),
-        0 => Err(Failure::new(1, "some replicas have no contact; `chinwag doctor` says more")),
-        n => Err(Failure::new(1, format!("{n} of {} do not answer", members.len()))),
+        0 => Err(CliError::new(1, "some replicas have no contact; `chinwag doctor` says more")),
+        n => Err(CliError::new(1, format!("{n} of {} do not answer", members.len()))),
     }
 }
 
 /// A client that asks for nothing but the status, which is the same for every service.
-pub type StatusClient = UdpClient<Counter>;
+pub type StatusClient = UdpClient<ErasedService>;
 
 /// Returns a client for the status of replicas with any service.
-pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, Failure> {
+pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, CliError> {
+    // The status is the same for every service, so any one will do.
+    crate::services::ready_made_table(Counter::NAME).install();
     data_client(config, wait)
 }
 
-/// Returns a client with a new session.
-pub fn data_client<S: Service>(config: &Config, wait: Duration) -> Result<UdpClient<S>, Failure> {
-    let fresh = client::random_client_id().map_err(|error| Failure::new(1, error))?;
+/// Returns a client with a new session, for the selected service.
+pub fn data_client(config: &Config, wait: Duration) -> Result<UdpClient<ErasedService>, CliError> {
+    let fresh = client::random_client_id().map_err(|error| CliError::new(1, error))?;
     client::connect(config, (fresh, 0), config.membership().zero(), wait)
-        .map_err(|error| Failure::new(1, error))
+        .map_err(|error| CliError::new(1, error))
 }
 
 /// Describes the durability of acknowledged updates in a few words.

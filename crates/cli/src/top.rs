@@ -1,7 +1,7 @@
 //! `chinwag top`: a continuously updated table of all replicas.
 
 use crate::{
-    Failure, config_with,
+    CliError, config_with,
     status::{StatusClient, acknowledges, client},
     stop_flag,
 };
@@ -53,7 +53,7 @@ pub struct TopArgs {
 }
 
 /// Shows the table until the user quits.
-pub fn run(args: &TopArgs) -> Result<(), Failure> {
+pub fn run(args: &TopArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let interval = Duration::from_millis(args.interval_ms);
     let mut poll = Poll {
@@ -74,17 +74,17 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
         }
         return match rows.iter().filter(|row| row.status.is_none()).count() {
             0 => Ok(()),
-            n => Err(Failure::new(1, format!("{n} of {} are down", rows.len()))),
+            n => Err(CliError::new(1, format!("{n} of {} are down", rows.len()))),
         };
     }
     if !io::stdout().is_terminal() {
-        return Err(Failure::operator("top: not a terminal; add --once or --json"));
+        return Err(CliError::usage("top: not a terminal; add --once or --json"));
     }
     let stop = stop_flag()?;
-    let screen = Screen::open().map_err(|error| Failure::new(1, error))?;
+    let screen = Screen::open().map_err(|error| CliError::new(1, error))?;
     let watched = watch(&config, &mut poll, interval, &stop);
     drop(screen);
-    watched.map_err(|error| Failure::new(1, error))
+    watched.map_err(|error| CliError::new(1, error))
 }
 
 /// A row of the table.

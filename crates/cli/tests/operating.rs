@@ -2,7 +2,8 @@
 
 use crate::common::openmetrics;
 use crate::common::processes::{Cluster, PROGRAM, Process, TIMEOUT, chinwag, wait_until};
-use chinwag::{command::Syntax, config::ReplicaConfig, net, services::Store};
+use chinwag::{config::ReplicaConfig, net, services::Store};
+use chinwag_cli::Syntax;
 use rustix::process::Signal;
 use std::{
     fs,

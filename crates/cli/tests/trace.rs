@@ -4,9 +4,9 @@ use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag::{
     ReplicaId, Route, Service,
     client::UdpClient,
-    command::ReadyMade,
     host::{Observer, Step, StepInput},
     protocol::{Message, Sender, Timer},
+    services::READY_MADE,
     services::{Counter, OrSet, OrSetOp},
     telemetry::{Recorder, TraceHeader, TraceInput, TraceStep, trace_file_name},
     wire::ClusterId,
@@ -69,14 +69,14 @@ fn recording_with_kills_conforms_to_the_model() {
     }
     let path = settle_and_stop::<OrSet>(&mut cluster);
 
-    let summary = accepted(trace::check_directory::<ReadyMade>(&path).unwrap());
+    let summary = accepted(trace::check_directory(&path, &READY_MADE).unwrap());
     assert_eq!(summary.missing, Vec::<String>::new());
     assert_eq!((summary.boots, summary.killed, summary.updates), (9, 6, 126));
     assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
     eprintln!("{summary:?}");
 
     // The explorer omits timers that caused no message.
-    let shown = trace::record_directory::<ReadyMade>(&path).unwrap();
+    let shown = trace::record_directory(&path, &READY_MADE).unwrap();
     let speaks = |step: &&chinwag_models::render::RunStep| step.action.starts_with("gossips to");
     let mut spoken = shown.run.steps.iter().filter(speaks);
     assert!(spoken.all(|step| !step.sent.is_empty() || !step.changes.is_empty()));
@@ -373,7 +373,7 @@ fn cost_of_recording() {
             let bytes: u64 =
                 fs::read_dir(&path).unwrap().map(|f| f.unwrap().metadata().unwrap().len()).sum();
             let begin = Instant::now();
-            let summary = accepted(trace::check_directory::<ReadyMade>(&path).unwrap());
+            let summary = accepted(trace::check_directory(&path, &READY_MADE).unwrap());
             let rate = summary.steps as f64 / begin.elapsed().as_secs_f64();
             let each = bytes / summary.steps as u64;
             eprintln!("{} steps of {each} bytes, {rate:.0} steps/s; {summary:?}", summary.steps);

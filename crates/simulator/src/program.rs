@@ -9,7 +9,7 @@ use crate::{
     mutations::{self, Mutation},
     recorded, run, shrink, user_services,
 };
-use chinwag::command::Services;
+use chinwag::encoding::erased::ServiceTable;
 use chinwag_models::shard::Shard;
 use clap::Parser;
 use serde_json::json;
@@ -105,10 +105,14 @@ pub fn main() -> ExitCode {
 
 /// Runs the simulation for the services of another program. `words` are the arguments after the word
 /// `simulate`.
-pub fn simulate<P: Services>(program: &str, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub fn simulate(
+    program: &str,
+    services: &[&'static ServiceTable],
+    words: impl IntoIterator<Item = OsString>,
+) -> ExitCode {
     let name = format!("{program} simulate");
     let cli = Cli::parse_from([OsString::from(name)].into_iter().chain(words));
-    if let Err(why) = user_services::install::<P>() {
+    if let Err(why) = user_services::install(services) {
         eprintln!("error: {why}");
         return ExitCode::from(2);
     }

@@ -1,21 +1,16 @@
 //! Services of other programs: the simulated clients send the operations of their models.
 
-use chinwag::command::{Services, Syntax, WithService};
+use chinwag::encoding::erased::ServiceTable;
 use chinwag_models::{model::ServiceKind, user};
 use std::sync::OnceLock;
 
 static OPERATIONS: OnceLock<Vec<ServiceKind>> = OnceLock::new();
 
 /// From now on, simulates the services of a program. Each run uses the operations of one model.
-pub fn install<P: Services>() -> Result<(), String> {
-    let mut all = Vec::new();
-    for name in P::names() {
-        all.extend(P::with(name, Operations).into_iter().flatten());
-    }
-    let all = all.into_iter().collect::<Result<Vec<_>, _>>()?;
+pub fn install(services: &[&'static ServiceTable]) -> Result<(), String> {
+    let all: Vec<_> = user::models_of(services)?.iter().map(|model| model.service).collect();
     if all.is_empty() {
-        let names = P::names().join(", ");
-        return Err(format!("the service {names} has no models: list some in `Service::models`"));
+        return Err(user::no_models(services));
     }
     let _ = OPERATIONS.set(all);
     Ok(())
@@ -31,15 +26,4 @@ pub fn operations(model: u64) -> Option<ServiceKind> {
 /// Returns the number of the model that has these operations.
 pub fn number(serves: ServiceKind) -> usize {
     OPERATIONS.get().and_then(|all| all.iter().position(|one| *one == serves)).unwrap_or_default()
-}
-
-struct Operations;
-
-impl WithService for Operations {
-    type Output = Vec<Result<ServiceKind, String>>;
-
-    fn run<S: Syntax>(self) -> Self::Output {
-        let operations = |model| Ok(user::model(model)?.service);
-        S::models().into_iter().map(operations).collect()
-    }
 }

@@ -1,6 +1,5 @@
 //! Ordered updates on deployed hosts.
 
-use crate::support::OnlyModels;
 use chinwag_models::trace;
 use chinwag_simulator::{End, Plan, fault::Kind, generate, recorded, run};
 use std::path::Path;
@@ -38,7 +37,7 @@ fn recording_of_immediate_updates_is_accepted() {
         assert_eq!(outcome.end, End::Passed);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
         assert_eq!(outcome.story.iter().any(pays), is_paid, "{:#?}", outcome.story);
-        let verdict = trace::check_directory::<OnlyModels>(&directory).unwrap();
+        let verdict = trace::check_directory(&directory, &[]).unwrap();
         assert!(!verdict.is_refused(), "{verdict:?}");
     }
 }

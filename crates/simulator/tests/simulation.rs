@@ -1,6 +1,6 @@
 //! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
-use crate::support::{self, OnlyModels};
+use crate::support;
 use chinwag_models::{recording::Verdict, trace};
 use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
 use std::path::Path;
@@ -247,9 +247,9 @@ fn simulation_recording_conforms_to_the_model() {
         let plan = Plan::of_seed(seed, false);
         let outcome = recorded(&plan, None, false, &directory);
         assert_eq!(outcome, run(&plan, None, false), "seed {seed}");
-        let verdict = trace::check_directory::<OnlyModels>(&directory).expect("it is a trace");
+        let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
         assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
-        let recording = trace::record_directory::<OnlyModels>(&directory).expect("it is a trace");
+        let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
         assert!(recording.moments.len() > 100 && recording.violated.is_empty(), "seed {seed}");
     }
 }
@@ -260,7 +260,7 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
     let plan = Plan::of_seed(RECORDED[0], false);
     recorded(&plan, Some(slip("never discards")), false, &directory);
-    let recording = trace::record_directory::<OnlyModels>(&directory).expect("it is a trace");
+    let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
     assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
     // The last entry is the step itself, with the recorded and the computed result side by side.
@@ -296,8 +296,8 @@ fn traces_of_two_clusters_are_reported() {
             text
         }
     };
-    let why = trace::check_directory::<OnlyModels>(&changed("two-services", strange))
-        .expect_err("there are two");
+    let why =
+        trace::check_directory(&changed("two-services", strange), &[]).expect_err("there are two");
     assert!(why.problem.starts_with("belongs to a different cluster"), "{why}");
     assert!(
         why.problem.ends_with("this one \"counter\"; use one directory for each cluster"),
@@ -313,7 +313,7 @@ fn traces_of_two_runs_are_reported() {
     let next = (1..).find(is_free).expect("there are not so many");
     let again = first.replacen("\"boot\":0", &format!("\"boot\":{next}"), 1);
     std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
-    let verdict = trace::check_directory::<OnlyModels>(&directory).expect("it is a trace");
+    let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
     let trace::Conformance::Refused(refused) = verdict else { panic!("{verdict:?}") };
     assert!(refused.why.starts_with("the replica starts empty"), "{refused}");
 }
@@ -322,7 +322,7 @@ fn traces_of_two_runs_are_reported() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn byte_order_mark_before_a_trace_is_ignored() {
     let marked = changed("marked", |_, text| format!("\u{feff}{text}"));
-    let verdict = trace::check_directory::<OnlyModels>(&marked).expect("it is a trace");
+    let verdict = trace::check_directory(&marked, &[]).expect("it is a trace");
     assert!(!verdict.is_refused(), "{verdict:?}");
 }
 

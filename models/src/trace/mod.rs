@@ -31,7 +31,7 @@ pub use witnessed::Instrumented;
 use crate::{application::Application, recording::Recording};
 use chinwag::{
     Service,
-    command::{Services, Syntax, WithService},
+    encoding::erased::{ErasedService, ServiceTable},
 };
 use std::{fmt, path::Path};
 
@@ -126,29 +126,28 @@ impl Conformance {
     }
 }
 
-/// Checks all trace files of a directory. `P` lists the services that are known.
+/// Checks all trace files of a directory. They must belong to one of these services, or to that of the models.
 ///
 /// # Errors
 ///
 /// The files are not the traces of one cluster.
-pub fn check_directory<P: Services>(directory: &Path) -> Result<Conformance, TraceError> {
-    match read_directory::<P>(directory, false)? {
-        Read::Checked(verdict) => Ok(verdict),
-        Read::Recorded(_) => unreachable!("nothing was to be recorded"),
-    }
+pub fn check_directory(
+    directory: &Path,
+    services: &[&'static ServiceTable],
+) -> Result<Conformance, TraceError> {
+    with_trace(directory, services, merge::merge)
 }
 
-/// The run of all trace files of a directory, step by step, as far as it is an execution of the model. `P`
-/// lists the services that are known.
+/// Returns the run in all trace files of a directory, step by step, as far as it is an execution of the model.
 ///
 /// # Errors
 ///
-/// The files are not the traces of one cluster.
-pub fn record_directory<P: Services>(directory: &Path) -> Result<Recording, TraceError> {
-    match read_directory::<P>(directory, true)? {
-        Read::Recorded(recording) => Ok(*recording),
-        Read::Checked(_) => unreachable!("it was to be recorded"),
-    }
+/// The files are not the traces of one cluster, or belong to an unknown service.
+pub fn record_directory(
+    directory: &Path,
+    services: &[&'static ServiceTable],
+) -> Result<Recording, TraceError> {
+    with_trace(directory, services, merge::record)
 }
 
 /// The service of traces of simulated hosts: that of the models.
@@ -168,38 +167,28 @@ impl<S: Service> Ways<S> {
     }
 }
 
-enum Read {
-    Checked(Conformance),
-    Recorded(Box<Recording>),
-}
-
-fn read_directory<P: Services>(directory: &Path, records: bool) -> Result<Read, TraceError> {
-    struct ReadIt<'a>(&'a Path, bool);
-    impl ReadIt<'_> {
-        fn read<S: Service>(self, ways: Ways<S>) -> Result<Read, TraceError> {
-            let trace = Trace::<Instrumented<S>>::read(self.0)?;
-            trace.validate()?;
-            Ok(if self.1 {
-                Read::Recorded(Box::new(merge::record(&trace, ways)))
-            } else {
-                Read::Checked(merge::merge(&trace, ways))
-            })
-        }
-    }
-    impl WithService for ReadIt<'_> {
-        type Output = Result<Read, TraceError>;
-        fn run<S: Syntax>(self) -> Self::Output {
-            self.read::<S>(Ways::of())
-        }
-    }
-    let service = read::service_of(directory)?;
-    if service == MODELS_SERVICE {
-        let alike = |a: &Application, b: &Application| a.value == b.value;
-        let ways = Ways { alike, shows: |application| application.value.show() };
-        return ReadIt(directory, records).read::<Application>(ways);
-    }
-    let unknown = || TraceError::of(directory, format!("no service is called {service:?}"));
-    P::with(&service, ReadIt(directory, records)).unwrap_or_else(|| Err(unknown()))
+/// Reads the trace of any service. The service is erased, so that the checker is compiled only once.
+fn with_trace<T>(
+    directory: &Path,
+    services: &[&'static ServiceTable],
+    run: fn(&Trace<Instrumented<ErasedService>>, Ways<ErasedService>) -> T,
+) -> Result<T, TraceError> {
+    let name = read::service_of(directory)?;
+    let (service, ways) = if name == MODELS_SERVICE {
+        let ways = Ways::<ErasedService> {
+            alike: |a, b| a.get::<Application>().value == b.get::<Application>().value,
+            shows: |erased| erased.get::<Application>().value.show(),
+        };
+        (ServiceTable::of::<Application>(), ways)
+    } else {
+        let unknown = || TraceError::of(directory, format!("no service is called {name:?}"));
+        (*services.iter().find(|service| service.name() == name).ok_or_else(unknown)?, Ways::of())
+    };
+    service.scope(|| {
+        let trace = Trace::read(directory)?;
+        trace.validate()?;
+        Ok(run(&trace, ways))
+    })
 }
 
 /// Checks a trace.

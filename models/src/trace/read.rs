@@ -4,7 +4,6 @@ use chinwag::{
     Service,
     config::REPLICAS_MAX,
     protocol::Membership,
-    services::Counter,
     telemetry::{TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceStep, trace_file_name},
     wire::WRITABLE_MAX,
 };
@@ -221,12 +220,22 @@ impl<S: Service> Boot<S> {
     }
 }
 
+/// A [`TraceLine`] of a service that is not known yet.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum AnyLine {
+    Header(TraceHeader),
+    Step {},
+    Stop {},
+    Incomplete {},
+}
+
 /// Reports files of different services, before their steps cause a less helpful parse error.
 fn one_service(files: &[(String, String)]) -> Result<(), TraceError> {
     let mut first: Option<(&str, String)> = None;
     for (file, text) in files {
         let line = text.split_once('\n').map_or("", |(line, _)| line);
-        let Ok(TraceLine::Header(header)) = serde_json::from_str::<TraceLine<Counter>>(line) else {
+        let Ok(AnyLine::Header(header)) = serde_json::from_str(line) else {
             continue; // Told when it is read.
         };
         let (known, service) = first.get_or_insert_with(|| (file, header.service.clone()));
@@ -252,8 +261,8 @@ pub fn service_of(directory: &Path) -> Result<String, TraceError> {
     let (file, text) = first
         .ok_or_else(|| TraceError::of(directory, format!("there is no trace in it; {MADE_BY}")))?;
     let (line, _) = text.split_once('\n').ok_or_else(|| TraceError::at(&file, 1, CUT_HEADER))?;
-    match serde_json::from_str::<TraceLine<Counter>>(line) {
-        Ok(TraceLine::Header(header)) => Ok(header.service),
+    match serde_json::from_str(line) {
+        Ok(AnyLine::Header(header)) => Ok(header.service),
         Ok(_) => Err(TraceError::at(&file, 1, "the header is missing")),
         Err(error) => Err(TraceError::at(&file, 1, error)),
     }

@@ -17,9 +17,14 @@ pub struct Instrumented<S: Service> {
 
 impl<S: Service> Service for Instrumented<S> {
     const ENCODING: Encoding = S::ENCODING;
+    const IS_ERASED: bool = S::IS_ERASED;
     type Op = S::Op;
     type Query = S::Query;
     type Answer = S::Answer;
+
+    fn encoding() -> Encoding {
+        S::encoding()
+    }
 
     fn validate(op: &S::Op) -> Result<(), String> {
         S::validate(op)

@@ -4,6 +4,28 @@ use super::Replica;
 use crate::protocol::{LogRecord, RecordKey, ReplicaId, Service, Timestamp, Update, Votes};
 use std::sync::Arc;
 
+impl<S: Service, V> Replica<S, V> {
+    /// Returns a copy with another value. With `()`, it holds the data that a snapshot has after the value.
+    pub(crate) fn with_value<W>(&self, value: W) -> Replica<S, W> {
+        Replica {
+            value,
+            value_ts: self.value_ts.clone(),
+            replica_ts: self.replica_ts.clone(),
+            log: self.log.clone(),
+            pending: self.pending.clone(),
+            applied_late: self.applied_late.clone(),
+            executed: self.executed.clone(),
+            finished: self.finished.clone(),
+            discarded: self.discarded.clone(),
+            restores: self.restores.clone(),
+            lineage: self.lineage.clone(),
+            votes: self.votes.clone(),
+            decided: self.decided.clone(),
+            failures: self.failures.clone(),
+        }
+    }
+}
+
 impl<S: Service> Replica<S> {
     /// Returns the state with longer timestamps. The new entries are zero, because the new replica has
     /// recorded nothing yet.

@@ -116,8 +116,8 @@ fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<Opening, Co
         if mutant.is_some() {
             return Err(complain("--mutant has no effect on recorded traces".to_owned()));
         }
-        let mut recording =
-            (subject().read_traces)(file).map_err(|error| Complaint(error.to_string()))?;
+        let mut recording = chinwag_models::trace::record_directory(file, &subject().services)
+            .map_err(|error| Complaint(error.to_string()))?;
         recording.run.title = format!("the trace in {}", file.display());
         recording.notes.insert(0, TRACED.to_owned());
         return Opening::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));

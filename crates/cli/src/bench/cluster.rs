@@ -3,11 +3,11 @@
 use chinwag::{
     ReplicaId,
     client::{self, UdpClient},
+    encoding::erased::ErasedService,
     host::{Counters, Host, HostConfig},
     net::{self, Channel, SystemClock, Transport, UdpTransport},
     protocol::{Membership, ReplicaManager},
     server,
-    services::Store,
     session::{ClientSetup, RequestPolicy},
     storage::{FileStorage, Identity},
     wire::{ClusterId, Codec},
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// A client that has seen nothing.
-    pub fn client(&self) -> io::Result<UdpClient<Store>> {
+    pub fn client(&self) -> io::Result<UdpClient<ErasedService>> {
         let setup = ClientSetup {
             front_end: client::random_client_id()?,
             incarnation: 0,
@@ -187,7 +187,7 @@ fn serve(
 ) -> Result<Counters, String> {
     let clock = SystemClock::default();
     let counters = Counters::default();
-    let host = Host::<Store, _, _>::open(config, storage, counters, Duration::ZERO);
+    let host = Host::<ErasedService, _, _>::open(config, storage, counters, Duration::ZERO);
     let mut host = host.map_err(|error| error.to_string())?;
     server::serve(&mut host, &mut transport, &clock, told, stop).map_err(|e| e.to_string())?;
     Ok(host.observer().clone())

@@ -7,14 +7,14 @@ mod report;
 mod sessions;
 mod spread;
 
-use crate::{Failure, config_with, with};
+use crate::{CliError, config_with, services};
+use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    Config, client,
-    command::{Services, Syntax, WithService},
-    config,
+    Config, client, config,
     net::{self, Role},
     protocol::Request,
 };
+use chinwag::{Service, services::Store};
 use clap::{Args, Subcommand};
 use cluster::Gossiping;
 use load::{Load, Measured};
@@ -90,7 +90,7 @@ pub struct ClusterLoad {
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// Load this replica and no other; without it, clients are spread over all suitable replicas.
-    #[arg(long = "replica", alias = "at", value_name = "NUMBER")]
+    #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
     #[command(flatten)]
     load: LoadArgs,
@@ -125,25 +125,26 @@ pub struct LoadArgs {
 }
 
 /// Runs a benchmark and prints its results.
-pub fn run<P: Services>(bench: &Bench) -> Result<(), Failure> {
-    let io = |error| Failure::new(1, error);
+pub fn run(bench: &Bench) -> Result<(), CliError> {
+    let io = |error| CliError::new(1, error);
     match bench {
-        Bench::Update(args) => cluster::<P>(args, true),
-        Bench::Query(args) => cluster::<P>(args, false),
+        Bench::Update(args) => cluster(args, true),
+        Bench::Query(args) => cluster(args, false),
         Bench::BaselineUdp(args) => cases(args, "udp echo", |load| limits::udp(load).map_err(io)),
         Bench::BaselineFsync { dir, load } => cases(load, "durable echo", |load| {
             limits::durable(load, dir)
-                .map_err(|error| Failure::new(1, format!("{}: {error}", dir.display())))
+                .map_err(|error| CliError::new(1, format!("{}: {error}", dir.display())))
         }),
         Bench::Gossip(args) => gossip(args),
     }
 }
 
-fn gossip(args: &GossipArgs) -> Result<(), Failure> {
+fn gossip(args: &GossipArgs) -> Result<(), CliError> {
+    services::ready_made_table(Store::NAME).install();
     let every = Duration::from_millis(args.gossip_interval_ms);
     let gossiping = Gossiping { replicas: args.replicas, every, batch: args.batch };
     let spread = spread::measure(gossiping, args.updates, &args.dir)
-        .map_err(|error| Failure::new(1, error))?;
+        .map_err(|error| CliError::new(1, error))?;
     let value = serde_json::to_value(&spread).expect("numbers can be written");
     match (args.json, value.as_object()) {
         (false, Some(all)) => {
@@ -160,8 +161,8 @@ fn gossip(args: &GossipArgs) -> Result<(), Failure> {
 fn cases(
     args: &LoadArgs,
     name: &str,
-    mut measure: impl FnMut(Load) -> Result<Measured, Failure>,
-) -> Result<(), Failure> {
+    mut measure: impl FnMut(Load) -> Result<Measured, CliError>,
+) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let loads = loads(args)?;
     if !args.json {
@@ -177,21 +178,21 @@ fn cases(
         rows.push(row);
     }
     if let Some(path) = &args.csv {
-        let failed = |error| Failure::operator(format!("--csv: {}: {error}", path.display()));
+        let failed = |error| CliError::usage(format!("--csv: {}: {error}", path.display()));
         fs::write(path, report::csv(&rows)).map_err(failed)?;
     }
     if let Some(path) = &args.svg {
-        report::plot(&rows, path).map_err(|why| Failure::operator(format!("--svg: {why}")))?;
+        report::plot(&rows, path).map_err(|why| CliError::usage(format!("--svg: {why}")))?;
     }
     if rows.iter().all(|row| row.answered > 0) {
         Ok(())
     } else {
-        Err(Failure::new(1, "no request was answered; see `chinwag status`"))
+        Err(CliError::new(1, "no request was answered; see `chinwag status`"))
     }
 }
 
-fn loads(args: &LoadArgs) -> Result<Vec<Load>, Failure> {
-    let wrong = |what: String| Err(Failure::operator(what));
+fn loads(args: &LoadArgs) -> Result<Vec<Load>, CliError> {
+    let wrong = |what: String| Err(CliError::usage(what));
     if !(args.seconds > 0.0 && args.seconds <= SECONDS_MAX) {
         return wrong(format!("--seconds: use up to {SECONDS_MAX}, not {}", args.seconds));
     }
@@ -213,70 +214,54 @@ fn loads(args: &LoadArgs) -> Result<Vec<Load>, Failure> {
     Ok(args.clients.iter().flat_map(each).collect())
 }
 
-fn cluster<P: Services>(args: &ClusterLoad, updates: bool) -> Result<(), Failure> {
+fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let service = config.service.clone();
-    with::<P, _, _>(&args.config, &service, LoadCluster { args, config, updates })
-}
-
-struct LoadCluster<'a> {
-    args: &'a ClusterLoad,
-    config: Config,
-    updates: bool,
-}
-
-impl WithService for LoadCluster<'_> {
-    type Output = Result<(), Failure>;
-
-    fn run<S: Syntax>(self) -> Result<(), Failure> {
-        let Self { args, config, updates } = self;
-        let work = |client: usize| {
-            let words = match args.words.as_slice() {
-                [] => default_words(S::name(), updates).map(String::from).to_vec(),
-                words => words.to_vec(),
-            };
-            let words: Vec<_> =
-                words.iter().map(|word| word.replace(CLIENT, &format!("{client:05}"))).collect();
-            let words: Vec<_> =
-                words.iter().map(String::as_str).filter(|w| !w.is_empty()).collect();
-            let work = if updates {
-                S::parse_update(&words).map(Request::Update)
-            } else {
-                S::parse_query(&words).map(Request::Query)
-            };
-            work.map_err(Failure::operator)
+    let service = services::select_for(&config, &args.config)?;
+    let work = |client: usize| {
+        let words = match args.words.as_slice() {
+            [] => default_words(&config.service, updates).map(String::from).to_vec(),
+            words => words.to_vec(),
         };
-        let addresses = addresses(&config, args.at, updates)?;
-        let io = |error| Failure::new(1, error);
-        let name = if updates { "update" } else { "query" };
-        cases(&args.load, name, |load| {
-            let socket = net::client_transport(&addresses).map_err(io)?;
-            let mut transport = config::sealed(&config, Role::Client, socket).map_err(io)?;
-            let first = client::random_client_id().map_err(io)?;
-            if transport.begin_session(first) != first {
-                let why = "a named key has one session for each socket: use the shared client key";
-                return Err(Failure::operator(why));
-            }
-            let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
-            let mut sessions: Sessions<S> =
-                Sessions::new(config.codec(), addresses.clone(), work, first.0);
-            load::drive(&mut transport, &mut sessions, load).map_err(io)
-        })
-    }
+        let words: Vec<_> =
+            words.iter().map(|word| word.replace(CLIENT, &format!("{client:05}"))).collect();
+        let words: Vec<_> = words.iter().map(String::as_str).filter(|w| !w.is_empty()).collect();
+        let work = if updates {
+            (service.parse_update)(&words).map(Request::Update)
+        } else {
+            (service.parse_query)(&words).map(Request::Query)
+        };
+        work.map_err(CliError::usage)
+    };
+    let addresses = addresses(&config, args.at, updates)?;
+    let io = |error| CliError::new(1, error);
+    let name = if updates { "update" } else { "query" };
+    cases(&args.load, name, |load| {
+        let socket = net::client_transport(&addresses).map_err(io)?;
+        let mut transport = config::sealed(&config, Role::Client, socket).map_err(io)?;
+        let first = client::random_client_id().map_err(io)?;
+        if transport.begin_session(first) != first {
+            let why = "a named key has one session for each socket: use the shared client key";
+            return Err(CliError::usage(why));
+        }
+        let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
+        let mut sessions: Sessions<ErasedService> =
+            Sessions::new(config.codec(), addresses.clone(), work, first.0);
+        load::drive(&mut transport, &mut sessions, load).map_err(io)
+    })
 }
 
 /// The addresses of the replicas that the load is spread over.
-fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<SocketAddr>, Failure> {
+fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<SocketAddr>, CliError> {
     let membership = config.membership();
     let count = if updates { membership.writable } else { membership.replicas };
     if let Some(at) = at.filter(|at| *at >= count) {
-        return Err(Failure::operator(format!("--replica: use 0 to {}, not {at}", count - 1)));
+        return Err(CliError::usage(format!("--replica: use 0 to {}, not {at}", count - 1)));
     }
     let chosen = at.map_or(0..count, |at| at..at + 1);
     let address = |i: u16| {
         let name = &config.replicas[usize::from(i)];
         net::lookup(name)
-            .ok_or_else(|| Failure::operator(format!("replicas[{i}]: {name:?} has no address")))
+            .ok_or_else(|| CliError::usage(format!("replicas[{i}]: {name:?} has no address")))
     };
     chosen.map(address).collect()
 }

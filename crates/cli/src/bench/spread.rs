@@ -5,6 +5,7 @@ use super::{
     load::Target,
     sessions::Sessions,
 };
+use chinwag::encoding::erased::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag::{
     ReplicaId, Route, SessionToken, client,
     net::{self, Transport},
@@ -92,9 +93,16 @@ pub fn measure(
     result
 }
 
-fn put(client: usize) -> StoreOp {
+fn put(client: usize) -> ErasedOp {
     // 32 bytes when it is encoded.
-    StoreOp::Put { key: format!("key-{client:05}"), value: "abcdefghijklmnopqrst".into() }
+    ErasedOp::new::<Store>(StoreOp::Put {
+        key: format!("key-{client:05}"),
+        value: "abcdefghijklmnopqrst".into(),
+    })
+}
+
+fn get() -> ErasedQuery {
+    ErasedQuery::new::<Store>(StoreQuery::Get("key-00000".into()))
 }
 
 fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dyn Error>> {
@@ -108,7 +116,7 @@ fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dy
         client.update(put(0))?;
         for replica in cluster.codec.membership.members().skip(1) {
             client.set_route(Route::Only(replica));
-            client.query(StoreQuery::Get("key-00000".into()))?;
+            client.query(get())?;
         }
         // The first trials are a warm-up, in which the peers find each other.
         if trial >= 20 {
@@ -147,7 +155,7 @@ fn see_all(
     let mut client = cluster.client()?;
     client.merge_token(everything)?;
     client.set_route(Route::Only(replica));
-    client.query(StoreQuery::Get("key-00000".into()))?;
+    client.query(get())?;
     Ok(())
 }
 
@@ -176,7 +184,7 @@ fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
     let work = (0..CLIENTS).map(|client| Request::Update(put(client))).collect();
     let to = vec![cluster.addresses[0]];
     let first = client::random_client_id()?.0;
-    let mut sessions: Sessions<Store> = Sessions::new(cluster.codec, to, work, first);
+    let mut sessions: Sessions<ErasedService> = Sessions::new(cluster.codec, to, work, first);
     let mut under_way: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
     let mut asked = CLIENTS as u64;
     let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];

@@ -5,8 +5,8 @@ use crate::common::processes::{
     PROGRAM, Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until,
 };
 use chinwag::{
-    Config, ReplicaId, Route, Service, Timestamp, client::UdpClient, command::ReadyMade,
-    config::ReplicaConfig, services::OrSet, wire::Status,
+    Config, ReplicaId, Route, Service, Timestamp, client::UdpClient, config::ReplicaConfig,
+    services::OrSet, services::READY_MADE, wire::Status,
 };
 use chinwag_models::trace::{self, Conformance, Summary};
 use rustix::process::Signal;
@@ -256,7 +256,7 @@ impl Cluster {
 
 /// Checks that the recording in this directory is a complete execution of the model.
 pub fn accepted(trace: &Path) -> Summary {
-    match trace::check_directory::<ReadyMade>(trace).unwrap() {
+    match trace::check_directory(trace, &READY_MADE).unwrap() {
         Conformance::Accepted(summary) => {
             assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
             assert!(summary.quiescent && summary.lies == 0, "{summary:?}");

@@ -2,7 +2,6 @@
 
 pub mod blocking;
 
-use chinwag::command::{Services, WithService};
 use chinwag_simulator::{
     End, Plan,
     mutations::{self, Mutation},
@@ -20,18 +19,5 @@ pub fn violation(plan: &Plan, name: &str) -> Option<String> {
     match run(plan, Some(slip(name)), false).end {
         End::Violated(what) => Some(what),
         End::Passed | End::DetectedLoss | End::UndetectableLoss => None,
-    }
-}
-
-/// No service besides that of the models. The trace checker is compiled again for each service.
-pub struct OnlyModels;
-
-impl Services for OnlyModels {
-    fn names() -> Vec<&'static str> {
-        Vec::new()
-    }
-
-    fn with<W: WithService>(_: &str, _: W) -> Option<W::Output> {
-        None
     }
 }

@@ -1,7 +1,7 @@
 //! The command-line syntax of the store.
 
 use super::{Syntax, parse_json, usage};
-use crate::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 
 impl Syntax for Store {
     const USAGE: &str = "\
@@ -83,7 +83,7 @@ update JSON | query JSON";
         lines.join("\n")
     }
 
-    fn is_nothing(answer: &StoreAnswer) -> bool {
+    fn is_empty(answer: &StoreAnswer) -> bool {
         match answer {
             StoreAnswer::Values(values) => values.is_empty(),
             StoreAnswer::Keys(keys) => keys.is_empty(),

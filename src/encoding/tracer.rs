@@ -1,4 +1,4 @@
-//! Finds the structure of a type from the calls of its `Deserialize`. `schema.rs` compares the results.
+//! Finds the structure of a type from the calls of its `Deserialize`. `wire/schema.rs` compares the results.
 //!
 //! Each run follows a path to one place, and notes the request of the type there. A field or a variant is
 //! reached by its name. But the way to an element of a tuple or to the value of a map leads past other
@@ -7,7 +7,7 @@
 //!
 //! The output is part of the disk format, so a new sample needs a new format version.
 
-use crate::protocol::Encoding;
+use crate::protocol::{Encoding, Service};
 use serde::{
     Deserializer,
     de::{
@@ -23,7 +23,7 @@ use std::{
 };
 
 /// The description of a place with an unknown structure.
-pub(super) const OPAQUE: &str = "opaque";
+pub(crate) const OPAQUE: &str = "opaque";
 
 /// How many combinations of samples are tried to reach one place.
 const RUNS_MAX: usize = 500;
@@ -46,8 +46,21 @@ const TEXTS: [&str; 11] = [
 /// Lengths of byte strings, for identifiers and hashes.
 const LENGTHS: [usize; 5] = [16, 0, 20, 32, 64];
 
+/// Returns the text of the schema of a service.
+pub(crate) fn describe_service<S: Service>() -> String {
+    let encoding = S::encoding();
+    let parts = [
+        format!("encoding: {encoding:?}\n"),
+        describe::<S>("value", encoding),
+        describe::<S::Op>("operation", encoding),
+        describe::<S::Query>("query", encoding),
+        describe::<S::Answer>("answer", encoding),
+    ];
+    parts.concat()
+}
+
 /// Describes a type with one line for each place.
-pub(super) fn describe<T: DeserializeOwned>(name: &str, encoding: Encoding) -> String {
+fn describe<T: DeserializeOwned>(name: &str, encoding: Encoding) -> String {
     let run = |tracer: &mut Tracer| drop(T::deserialize(tracer));
     let mut walk = Walk { run, encoding, text: String::new(), described: BTreeMap::new() };
     walk.visit(name, &[], Vec::new());

@@ -1,0 +1,114 @@
+//! The list of all commands. To add one, write a module with its options and its function, and list it here.
+
+use crate::{
+    CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
+    output, replace, serve, status, top,
+};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use std::process::{ExitCode, Termination};
+
+/// Declares the enum of the commands, and runs the selected one. An entry has the help text, the name, the
+/// type of the options, the function, and perhaps the feature that the command needs.
+macro_rules! commands {
+    ($($(#[$help:meta])* $name:ident($options:ty) => $run:path $(, if $feature:literal)?;)*) => {
+        #[derive(Subcommand)]
+        enum Command {
+            $($(#[cfg(feature = $feature)])? $(#[$help])* $name($options),)*
+        }
+
+        impl Command {
+            fn run(&self) -> Result<ExitCode, CliError> {
+                match self {
+                    $($(#[cfg(feature = $feature)])?
+                    Self::$name(options) => $run(options).map(Termination::report),)*
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    /// Run one replica.
+    Serve(serve::ReplicaArgs) => serve::serve;
+    /// Run a cluster on this machine.
+    Cluster(cluster::ClusterArgs) => cluster::run;
+    /// Send an update, and wait until it is on disk.
+    #[command(after_help = call::updates_help())]
+    Update(call::CallArgs) => call::update;
+    /// Read data.
+    #[command(after_help = call::queries_help())]
+    Query(call::QueryArgs) => call::query;
+    /// Read data, and print each later change.
+    #[command(after_help = call::queries_help())]
+    Watch(call::WatchArgs) => call::watch;
+    /// Serve the HTTP API for clients that cannot reach the replicas.
+    Gateway(gateway::GatewayArgs) => gateway::run;
+    /// Create a key ring.
+    Keygen(keys::KeygenArgs) => keys::generate;
+    /// List or change the keys of a key ring.
+    #[command(after_help = keys::ROTATION)]
+    Keys(keys::KeysArgs) => keys::run;
+    /// Measure the speed of a cluster, the limits of this machine, or the cost of gossip.
+    #[command(subcommand)]
+    Bench(crate::bench::Bench) => crate::bench::run, if "bench";
+    /// Back up a running replica.
+    #[command(after_help = backup::ABOUT)]
+    Backup(backup::BackupArgs) => backup::backup;
+    /// Create the data directories of a new cluster from a backup.
+    #[command(after_help = backup::STEPS)]
+    Restore(backup::RestoreArgs) => backup::restore;
+    /// Check a data directory or a backup for damage.
+    #[command(after_help = directory::EXIT_CODES)]
+    Verify(directory::DirectoryArgs) => directory::verify;
+    /// Print the content of a data directory or a backup.
+    #[command(after_help = directory::EXIT_CODES)]
+    Dump(directory::DirectoryArgs) => directory::dump;
+    /// Show the state of each replica.
+    Status(status::StatusArgs) => status::status;
+    /// Show the state of all replicas continuously.
+    Top(top::TopArgs) => top::run;
+    /// List the members of a cluster.
+    Members(status::StatusArgs) => health::members;
+    /// Find the problems of a cluster, and print their remedies.
+    Doctor(health::DoctorArgs) => health::doctor;
+    /// Change the configurations so that a new replica takes the place of a lost one.
+    #[command(after_help = replace::STEPS)]
+    Replace(replace::ReplaceArgs) => replace::replace;
+    /// Verify the models of the service, and more: see `check --help`.
+    #[command(disable_help_flag = true)]
+    Check(crate::check::RawArgs) => crate::check::check, if "check";
+    /// Click through the states of a model in a browser.
+    #[command(disable_help_flag = true)]
+    Explore(crate::check::RawArgs) => crate::check::explore, if "check";
+    /// Check that a recorded cluster behaved like the model.
+    #[command(disable_help_flag = true)]
+    Conformance(crate::check::RawArgs) => crate::check::conformance, if "check";
+    /// Simulate replicas of the service with faults of the network, disks and clocks.
+    #[command(disable_help_flag = true)]
+    Simulate(crate::check::RawArgs) => crate::check::simulate, if "check";
+    /// Print completions for a shell.
+    #[command(hide = true)]
+    Completions(generate::CompletionsArgs) => generate::completions;
+    /// Write the manual pages.
+    #[command(hide = true)]
+    Man(generate::ManArgs) => generate::man;
+}
+
+/// A replicated data service that stays available when replicas cannot reach each other.
+#[derive(Parser)]
+#[command(name = "chinwag", version, after_help = EXIT_CODES)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// Returns the definition of the command line, with the name of this program in the help.
+pub fn command_line() -> clap::Command {
+    output::with_program_name(Cli::command())
+}
+
+/// Runs the command that the arguments of the process select.
+pub fn run() -> Result<ExitCode, CliError> {
+    let matches = command_line().get_matches();
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command.run()
+}

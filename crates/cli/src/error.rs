@@ -1,0 +1,34 @@
+//! The error of a command, and the exit codes of the program.
+
+use std::fmt;
+
+/// The end of the program's help.
+pub const EXIT_CODES: &str = "Exit codes:
+  0  success
+  1  failed, without effect. A replica can succeed at the next start
+  2  error in the command line, the configuration or the data directory
+  3  no reply to an update: it may or may not take effect
+  4  the replica stopped: error of the disk or the system, or a panic in the service
+  5  the replica stopped: it has lost data, or was replaced
+  6  no effect: some updates that the session has seen are not available";
+
+/// The reason why a command failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct CliError {
+    /// One of [`EXIT_CODES`].
+    pub code: u8,
+    message: String,
+}
+
+impl CliError {
+    /// Returns an error with this exit code.
+    pub fn new(code: u8, message: impl fmt::Display) -> Self {
+        Self { code, message: message.to_string() }
+    }
+
+    /// Returns an error in the command line, the configuration or the data directory.
+    pub fn usage(message: impl fmt::Display) -> Self {
+        Self::new(2, message)
+    }
+}

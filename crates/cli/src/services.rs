@@ -1,0 +1,125 @@
+//! The services of this program, and the choice of one by its name.
+//!
+//! No command is generic. Each one calls [`select`] and then works with `ErasedService`, so the commands are
+//! compiled once, and not again when a user edits a service. A process runs one command for one service.
+
+use crate::{
+    CliError, Syntax,
+    syntax::{JSON_USAGE, parse_json, render_json},
+};
+use chinwag::{
+    Config, Encoding, Service,
+    encoding::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
+    services::{BankAccount, BulletinBoard, Counter, OrSet, READY_MADE, Store},
+};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::{path::Path, sync::OnceLock};
+
+/// The stack of the main thread for a service with the compact encoding, in bytes.
+const COMPACT_STACK_BYTES: u64 = 64 << 20;
+
+static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
+
+/// A service, with the methods of its [`Syntax`] for erased data.
+pub struct ErasedSyntax {
+    pub table: &'static ServiceTable,
+    pub usage: &'static str,
+    pub parse_update: fn(&[&str]) -> Result<ErasedOp, String>,
+    pub parse_query: fn(&[&str]) -> Result<ErasedQuery, String>,
+    pub follow_up_query: fn(&ErasedOp) -> Option<ErasedQuery>,
+    pub warning: fn(&ErasedOp, &ErasedAnswer) -> Option<String>,
+    pub next_page: fn(&ErasedQuery, &ErasedAnswer) -> Option<ErasedQuery>,
+    pub is_empty: fn(&ErasedAnswer) -> bool,
+    pub render: fn(&ErasedAnswer) -> String,
+}
+
+impl ErasedSyntax {
+    /// Returns a service whose operations, queries and answers are JSON.
+    #[inline(never)] // Otherwise the crate of the service would compile the JSON functions.
+    pub fn json(table: &'static ServiceTable) -> Self {
+        Self {
+            table,
+            usage: JSON_USAGE,
+            parse_update: parse_json,
+            parse_query: parse_json,
+            follow_up_query: |_| None,
+            warning: |_, _| None,
+            next_page: |_, _| None,
+            is_empty: |_| false,
+            render: render_json,
+        }
+    }
+
+    /// Returns a service with its own syntax. The table must be that of `S`.
+    pub fn of<S: Syntax>(table: &'static ServiceTable) -> Self {
+        Self {
+            table,
+            usage: S::USAGE,
+            parse_update: |words| S::parse_update(words).map(ErasedOp::new::<S>),
+            parse_query: |words| S::parse_query(words).map(ErasedQuery::new::<S>),
+            follow_up_query: |op| S::follow_up_query(op.get::<S>()).map(ErasedQuery::new::<S>),
+            warning: |op, answer| S::warning(op.get::<S>(), answer.get::<S>()),
+            next_page: |query, answer| {
+                S::next_page(query.get::<S>(), answer.get::<S>()).map(ErasedQuery::new::<S>)
+            },
+            is_empty: |answer| S::is_empty(answer.get::<S>()),
+            render: |answer| S::render(answer.get::<S>()),
+        }
+    }
+}
+
+/// Returns the services of the program `chinwag`.
+pub fn ready_made() -> Vec<ErasedSyntax> {
+    fn of<S: Syntax>() -> ErasedSyntax {
+        ErasedSyntax::of::<S>(ready_made_table(S::NAME))
+    }
+    vec![of::<Store>(), of::<Counter>(), of::<OrSet>(), of::<BulletinBoard>(), of::<BankAccount>()]
+}
+
+/// Returns the table of a ready-made service, which every program has.
+pub fn ready_made_table(name: &str) -> &'static ServiceTable {
+    READY_MADE.iter().find(|table| table.name() == name).expect("the service is ready-made")
+}
+
+/// Sets the services of this program. The first one is the default.
+pub fn register(services: Vec<ErasedSyntax>) {
+    assert!(SERVICES.set(services).is_ok(), "a process runs one program");
+}
+
+/// Returns the services of this program.
+pub fn all() -> &'static [ErasedSyntax] {
+    SERVICES.get().expect("the program registers its services first")
+}
+
+/// Returns the names of the services of this program.
+pub fn names() -> Vec<&'static str> {
+    all().iter().map(|service| service.table.name()).collect()
+}
+
+/// Makes `ErasedService` stand for the service with this name. The error is a message for the user.
+pub fn select(name: &str) -> Result<&'static ErasedSyntax, String> {
+    let unknown = || format!("this program has no service {name:?}, but {}", names().join(", "));
+    let service = all().iter().find(|service| service.table.name() == name).ok_or_else(unknown)?;
+    service.table.install();
+    if ErasedService::encoding() == Encoding::Compact {
+        enlarge_stack();
+    }
+    Ok(service)
+}
+
+/// Selects the service of the configuration that was read from this path.
+pub fn select_for(config: &Config, path: &Path) -> Result<&'static ErasedSyntax, CliError> {
+    select(&config.service)
+        .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))
+}
+
+/// The compact encoding limits the nesting of an operation by the stack that decoding it takes. Inside a
+/// snapshot, an erased operation takes many times as much.
+fn enlarge_stack() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Stack);
+    let wanted = maximum.map_or(COMPACT_STACK_BYTES, |bytes| bytes.min(COMPACT_STACK_BYTES));
+    if current.is_some_and(|bytes| bytes < wanted) {
+        // After a failure, the old limit applies.
+        let _ = setrlimit(Resource::Stack, Rlimit { current: Some(wanted), maximum });
+    }
+}

@@ -1,0 +1,96 @@
+//! Operations, queries and answers as words of a command line.
+
+mod ready_made;
+mod store;
+
+use chinwag::{Datum, Service, encoding::check_json_fields};
+use serde::de::IgnoredAny;
+
+/// The help for a service without a syntax of its own.
+pub(crate) const JSON_USAGE: &str = "an update or a query is the JSON of its Rust value";
+
+/// How the operations, queries and answers of a service look on a command line. The default is JSON.
+pub trait Syntax: Service {
+    /// The updates and queries, as lines for `--help` and for the error that follows an invalid request.
+    const USAGE: &'static str = JSON_USAGE;
+
+    /// Parses an update from the words of the command line. The error is a message for the user.
+    fn parse_update(words: &[&str]) -> Result<Self::Op, String> {
+        parse_json(words)
+    }
+
+    /// Parses a query from the words of the command line. The error is a message for the user.
+    fn parse_query(words: &[&str]) -> Result<Self::Query, String> {
+        parse_json(words)
+    }
+
+    /// Returns a query that checks whether a recorded update can have the intended effect.
+    fn follow_up_query(op: &Self::Op) -> Option<Self::Query> {
+        let _ = op;
+        None
+    }
+
+    /// Returns a warning for the user, based on the answer to that query.
+    fn warning(op: &Self::Op, answer: &Self::Answer) -> Option<String> {
+        let _ = (op, answer);
+        None
+    }
+
+    /// Returns the query for the rest of an answer that came in pages.
+    fn next_page(query: &Self::Query, answer: &Self::Answer) -> Option<Self::Query> {
+        let _ = (query, answer);
+        None
+    }
+
+    /// Returns whether the answer is empty, so that nothing is printed.
+    fn is_empty(answer: &Self::Answer) -> bool {
+        let _ = answer;
+        false
+    }
+
+    /// Formats an answer for the terminal.
+    fn render(answer: &Self::Answer) -> String {
+        render_json(answer)
+    }
+}
+
+/// Reads a value from words, as JSON. A single word may also be a text without quotes, and no word is `null`.
+pub(crate) fn parse_json<T: Datum>(words: &[&str]) -> Result<T, String> {
+    let text = words.join(" ");
+    let text = text.trim();
+    if let Some(nothing) = text.is_empty().then(|| serde_json::from_str("null").ok()).flatten() {
+        return Ok(nothing);
+    }
+    let error = match serde_json::from_str(text) {
+        Ok(value) => {
+            let parse = |json: serde_json::Value| serde_json::from_str(&json.to_string()).ok();
+            return check_json_fields(text.as_bytes(), &value, parse).map(|()| value);
+        }
+        Err(error) => error,
+    };
+    let as_text = serde_json::from_value(serde_json::Value::String(text.into()));
+    as_text.map_err(|other| {
+        // Text that is no JSON at all is most likely the name of a variant.
+        let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
+        let error = if is_json || text.starts_with(['{', '[', '"']) { error } else { other };
+        let text = if text.is_empty() { "nothing was given".into() } else { format!("`{text}`") };
+        format!("{text}: {error}. Write the Rust value as JSON, in single quotes")
+    })
+}
+
+/// Formats an answer as JSON, if possible: JSON has no maps with keys like tuples, and no infinite numbers.
+pub(crate) fn render_json(answer: &impl Datum) -> String {
+    serde_json::to_string(answer).unwrap_or_else(|_| format!("{answer:?}"))
+}
+
+fn usage<S: Syntax>() -> String {
+    format!(
+        "invalid request; the service {} accepts:\n  {}",
+        S::name(),
+        S::USAGE.replace('\n', "\n  ")
+    )
+}
+
+fn no_number(word: &str) -> String {
+    format!("{word:?} is not a whole number from {} to {}", i64::MIN, i64::MAX)
+}

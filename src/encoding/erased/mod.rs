@@ -1,0 +1,348 @@
+//! One type that stands for any service, so that generic code is compiled only once.
+//!
+//! The runtime, the HTTP API and the trace checker take minutes to compile for each [`Service`]. The programs
+//! therefore use them only with [`ErasedService`], whose data are trait objects and whose methods call those
+//! of a [`ServiceTable`]. The crate of a service compiles only this table. Migrations also use it, to replay
+//! the journal of an earlier version. The library's `Server<S>` and `Client<S>` do not.
+//!
+//! # The current table
+//!
+//! `Default`, `Deserialize` and functions such as [`Service::name`] have no argument that could bring the
+//! table along. So a thread uses the table of the innermost [`ServiceTable::scope`], or else the one that
+//! [`ServiceTable::install`] has set for the process. Only programs call `install`.
+//!
+//! # Transparency
+//!
+//! Datagrams, files, fingerprints and digests are those of the service itself, because the functions of
+//! `encoding` recognise erased data and call their typed versions in the table. These are also the frequent
+//! calls. Data inside other types, and JSON, take the slower way through `erased-serde`, which gives the same
+//! output. It cannot replace the table, because fingerprints and digests depend on the names of Rust types.
+
+mod migration;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use migration::Earlier;
+pub use table::ServiceTable;
+
+use super::{DataError, Origin};
+use crate::protocol::{
+    AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Timestamp,
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use std::{any::Any, fmt, marker::PhantomData, sync::Arc};
+
+/// The value of any service.
+pub type ErasedService = Erased<ValuePart>;
+/// An operation of any service.
+pub type ErasedOp = Erased<OpPart>;
+/// A query of any service.
+pub type ErasedQuery = Erased<QueryPart>;
+/// An answer of any service.
+pub type ErasedAnswer = Erased<AnswerPart>;
+
+/// Selects one of the four types of a service.
+pub trait Part: Send + Sync + 'static {
+    /// The place of the type in a [`ServiceTable`].
+    const INDEX: usize;
+    /// The type in the service `S`.
+    type Of<S: Service>: Datum;
+}
+
+macro_rules! parts {
+    ($($index:literal $part:ident $type:ty;)*) => {
+        $(#[doc = concat!("Selects `", stringify!($type), "`.")]
+        pub enum $part {}
+
+        impl Part for $part {
+            const INDEX: usize = $index;
+            type Of<S: Service> = $type;
+        })*
+    };
+}
+
+parts! {
+    0 ValuePart S;
+    1 OpPart S::Op;
+    2 QueryPart S::Query;
+    3 AnswerPart S::Answer;
+}
+
+/// Data of a service whose type is not known. Clones share the data until one of them changes.
+pub struct Erased<P>(Arc<dyn Object>, PhantomData<P>);
+
+const OTHER_SERVICE: &str = "erased data are used only with the table of their service";
+
+impl<P: Part> Erased<P> {
+    /// Erases the type of data of the service `S`.
+    pub fn new<S: Service>(data: P::Of<S>) -> Self {
+        Self::wrap(Typed::<S, _>::object(data))
+    }
+
+    /// Returns the typed data. Panics if they belong to another service.
+    pub fn get<S: Service>(&self) -> &P::Of<S> {
+        let any: &dyn Any = &*self.0;
+        &any.downcast_ref::<Typed<S, P::Of<S>>>().expect(OTHER_SERVICE).0
+    }
+
+    fn get_mut<S: Service>(&mut self) -> &mut P::Of<S> {
+        if Arc::strong_count(&self.0) > 1 {
+            *self = Self::new::<S>(self.get::<S>().clone());
+        }
+        let any: &mut dyn Any = Arc::get_mut(&mut self.0).expect("no clone shares the data");
+        &mut any.downcast_mut::<Typed<S, P::Of<S>>>().expect(OTHER_SERVICE).0
+    }
+
+    /// Returns the data as a `T` of the service `S`. That is the erased type itself if `S` is erased.
+    pub(crate) fn into_data<S: Service, T: Datum>(self) -> T {
+        if let Some((_, wrap)) = wrapper::<T>() {
+            return wrap(self.0);
+        }
+        let any: Arc<dyn Any + Send + Sync> = self.0;
+        let typed = any.downcast::<Typed<S, T>>().expect(OTHER_SERVICE);
+        Arc::unwrap_or_clone(typed).0
+    }
+
+    /// Does the opposite of [`Erased::into_data`].
+    fn from_data<S: Service>(data: &P::Of<S>) -> Self {
+        let known = (data as &dyn Any).downcast_ref::<Self>();
+        known.cloned().unwrap_or_else(|| Self::new::<S>(data.clone()))
+    }
+
+    fn wrap(object: Arc<dyn Object>) -> Self {
+        Self(object, PhantomData)
+    }
+}
+
+impl<P: Part> Clone for Erased<P> {
+    fn clone(&self) -> Self {
+        Self::wrap(Arc::clone(&self.0))
+    }
+}
+
+impl<P> PartialEq for Erased<P> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.equals(&*other.0)
+    }
+}
+
+impl<P> fmt::Debug for Erased<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_debug().fmt(f)
+    }
+}
+
+impl<P> Serialize for Erased<P> {
+    fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
+        erased_serde::serialize(self.0.as_serialize(), serializer)
+    }
+}
+
+impl<'de, P: Part> Deserialize<'de> for Erased<P> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut erased = <dyn erased_serde::Deserializer>::erase(deserializer);
+        (ServiceTable::current().readers[P::INDEX].deserialize)(&mut erased)
+            .map(Self::wrap)
+            .map_err(Error::custom)
+    }
+}
+
+impl Default for ErasedService {
+    fn default() -> Self {
+        (ServiceTable::current().default)()
+    }
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the method of the service")]
+impl Service for ErasedService {
+    const VERSION: u32 = panic!("generic code must call `S::version()` instead of `S::VERSION`");
+    const IS_ERASED: bool = true;
+    type Op = ErasedOp;
+    type Query = ErasedQuery;
+    type Answer = ErasedAnswer;
+
+    fn name() -> &'static str {
+        ServiceTable::current().name()
+    }
+
+    fn version() -> u32 {
+        ServiceTable::current().version
+    }
+
+    fn encoding() -> Encoding {
+        ServiceTable::current().encoding
+    }
+
+    fn is_store() -> bool {
+        (ServiceTable::current().is_store)()
+    }
+
+    fn validate(op: &ErasedOp) -> Result<(), String> {
+        (ServiceTable::current().validate)(op)
+    }
+
+    fn apply(&mut self, update: AppliedUpdate<'_, ErasedOp>) {
+        (ServiceTable::current().apply)(self, update);
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, ErasedOp>) {
+        (ServiceTable::current().merge_duplicate)(self, update);
+    }
+
+    fn resize_timestamps(&mut self, entries: usize) {
+        (ServiceTable::current().resize_timestamps)(self, entries);
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        (ServiceTable::current().settled)(self, everywhere);
+    }
+
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        self.digest(applied).ok().flatten()
+    }
+
+    fn order(op: &ErasedOp) -> Order {
+        (ServiceTable::current().order)(op)
+    }
+
+    fn decide(&self, so_far: &[ErasedOp], op: &ErasedOp) -> ErasedOp {
+        (ServiceTable::current().decide)(self, so_far, op)
+    }
+
+    fn refusal(decided: &ErasedOp) -> Option<String> {
+        (ServiceTable::current().refusal)(decided)
+    }
+
+    fn fence() -> Option<ErasedOp> {
+        (ServiceTable::current().fence)()
+    }
+
+    fn declined(op: &ErasedOp) -> Option<ErasedOp> {
+        (ServiceTable::current().declined)(op)
+    }
+
+    fn answer(&self, query: &ErasedQuery) -> ErasedAnswer {
+        (ServiceTable::current().answer)(self, query)
+    }
+
+    fn shortened(answer: &ErasedAnswer) -> Option<ErasedAnswer> {
+        (ServiceTable::current().shortened)(answer)
+    }
+
+    fn concerns(op: &ErasedOp, query: &ErasedQuery) -> Option<bool> {
+        (ServiceTable::current().concerns)(op, query)
+    }
+
+    fn key_of_update(op: &ErasedOp) -> &str {
+        (ServiceTable::current().key_of_update)(op)
+    }
+
+    fn prefix_of_condition(op: &ErasedOp) -> Option<&str> {
+        (ServiceTable::current().prefix_of_condition)(op)
+    }
+
+    fn prefix_of_query(query: &ErasedQuery) -> &str {
+        (ServiceTable::current().prefix_of_query)(query)
+    }
+
+    fn migrations() -> Migrations<Self> {
+        Migrations::new((ServiceTable::current().migration)())
+    }
+
+    fn models() -> Vec<Model<Self>> {
+        (ServiceTable::current().models)()
+    }
+}
+
+impl ErasedService {
+    pub(super) fn digest(
+        &self,
+        value_ts: &Timestamp,
+    ) -> Result<Option<super::ValueDigest>, DataError> {
+        (ServiceTable::current().digest)(self, value_ts)
+    }
+}
+
+/// The methods that all data of a service have.
+pub(super) trait Object: Any + Send + Sync {
+    fn as_debug(&self) -> &dyn fmt::Debug;
+    fn as_serialize(&self) -> &dyn erased_serde::Serialize;
+    fn equals(&self, other: &dyn Object) -> bool;
+    fn type_name(&self) -> &'static str;
+    fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError>;
+    fn size(&self) -> Result<usize, DataError>;
+}
+
+/// Data of the service `S`, which selects their encoding.
+#[derive(Clone)]
+struct Typed<S, T>(T, PhantomData<S>);
+
+impl<S: Service, T: Datum> Typed<S, T> {
+    fn object(data: T) -> Arc<dyn Object> {
+        Arc::new(Self(data, PhantomData))
+    }
+}
+
+impl<S: Service, T: Datum> Object for Typed<S, T> {
+    fn as_debug(&self) -> &dyn fmt::Debug {
+        &self.0
+    }
+
+    fn as_serialize(&self) -> &dyn erased_serde::Serialize {
+        &self.0
+    }
+
+    fn equals(&self, other: &dyn Object) -> bool {
+        (other as &dyn Any).downcast_ref::<Self>().is_some_and(|other| self.0 == other.0)
+    }
+
+    fn type_name(&self) -> &'static str {
+        std::any::type_name::<T>()
+    }
+
+    fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError> {
+        super::append::<S, T>(&self.0, out)
+    }
+
+    fn size(&self) -> Result<usize, DataError> {
+        super::size::<S, T>(&self.0)
+    }
+}
+
+/// Returns the content of erased data, or `None` for any other type. The compiler evaluates the tests.
+pub(super) fn object(data: &impl Any) -> Option<&dyn Object> {
+    fn of<P: Part>(data: &dyn Any) -> Option<&dyn Object> {
+        data.downcast_ref::<Erased<P>>().map(|erased| &*erased.0)
+    }
+    of::<OpPart>(data)
+        .or_else(|| of::<QueryPart>(data))
+        .or_else(|| of::<AnswerPart>(data))
+        .or_else(|| of::<ValuePart>(data))
+}
+
+/// Decodes erased data with the current table. Returns `None` for any other type.
+pub(super) fn take<T: Datum>(bytes: &[u8], origin: Origin) -> Option<Taken<'_, T>> {
+    let (index, wrap) = wrapper::<T>()?;
+    Some(
+        (ServiceTable::current().readers[index].take)(bytes, origin)
+            .map(|(object, rest)| (wrap(object), rest)),
+    )
+}
+
+/// Decoded data with the remaining bytes.
+type Taken<'a, T> = Result<(T, &'a [u8]), DataError>;
+
+type Wrap<T> = fn(Arc<dyn Object>) -> T;
+
+/// If `T` is an erased type, returns its [`Part::INDEX`] and its constructor.
+fn wrapper<T: Datum>() -> Option<(usize, Wrap<T>)> {
+    fn of<P: Part, T: Datum>() -> Option<(usize, Wrap<T>)> {
+        let wrap: Wrap<Erased<P>> = Erased::wrap;
+        (&wrap as &dyn Any).downcast_ref().map(|wrap| (P::INDEX, *wrap))
+    }
+    of::<OpPart, T>()
+        .or_else(of::<QueryPart, T>)
+        .or_else(of::<AnswerPart, T>)
+        .or_else(of::<ValuePart, T>)
+}

@@ -1,0 +1,194 @@
+//! The functions of one service, for erased data. Only this code is compiled again when the service changes,
+//! so it should call no large generic functions.
+
+use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed};
+use crate::{
+    encoding::{self, DataError, Origin, ValueDigest, tracer},
+    protocol::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Timestamp},
+};
+use serde::de::Error;
+use std::{
+    any::{Any, TypeId},
+    cell::Cell,
+    sync::{Arc, OnceLock},
+};
+
+static INSTALLED: OnceLock<&ServiceTable> = OnceLock::new();
+
+thread_local! {
+    static SCOPED: Cell<Option<&'static ServiceTable>> = const { Cell::new(None) };
+}
+
+/// The constants and methods of a service, which [`ErasedService`] uses in place of its own.
+pub struct ServiceTable {
+    pub(crate) type_id: TypeId,
+    pub(crate) version: u32,
+    pub(crate) describe: fn() -> String,
+    pub(super) encoding: Encoding,
+    /// By [`Part::INDEX`](super::Part::INDEX).
+    pub(super) readers: [Reader; 4],
+    name: fn() -> &'static str,
+    pub(super) is_store: fn() -> bool,
+    pub(super) default: fn() -> ErasedService,
+    pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
+    pub(super) apply: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
+    pub(super) merge_duplicate: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
+    pub(super) resize_timestamps: fn(&mut ErasedService, usize),
+    pub(super) settled: fn(&mut ErasedService, &Timestamp),
+    pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
+    pub(super) order: fn(&ErasedOp) -> Order,
+    pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
+    pub(super) refusal: fn(&ErasedOp) -> Option<String>,
+    pub(super) fence: fn() -> Option<ErasedOp>,
+    pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
+    pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
+    pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
+    pub(super) concerns: fn(&ErasedOp, &ErasedQuery) -> Option<bool>,
+    pub(super) key_of_update: fn(&ErasedOp) -> &str,
+    pub(super) prefix_of_condition: fn(&ErasedOp) -> Option<&str>,
+    pub(super) prefix_of_query: fn(&ErasedQuery) -> &str,
+    pub(super) migration: fn() -> Option<&'static (dyn Any + Send + Sync)>,
+    pub(super) models: fn() -> Vec<Model<ErasedService>>,
+}
+
+impl ServiceTable {
+    /// Returns the table of a service.
+    pub const fn of<S: Service>() -> &'static Self {
+        &const {
+            Self {
+                digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
+                models: || S::models().into_iter().map(erase_model).collect(),
+                ..Self::of_earlier_version::<S>()
+            }
+        }
+    }
+
+    /// Returns the name of the service.
+    pub fn name(&self) -> &'static str {
+        (self.name)()
+    }
+
+    /// Makes [`ErasedService`] stand for this service in all threads, until the process ends.
+    ///
+    /// # Panics
+    ///
+    /// Another service is installed already.
+    pub fn install(&'static self) {
+        let installed = INSTALLED.get_or_init(|| self);
+        assert!(installed.type_id == self.type_id, "a process installs only one service");
+    }
+
+    /// Makes [`ErasedService`] stand for this service in this thread, while `run` runs.
+    pub fn scope<T>(&'static self, run: impl FnOnce() -> T) -> T {
+        struct Restore(Option<&'static ServiceTable>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                SCOPED.set(self.0);
+            }
+        }
+        let _restore = Restore(SCOPED.replace(Some(self)));
+        run()
+    }
+
+    /// Returns the table that [`ErasedService`] stands for in this thread.
+    #[inline]
+    pub(crate) fn current() -> &'static Self {
+        let table = SCOPED.get().or_else(|| INSTALLED.get().copied());
+        table.expect("erased data are used only after `ServiceTable::install`, or in a scope")
+    }
+
+    /// Leaves out the digest and the models, because a migration does not need them.
+    pub(super) const fn of_earlier_version<S: Service>() -> Self {
+        Self {
+            type_id: TypeId::of::<S>(),
+            version: S::VERSION,
+            describe: tracer::describe_service::<S>,
+            encoding: S::ENCODING,
+            readers: [
+                Reader::of_value::<S>(),
+                Reader::of::<S, S::Op>(),
+                Reader::of::<S, S::Query>(),
+                Reader::of::<S, S::Answer>(),
+            ],
+            name: S::name,
+            is_store: S::is_store,
+            default: || Erased::new::<S>(S::default()),
+            validate: |op| S::validate(op.get::<S>()),
+            apply: |value, update| value.get_mut::<S>().apply(typed::<S>(update)),
+            merge_duplicate: |value, update| {
+                value.get_mut::<S>().merge_duplicate(typed::<S>(update))
+            },
+            resize_timestamps: |value, entries| value.get_mut::<S>().resize_timestamps(entries),
+            settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
+            digest: |_, _| Ok(None),
+            order: |op| S::order(op.get::<S>()),
+            decide: |value, so_far, op| {
+                let so_far: Vec<_> = so_far.iter().map(|op| op.get::<S>().clone()).collect();
+                Erased::new::<S>(value.get::<S>().decide(&so_far, op.get::<S>()))
+            },
+            refusal: |decided| S::refusal(decided.get::<S>()),
+            fence: || S::fence().map(ErasedOp::new::<S>),
+            declined: |op| S::declined(op.get::<S>()).map(ErasedOp::new::<S>),
+            answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
+            shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),
+            concerns: |op, query| S::concerns(op.get::<S>(), query.get::<S>()),
+            key_of_update: |op| S::key_of_update(op.get::<S>()),
+            prefix_of_condition: |op| S::prefix_of_condition(op.get::<S>()),
+            prefix_of_query: |query| S::prefix_of_query(query.get::<S>()),
+            migration: || S::migrations().last,
+            models: Vec::new,
+        }
+    }
+}
+
+type Deserialized = Result<Arc<dyn Object>, erased_serde::Error>;
+
+/// The functions that read one type of a service.
+pub(super) struct Reader {
+    pub take: fn(&[u8], Origin) -> Taken<'_, Arc<dyn Object>>,
+    pub deserialize: fn(&mut dyn erased_serde::Deserializer<'_>) -> Deserialized,
+}
+
+impl Reader {
+    const fn of<S: Service, T: Datum>() -> Self {
+        Self {
+            take: take::<S, T>,
+            deserialize: |from| erased_serde::deserialize(from).map(Typed::<S, T>::object),
+        }
+    }
+
+    /// The value is the largest type, and only snapshots contain it. They decode it apart from the rest.
+    const fn of_value<S: Service>() -> Self {
+        Self {
+            take: take::<S, S>,
+            deserialize: |_| Err(Error::custom("an erased value cannot be read inside other data")),
+        }
+    }
+}
+
+fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Taken<'_, Arc<dyn Object>> {
+    encoding::take::<S, T>(bytes, origin).map(|(data, rest)| (Typed::<S, T>::object(data), rest))
+}
+
+fn typed<S: Service>(update: AppliedUpdate<'_, ErasedOp>) -> AppliedUpdate<'_, S::Op> {
+    AppliedUpdate { op: update.op.get::<S>(), id: update.id, prev: update.prev, ts: update.ts }
+}
+
+fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
+    let Model { name, replicas, clients, properties, crashes, losses } = model;
+    let erase = |request| match request {
+        Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
+        Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
+        Request::Query(query) => Request::Query(ErasedQuery::new::<S>(query)),
+        Request::Tell { to, body } => Request::Tell { to, body },
+    };
+    let mut erased =
+        Model { name, replicas, clients: Vec::new(), properties: Vec::new(), crashes, losses };
+    for requests in clients {
+        erased = erased.client(requests.into_iter().map(erase));
+    }
+    for (name, holds) in properties {
+        erased = erased.always(name, move |value: &ErasedService| holds(value.get::<S>()));
+    }
+    erased
+}
