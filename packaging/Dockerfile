@@ -2,7 +2,7 @@
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --release --package chinwag --no-default-features --features program
+RUN cargo build --locked --release --package chinwag-cli --no-default-features
 
 FROM debian:trixie-slim
 COPY --from=build /src/target/release/chinwag /usr/bin/chinwag

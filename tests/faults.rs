@@ -51,7 +51,7 @@ fn exists(name: &str) -> bool {
         return text_of(path).is_some_and(is_test);
     }
     match name.split_once(' ') {
-        Some(("simulate", kind)) => text_of("simulator/src/fault.rs")
+        Some(("simulate", kind)) => text_of("crates/simulator/src/fault.rs")
             .is_some_and(|text| text.contains(&format!(", \"{kind}\"),"))),
         Some(("model", name)) => catalogue::find(name).is_some(),
         Some(("mutant", name)) => MUTANTS.iter().any(|mutant| mutant.name == name),
@@ -102,7 +102,7 @@ fn the_runtime_reads_no_wall_clock() {
                 let text = fs::read_to_string(&path).expect("sources are text");
                 let name = path.display().to_string();
                 // Backups have a date, and random tests a seed.
-                let may = ["runtime/backup.rs", "runtime/date.rs", "law/mod.rs"]
+                let may = ["storage/backup.rs", "commutativity/mod.rs"]
                     .iter()
                     .any(|end| path.ends_with(end));
                 (!may && text.contains("SystemTime")).then_some(name).into_iter().collect()

@@ -100,7 +100,7 @@ impl<S: Service> AsyncClient<S> {
             keys = config::key_file(config, Role::Client)?;
         }
         let clock = SystemClock::default();
-        let (mut lookups, mut found) = Lookups::of(config);
+        let (mut lookups, mut found) = config.lookups();
         while lookups.must_wait(&found, clock.now()) {
             sleep(LOOKUP_POLL).await;
             found.extend(lookups.take());

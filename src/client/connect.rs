@@ -3,10 +3,7 @@
 use crate::{
     client::Client,
     config::{Config, sealed},
-    net::{
-        Channel, Clock, Found, LOOKUP_POLL, Lookups, Role, SystemClock, UdpTransport,
-        client_transport,
-    },
+    net::{Channel, Clock, Found, LOOKUP_POLL, Role, SystemClock, UdpTransport, client_transport},
     protocol::{ClientId, Service, Timestamp},
     session::ClientSetup,
 };
@@ -41,7 +38,7 @@ pub fn connect<S: Service>(
     give_up_after: Duration,
 ) -> io::Result<UdpClient<S>> {
     let clock = SystemClock::default();
-    let (mut lookups, mut found) = Lookups::of(config);
+    let (mut lookups, mut found) = config.lookups();
     while lookups.must_wait(&found, clock.now()) {
         thread::sleep(LOOKUP_POLL);
         found.extend(lookups.take());

@@ -7,9 +7,9 @@ use super::Client;
 use crate::{
     client::{self, UdpClient},
     config::{self, Config},
-    net::{self, Clock, Lookups, Process, Role, SystemClock},
+    net::STOP_POLL,
+    net::{self, Clock, Process, Role, SystemClock},
     protocol::{ClusterSecret, Refusal, ReplicaId, RequestId, Service, Timestamp},
-    server::STOP_POLL,
     session::{ClientError, Route, Session, Trust},
 };
 use std::{
@@ -67,7 +67,7 @@ impl<S: Service> Poster<S> {
     pub fn start(config: &Config, session: &Session<S>) -> io::Result<Self> {
         let mut setup = session.setup.clone();
         let socket = net::client_transport(setup.replicas.iter().flatten())?;
-        let (mut lookups, found) = Lookups::of(config);
+        let (mut lookups, found) = config.lookups();
         lookups.is_ipv6 = socket.local_addr()?.is_ipv6();
         let mut transport = config::sealed(config, Role::Client, socket)?;
         setup.front_end = transport.begin_session(client::random_client_id()?);

@@ -15,6 +15,7 @@ pub use interval::INTERVAL_MS_MAX;
 
 use crate::{
     config::interval::interval_problem,
+    net::{Found, Lookups},
     protocol::{Membership, REPLACEABLE_MAX, ReplicaId, Service},
     storage::{Backup, BackupError, DurabilityConfig, Identity},
     wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
@@ -272,6 +273,11 @@ impl Config {
     pub fn restore<S: Service>(&self, backup: &Backup, start: u64) -> Result<(), BackupError> {
         let replica = self.replica.as_ref().expect("the caller read a replica's configuration");
         backup.restore::<S>(&self.identity::<S>(ReplicaId(replica.id)), &replica.data_dir, start)
+    }
+
+    /// Begins to look up the addresses of all members, and returns those that are literal.
+    pub(crate) fn lookups(&self) -> (Lookups, Vec<Found>) {
+        Lookups::new(self.membership(), &self.replicas, self.key_file.is_none())
     }
 
     /// How long a client waits for a reply before it asks another replica.

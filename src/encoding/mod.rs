@@ -6,7 +6,6 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub(crate) mod toml_reader;
-pub(crate) mod toml_writer;
 
 pub use toml_reader::{from_secret_toml, secret_file_name};
 

@@ -1,4 +1,4 @@
-//! Reads TOML, with errors that are safe to log. `toml_writer.rs` writes it.
+//! Reads TOML, with errors that are safe to log.
 //!
 //! The errors of the parser quote lines and values. Any file can contain a secret, if only because an
 //! operator has named the wrong file.

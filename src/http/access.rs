@@ -2,7 +2,10 @@
 
 use crate::{
     encoding::{from_secret_toml, secret_file_name},
-    http::{budget::Client, problem::Problem},
+    http::{
+        budget::{Client, stranger},
+        problem::Problem,
+    },
     protocol::Service,
 };
 use axum::{
@@ -15,7 +18,13 @@ use axum::{
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt, fs, io,
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    sync::Arc,
+};
 
 /// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
@@ -129,16 +138,22 @@ impl Tokens {
 }
 
 impl Rights {
-    /// Returns the rights of the client that sent these headers, or refuses it.
+    /// Returns the rights of the client that sent these headers, or refuses it. `from` is its address,
+    /// if the HTTP server has told it.
     pub fn of(
         headers: &HeaderMap,
         tokens: Option<&Tokens>,
-        address: IpAddr,
+        from: Option<IpAddr>,
     ) -> Result<Self, Problem> {
         let token = match tokens {
             Some(tokens) => Some(tokens.find(headers)?),
-            None => check_site(headers).map(|()| None)?,
+            None => {
+                check_address(from)?;
+                check_site(headers)?;
+                None
+            }
         };
+        let address = stranger(from.unwrap_or(Ipv4Addr::UNSPECIFIED.into())).1;
         let name = token.as_ref().map(|token| Arc::clone(&token.name)).unwrap_or_default();
         Ok(Self { token, client: (Some(name), address) })
     }
@@ -187,6 +202,20 @@ fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
     let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
     let why = format!("this token has no right to {verb} {what}");
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", why))
+}
+
+/// Without tokens, refuses requests from other machines. They can arrive at a router that a program has
+/// mounted in its own server.
+fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
+    let why = match from {
+        Some(from) if from.to_canonical().is_loopback() => return Ok(()),
+        Some(_) => "without tokens, only this machine can use the API. Set `api_tokens`",
+        None => {
+            "the server does not know the address of this client. Set `api_tokens`, or serve the router \
+             with `into_make_service_with_connect_info::<SocketAddr>()`"
+        }
+    };
+    Err(Problem::new(StatusCode::FORBIDDEN, "other_site", why))
 }
 
 /// Without tokens, refuses requests that a page of another site makes with a browser on this machine.

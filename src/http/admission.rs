@@ -12,12 +12,13 @@ use crate::http::{
 use axum::{
     Router,
     body::{Body, HttpBody, to_bytes},
+    extract::ConnectInfo,
     http::{Request, StatusCode},
     response::{IntoResponse, Response},
 };
-use hyper::{body::Incoming, service::Service};
+use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 use tokio::time::timeout;
 
 /// A body or an event up to this size needs no lease, in bytes. So short requests work while long ones wait.
@@ -45,20 +46,17 @@ impl Admission {
     }
 
     /// Handles a request. The route refuses a client without rights, because some pages need none.
-    pub async fn respond(
-        &self,
-        connection: &Connection,
-        mut request: Request<Incoming>,
-    ) -> Response {
-        let rights = Rights::of(
-            request.headers(),
-            self.credentials.tokens().as_deref(),
-            connection.client().1,
-        );
+    pub async fn respond(&self, mut request: Request<Body>) -> Response {
+        // The routes must not see the path parameters of a router in which they are mounted.
+        let extensions = std::mem::take(request.extensions_mut());
+        let from = extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
+        let rights = Rights::of(request.headers(), self.credentials.tokens().as_deref(), from);
         let client = rights.as_ref().ok().map(|rights| rights.client().clone());
         request.extensions_mut().insert(rights);
         let Some(client) = client else { return self.route(request).await };
-        connection.assign(&client);
+        if let Some(connection) = extensions.get::<Arc<Connection>>() {
+            connection.assign(&client);
+        }
         let declared = request.body().size_hint().upper().and_then(|bytes| bytes.try_into().ok());
         let bytes = declared.unwrap_or(usize::MAX).min(self.body_bytes_max);
         let mut lease = None;
@@ -74,7 +72,7 @@ impl Admission {
         self.leased(&client, response).await
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Response {
+    async fn route(&self, request: Request<Body>) -> Response {
         let Ok(response) = self.routes.call(request).await;
         response
     }

@@ -8,7 +8,6 @@ use crate::{
 };
 use std::{
     io,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -26,11 +25,9 @@ use tokio_rustls::{
 };
 use tracing::{info, warn};
 
-/// The address, tokens and certificate of the API.
-#[derive(Clone, Debug)]
+/// The tokens and the certificate of the API.
+#[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The address to listen at.
-    pub address: SocketAddr,
     /// The file with the tokens of clients. Without it, only this machine can use the API.
     pub tokens: Option<PathBuf>,
     /// The file with the certificate for TLS, and those of its issuers, as PEM.
@@ -47,6 +44,8 @@ pub struct Credentials {
     tokens: watch::Sender<Option<Arc<Tokens>>>,
     tls: watch::Sender<Option<TlsAcceptor>>,
     keys: Option<KeyFile>,
+    /// Passes each request to reload on to a replica in this process.
+    reloaded: Arc<AtomicBool>,
 }
 
 impl Credentials {
@@ -54,7 +53,7 @@ impl Credentials {
     pub fn read(settings: &Settings, keys: Option<KeyFile>) -> io::Result<Self> {
         let tokens = watch::Sender::new(read_tokens(settings)?);
         let tls = watch::Sender::new(read_tls(settings)?);
-        Ok(Self { settings: settings.clone(), tokens, tls, keys })
+        Ok(Self { settings: settings.clone(), tokens, tls, keys, reloaded: Arc::default() })
     }
 
     /// Reads the files again if [`Settings::reload`] is set. A faulty file does not hold back the others.
@@ -62,6 +61,7 @@ impl Credentials {
         if !self.settings.reload.swap(false, Ordering::Relaxed) {
             return;
         }
+        self.reloaded.store(true, Ordering::Relaxed);
         let keys = self.keys.as_ref().map_or(Ok(()), KeyFile::reload);
         let tls = read_tls(&self.settings).map(|new| drop(self.tls.send_replace(new)));
         let tokens = read_tokens(&self.settings).map(|new| drop(self.tokens.send_replace(new)));
@@ -73,6 +73,10 @@ impl Credentials {
                 warn!("the HTTP API keeps its old {name}: {error}");
             }
         }
+    }
+
+    pub fn reloaded(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.reloaded)
     }
 
     pub fn tokens(&self) -> Option<Arc<Tokens>> {

@@ -5,7 +5,7 @@ use crate::{
     host::Subscriptions,
     http::{
         access::Rights,
-        idempotency, json, page,
+        data_page, idempotency, json,
         problem::{Problem, no_store},
         seen::{self, Seen},
         sessions::{Api, Session, Sessions},
@@ -71,7 +71,7 @@ pub fn routes<S: Service>(
         .fallback(unknown)
         .method_not_allowed_fallback(method)
         .with_state(Arc::new(sessions))
-        .merge(page::files())
+        .merge(data_page::files())
         .route_layer(from_fn(strict::refuse_unknown_input))
         .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
 }

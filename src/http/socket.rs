@@ -54,6 +54,18 @@ impl Socket {
         Self { stream, connection, memory, head: Vec::new(), send_within, stalled: None }
     }
 
+    /// Discards all input until the client closes the connection.
+    pub async fn drain(&self) -> io::Result<()> {
+        loop {
+            self.stream.readable().await?;
+            match self.stream.try_read(&mut [0; 4_096]) {
+                Ok(0) => return Ok(()),
+                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+                _ => tokio::task::yield_now().await,
+            }
+        }
+    }
+
     /// Leases the memory for a head that has this size and is still incomplete.
     fn reserve(&mut self, head_bytes: usize) -> io::Result<()> {
         while self.head.len() < head_bytes / HEAD_BYTES_FREE {

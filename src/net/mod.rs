@@ -22,4 +22,4 @@ pub(crate) mod system_drops;
 mod transport;
 
 pub use system_drops::dropped_by_system;
-pub use transport::{Clock, SystemClock, Transport};
+pub use transport::{Clock, STOP_POLL, SystemClock, Transport};

@@ -3,7 +3,7 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use crate::{config::Config, protocol::ReplicaId};
+use crate::protocol::{Membership, ReplicaId};
 use std::{
     net::{SocketAddr, ToSocketAddrs},
     sync::{
@@ -90,10 +90,13 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// Begins to look up the names of all members.
-    pub fn of(config: &Config) -> (Self, Vec<Found>) {
-        let membership = config.membership();
-        let places = membership.places().zip(config.replicas.iter().cloned());
+    /// Begins to look up the names of all members. With `only_loopback`, other addresses are ignored.
+    pub fn new(
+        membership: Membership,
+        names: &[String],
+        only_loopback: bool,
+    ) -> (Self, Vec<Found>) {
+        let places = membership.places().zip(names.iter().cloned());
         let members = places.filter(|(replica, _)| membership.is_member(*replica));
         let (literal, names): (Vec<_>, Vec<_>) =
             members.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
@@ -101,7 +104,6 @@ impl Lookups {
             let address = name.parse().ok();
             Found { replica, name, address }
         });
-        let only_loopback = config.key_file.is_none();
         let mut lookups = Self { names, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
         (lookups, found.collect())

@@ -4,6 +4,9 @@
 use crate::wire::LinkError;
 use std::{io, net::SocketAddr, time::Duration};
 
+/// How long a loop waits at most before it checks whether it should stop.
+pub const STOP_POLL: Duration = Duration::from_millis(50);
+
 /// Sends and receives datagrams, unreliably.
 pub trait Transport {
     /// Sends a datagram. An error means that this datagram is lost. Datagrams that the transport drops by

@@ -3,7 +3,7 @@
 use crate::{
     config::{Config, ReplicaConfig, sealed},
     host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    net::{Channel, Clock, Role, Transport, UdpTransport, lookup},
+    net::{Channel, Clock, Role, STOP_POLL, Transport, UdpTransport, lookup},
     protocol::{ReplicaId, Service},
     server::{MEMORY_LOOK_INTERVAL, Memory},
     storage::{Storage, StorageError},
@@ -21,9 +21,6 @@ use std::{
     time::Duration,
 };
 use tracing::warn;
-
-/// How long a loop waits at most before it looks whether it should stop.
-pub const STOP_POLL: Duration = Duration::from_millis(50);
 
 /// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;

@@ -1,13 +1,17 @@
 //! A whole replica in one value: storage, socket, metrics and pages, as the configuration describes them.
 
 pub(crate) mod event_loop;
+#[cfg(feature = "http")]
+mod http;
 mod memory;
 pub mod replacement;
 
-pub use event_loop::{RECEIVE_FAILURES_MAX, STOP_POLL, ServerError, listen, open, serve};
+pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
 pub use memory::MEMORY_LOOK_INTERVAL;
 pub(crate) use memory::Memory;
 
+#[cfg(feature = "http")]
+use self::http::HttpServers;
 use crate::{
     config::{Config, ReplicaConfig},
     host::{HostError, Subscriptions, replica_manager},
@@ -35,8 +39,11 @@ type Host<S> = crate::host::Host<
 
 /// A replica that serves inside this process.
 ///
+/// With the feature `http`, it also serves the HTTP API at the address of the setting `replica.api`, and its
+/// metrics and health pages at `replica.http_listen`. Both stop with the replica.
+///
 /// ```no_run
-/// use chinwag::{runtime::Server, services::Counter};
+/// use chinwag::{Server, services::Counter};
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     Ok(Server::<Counter>::open("rm0.toml")?.run()?)
@@ -47,9 +54,11 @@ pub struct Server<S: Service> {
     host: Host<S>,
     transport: Channel<UdpTransport>,
     clock: SystemClock,
-    pages: Pages,
     subscriptions: Subscriptions<S>,
     stop: Arc<AtomicBool>,
+    reload: Arc<AtomicBool>,
+    #[cfg(feature = "http")]
+    http: HttpServers,
 }
 
 /// How a [`Server`] starts and stops.
@@ -60,10 +69,10 @@ pub struct ServerOptions {
     pub init: bool,
     /// Set this to stop the replica. It keeps everything that it has acknowledged.
     pub stop: Arc<AtomicBool>,
-    /// Set this to read the key ring again.
+    /// Set this to read the key ring, the tokens and the certificate again.
     pub reload: Arc<AtomicBool>,
-    /// Gets the condition of the replica in words whenever it changes.
-    pub tell: Option<fn(&str)>,
+    /// Gets the state of the replica in words whenever it changes.
+    pub on_status: Option<fn(&str)>,
 }
 
 impl<S: Service> Server<S> {
@@ -85,10 +94,6 @@ impl<S: Service> Server<S> {
             let why = format!("{}: service: {found:?}, and this is {expected:?}", path.display());
             return Err(invalid(why));
         }
-        if config.replica.as_ref().is_some_and(|replica| replica.api.is_some()) {
-            let why = "replica.api: only the service's own program, `chinwag_cli::run`, serves the HTTP API";
-            return Err(invalid(format!("{}: {why}", path.display())));
-        }
         Self::start(config, start)
     }
 
@@ -96,19 +101,21 @@ impl<S: Service> Server<S> {
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
+    #[doc(hidden)]
     pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
             return Err(invalid(why.into()));
         };
-        if replica.http_address().is_some() && !cfg!(feature = "http") {
-            let why = "replica.http_listen: needs the feature `http` of the crate `chinwag`";
-            return Err(invalid(why.into()));
+        for (key, address) in [("http_listen", &replica.http_listen), ("api", &replica.api)] {
+            if address.is_some() && !cfg!(feature = "http") {
+                let why = format!("replica.{key}: needs the feature `http` of the crate `chinwag`");
+                return Err(invalid(why));
+            }
         }
         let id = ReplicaId(replica.id);
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
-        transport.reload_when(start.reload);
         let recorded = replacement::record::<S>(&config)?;
         if recorded.replaced > 0 {
             info!("{id:?}: recorded the replacement permanently");
@@ -120,29 +127,65 @@ impl<S: Service> Server<S> {
         let storage = storage.map_err(HostError::Storage)?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
-        transport.count_in(metrics.clone());
+        metrics.watch_channel(&mut transport);
         metrics.watch_socket(transport.inner().local_addr()?);
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut watch = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
-        watch.tell(start.tell);
+        watch.tell(start.on_status);
         let pages = Pages { metrics, health, clock };
+        // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
-        if let Some(page) = replica.http_address() {
-            let page = pages.clone().serve(page).map_err(|error| {
-                io::Error::new(error.kind(), format!("replica.http_listen: {page}: {error}"))
-            })?;
-            info!("{id:?}: http://{page}/metrics, /healthz and /readyz");
-        }
+        let mut http = HttpServers::start(replica, pages)?;
+        #[cfg(not(feature = "http"))]
+        drop(pages);
         let observer = (watch, recorder::<S>(&config, replica)?);
         let host = open::<S, _, _>(&config, storage, observer, &clock)?;
         let subscriptions =
             host.subscriptions(Waker::from(Arc::new(transport.inner_mut().waker()?)));
-        Ok(Self { config, host, transport, clock, pages, subscriptions, stop: start.stop })
+        #[cfg(feature = "http")]
+        http.start_api(&config, &subscriptions, &start.reload)?;
+        Ok(Self {
+            config,
+            host,
+            transport,
+            clock,
+            subscriptions,
+            stop: start.stop,
+            reload: start.reload,
+            #[cfg(feature = "http")]
+            http,
+        })
     }
 
-    /// Returns the metrics and health pages, for a program with its own HTTP server.
-    pub fn pages(&self) -> Pages {
-        self.pages.clone()
+    /// Returns the HTTP API as a router for the paths below `/v1`, for a program with its own axum server.
+    ///
+    /// The router checks the tokens of the setting `replica.api_tokens`. Without tokens, it serves only
+    /// clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
+    /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and their heads.
+    ///
+    /// Fails if the tokens or the key ring cannot be read.
+    ///
+    /// ```no_run
+    /// use chinwag::{Server, services::Store};
+    ///
+    /// let mut server = Server::<Store>::open("rm0.toml")?;
+    /// let app = axum::Router::new()
+    ///     .nest("/store", server.api_router()?)
+    ///     .merge(server.monitoring_router());
+    /// std::thread::spawn(|| server.run());
+    /// # Ok::<(), chinwag::ServerError>(())
+    /// ```
+    ///
+    /// [`Router::into_make_service_with_connect_info`]: axum::Router::into_make_service_with_connect_info
+    #[cfg(feature = "http")]
+    pub fn api_router(&mut self) -> Result<axum::Router, ServerError> {
+        Ok(self.http.api(&self.config, &self.subscriptions, &self.reload)?.router())
+    }
+
+    /// Returns a router for `/metrics`, `/healthz` and `/readyz`, for a program with its own axum server.
+    #[cfg(feature = "http")]
+    pub fn monitoring_router(&self) -> axum::Router {
+        self.http.monitoring_router()
     }
 
     /// Returns a handle to subscribe to changes inside this process.
@@ -155,10 +198,19 @@ impl<S: Service> Server<S> {
         Arc::clone(&self.stop)
     }
 
+    /// Returns a flag that makes the replica read its key ring, its tokens and its certificate again. The
+    /// replica clears the flag.
+    pub fn reload_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.reload)
+    }
+
     /// Serves until the replica is asked to stop.
     pub fn run(self) -> Result<(), ServerError> {
-        let Self { config, mut host, mut transport, clock, pages: _, subscriptions: _, stop } =
-            self;
+        // The other fields live until this function returns, and so do the HTTP servers.
+        let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
+        #[cfg(feature = "http")]
+        let reload = self.http.reloaded().unwrap_or(reload);
+        transport.reload_when(reload);
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let at = transport.inner().local_addr()?;
         let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));

@@ -4,10 +4,9 @@
 //! and a checksum of the complete file.
 
 use crate::{
-    encoding::toml_writer::to_toml,
     protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
     storage::{
-        FileStorage, Identity, StorageError, date::http_date, inspect, migration::recover_snapshot,
+        FileStorage, Identity, StorageError, inspect, migration::recover_snapshot,
         recovery::catch_interruption, snapshot,
     },
     wire::{SNAPSHOT_BYTES_MAX, Schema, StateError},
@@ -127,7 +126,7 @@ impl Backup {
     ) -> Self {
         let header = BackupHeader {
             format: BACKUP_VERSION,
-            made: http_date(made),
+            made: httpdate::fmt_http_date(made.max(std::time::UNIX_EPOCH)),
             service: identity.service.clone(),
             service_version: S::version(),
             cluster: identity.cluster.clone(),
@@ -200,7 +199,7 @@ impl Backup {
 
     /// Writes the backup in its file format.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        let text = to_toml(&self.header);
+        let text = toml::to_string(&self.header).expect("it has only text and numbers");
         let text = format!("{TITLE}{text}\n{}\n", self.schema);
         let checksum = Sha256::new().chain_update(&text).chain_update(&self.snapshot).finalize();
         to.write_all(text.as_bytes())?;

@@ -1,7 +1,6 @@
 //! The identity of a data directory, and the file headers that contain it.
 
 use crate::{
-    encoding::toml_writer::{list_of_lines, to_toml},
     protocol::{Membership, ReplicaId},
     storage::{FORMAT_VERSION, StorageError},
     wire::{ClusterId, Schema},
@@ -83,7 +82,10 @@ impl Identity {
             directory: format!("{:016x}", numbers.own),
             peers: numbers.peers.clone(),
         };
-        to_toml(&written) + &list_of_lines("schema", &written.schema)
+        let mut text = toml::to_string(&written).expect("it has only text and numbers");
+        let schema = std::collections::BTreeMap::from([("schema", &written.schema)]);
+        text += &toml::to_string_pretty(&schema).expect("it has only text");
+        text
     }
 
     /// Parses the file into the identity and the directory numbers.

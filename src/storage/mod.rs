@@ -1,7 +1,6 @@
 //! The data directory of a replica, which survives a power failure.
 
 mod backup;
-pub(crate) mod date;
 pub(crate) mod digests;
 pub(crate) mod migration;
 pub(crate) mod recovery;

@@ -213,6 +213,12 @@ fn gauges(r: &mut Registry) -> Gauges {
 }
 
 impl Metrics {
+    /// Counts the datagrams that this channel drops.
+    pub fn watch_channel<T: crate::net::Transport>(&self, channel: &mut crate::net::Channel<T>) {
+        let mut dropped = self.dropped.clone();
+        channel.on_drop(move |why| dropped.add(why.reason(), 1));
+    }
+
     /// Returns all metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
         let mut text = String::new();

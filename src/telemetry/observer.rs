@@ -33,7 +33,7 @@ use tracing::{debug, error, info, warn};
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
-/// [`STOP_POLL`](crate::server::STOP_POLL).
+/// [`STOP_POLL`](crate::net::STOP_POLL).
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
 
 /// How often the log repeats that a peer has no contact.

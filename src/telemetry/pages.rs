@@ -1,4 +1,5 @@
-//! The content of a replica's pages: metrics, health and the snapshot for the live view. `http.rs` serves it.
+//! The content of a replica's pages: metrics, health and the snapshot for the live view. `http/pages.rs`
+//! serves it.
 
 use crate::{
     net::{Clock, SystemClock},

@@ -5,7 +5,6 @@
 //! identifier, because a copy of the file would then use the identifiers of requests again.
 
 use crate::{
-    encoding::toml_writer::to_toml,
     protocol::{ClusterSecret, Timestamp},
     storage::{
         Locked,
@@ -271,7 +270,8 @@ impl SessionFile {
 
     /// Saves the updates that the session has seen.
     pub fn save(&self, token: &SessionToken) -> Result<(), SessionError> {
-        let text = to_toml(&Content { token: token.to_string() });
+        let text =
+            toml::to_string(&Content { token: token.to_string() }).expect("it has only text");
         replace_file(&self.path, text.as_bytes()).map_err(SessionError::Io)
     }
 }

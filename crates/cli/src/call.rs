@@ -8,7 +8,6 @@ use chinwag::{
     Since,
     client::{self, Acknowledged, UdpClient},
     protocol::Refusal,
-    server,
     wire::{MESSAGE_BYTES_MAX, SessionFile},
 };
 use chinwag::{
@@ -265,7 +264,8 @@ fn print_changes(
     let stop = stop_flag()?;
     client.subscribe(query, since).map_err(CliError::usage)?;
     while !stop.load(Ordering::Relaxed) {
-        let next = client.next_notification(server::STOP_POLL).map_err(|error| failed(&error))?;
+        let next =
+            client.next_notification(chinwag::net::STOP_POLL).map_err(|error| failed(&error))?;
         let Some(news) = next else { continue };
         if as_json {
             let line = serde_json::to_string(&news);

@@ -9,7 +9,6 @@ use chinwag::{
     config::{REPLICAS_MAX, ReplicaConfig},
     net::{self, Clock, SystemClock},
     protocol::Membership,
-    server,
     storage::{create_private_directory, replace_file},
     wire::WRITABLE_MAX,
 };
@@ -140,7 +139,8 @@ fn wait_for_apis(
     let clock = SystemClock::default();
     for ((_, path), (_, child)) in configs.iter().zip(children) {
         let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
-        while api.is_some_and(|api| TcpStream::connect_timeout(&api, server::STOP_POLL).is_err())
+        while api
+            .is_some_and(|api| TcpStream::connect_timeout(&api, chinwag::net::STOP_POLL).is_err())
             && matches!(child.try_wait(), Ok(None))
             && clock.now() < START_TIMEOUT
             && !stop.load(Ordering::Relaxed)
@@ -234,7 +234,7 @@ fn supervise(
                 let _ = kill_process(Pid::from_child(child), Signal::HUP);
             }
         }
-        std::thread::sleep(server::STOP_POLL);
+        std::thread::sleep(chinwag::net::STOP_POLL);
     }
     // Close the pipes instead of sending signals, because the system can give the process ID of a replica
     // that ended to another process.

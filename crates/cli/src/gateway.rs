@@ -2,8 +2,8 @@
 
 use crate::{CliError, config_with, reload_flag, services, stop_flag};
 use chinwag::encoding::erased::ErasedService;
-use chinwag::http::Settings;
-use chinwag::{Config, host::Subscriptions, server::STOP_POLL};
+use chinwag::http::{Api, Settings};
+use chinwag::net::STOP_POLL;
 use clap::Args;
 use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::atomic::Ordering, thread};
 
@@ -39,34 +39,20 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
     services::select_for(&config, &args.config)?;
     let stop = stop_flag()?;
     let settings = Settings {
-        address: args.listen,
         tokens: args.api_tokens.clone(),
         certificate: args.api_certificate.clone(),
         private_key: args.api_private_key.clone(),
         reload: reload_flag()?,
     };
-    start(config, &settings, None, "--listen")?;
+    let failed = |error: std::io::Error| {
+        let is_misconfigured =
+            matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData);
+        CliError::new(if is_misconfigured { 2 } else { 1 }, format!("--listen: {error}"))
+    };
+    let api = Api::new::<ErasedService>(config, &settings, None).map_err(failed)?;
+    let _server = api.listen(args.listen).map_err(failed)?;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(STOP_POLL);
     }
-    Ok(())
-}
-
-/// Serves the API on threads that end with the process. `setting` names its address in errors.
-pub fn start(
-    config: Config,
-    api: &Settings,
-    subscriptions: Option<Subscriptions<ErasedService>>,
-    setting: &str,
-) -> Result<(), CliError> {
-    let url = chinwag::http::serve(config, api, subscriptions).map_err(|error| {
-        let code = if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData) {
-            2
-        } else {
-            1
-        };
-        CliError::new(code, format!("{setting}: {error}"))
-    })?;
-    tracing::info!("the HTTP API is at {url}");
     Ok(())
 }

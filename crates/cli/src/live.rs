@@ -6,7 +6,7 @@ use crate::paths::replica_config;
 use chinwag::{
     Config, ReplicaId,
     config::ReplicaConfig,
-    http::page_server::{self as http, Request},
+    http::pages::{self as http, Request},
     net::{Clock, SystemClock},
     telemetry::{
         live::{CARDS, SHOW_INTERVAL, STYLE},

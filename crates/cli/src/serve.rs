@@ -1,22 +1,19 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
-use crate::{CliError, gateway, logs, read_config, reload_flag, services, stop_flag};
+use crate::{CliError, logs, read_config, reload_flag, services, stop_flag};
 use chinwag::encoding::erased::ErasedService;
+use chinwag::wire::StateError;
 use chinwag::{
     Config, Server, ServerError, ServerOptions, config::ReplicaConfig, host::HostError,
     storage::StorageError,
 };
-use chinwag::{http::Settings, wire::StateError};
 use clap::Args;
 use sd_notify::NotifyState;
 use std::{
     fs::File,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
@@ -75,7 +72,7 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
         });
     }
     let tell = Some((|state: &str| logs::tell_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start = ServerOptions { init: args.init, stop, reload, tell };
+    let start = ServerOptions { init: args.init, stop, reload, on_status: tell };
     run_server(path, config, start)
 }
 
@@ -103,33 +100,13 @@ impl ReplicaArgs {
 }
 
 fn run_server(path: &Path, config: Config, start: ServerOptions) -> Result<(), CliError> {
-    let reload = reload_flag()?;
-    let api = config
-        .replica
-        .as_ref()
-        .and_then(|replica| api(replica, reload))
-        .map(|api| (config.clone(), api));
     let server =
         Server::<ErasedService>::start(config, start).map_err(|error| failed(path, error))?;
-    if let Some((config, api)) = api {
-        let setting = format!("{}: replica.api", path.display());
-        gateway::start(config, &api, Some(server.subscriptions()), &setting)?;
-    }
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::tell_supervisor(&NotifyState::Ready);
     let served = server.run();
     logs::tell_supervisor(&NotifyState::Stopping);
     served.map_err(|error| failed(path, error))
-}
-
-fn api(replica: &ReplicaConfig, reload: Arc<AtomicBool>) -> Option<Settings> {
-    Some(Settings {
-        address: replica.api_address()?,
-        tokens: replica.api_tokens.clone(),
-        certificate: replica.api_certificate.clone(),
-        private_key: replica.api_private_key.clone(),
-        reload,
-    })
 }
 
 fn failed(path: &Path, error: ServerError) -> CliError {

@@ -4,8 +4,9 @@ use crate::common::openmetrics;
 use chinwag::{
     Config, ReplicaId, RequestId, Timestamp, config,
     host::{Host, HostConfig, Input},
-    http::page_server::{
+    http::pages::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
+        serve_monitoring,
     },
     net::{Clock, KeyRing, KeyUse, Role, SystemClock, Transport, UdpTransport},
     protocol::{ClientId, Membership, Message, ReplicaManager, Sender, Serial, Update},
@@ -311,9 +312,11 @@ fn ask(at: SocketAddr, request: &[u8]) -> String {
 fn pages() -> SocketAddr {
     let metrics = Metrics::default();
     let health = Arc::<Health>::default();
-    Pages { metrics, health, clock: SystemClock::default() }
-        .serve(([127, 0, 0, 1], 0).into())
-        .unwrap()
+    let pages = Pages { metrics, health, clock: SystemClock::default() };
+    let server = serve_monitoring(pages, ([127, 0, 0, 1], 0).into()).unwrap();
+    let at = server.address();
+    server.detach();
+    at
 }
 
 #[test]
@@ -432,7 +435,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     let at = transport.local_addr().unwrap();
     let mut channel = config::sealed(&config, Role::Replica, transport).unwrap();
     let metrics = Metrics::default();
-    channel.count_in(metrics.clone());
+    metrics.watch_channel(&mut channel);
 
     let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     let garbage: [&[u8]; 3] = [b"CW", b"short", &[7; 100]];

@@ -13,7 +13,7 @@ mod cases;
 
 use cases::*;
 use changes::{Change, changed};
-use chinwag_models::mutants::{Expected, MUTANTS, rules_of};
+use chinwag_models::mutants::rules_of;
 use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -145,9 +145,9 @@ const BESIDE: [&str; 35] = [
     "dropped_refused",
 ];
 
-/// The controls of `proofs/smt` that are not named after a seeded bug which the oracle finds.
+/// Further broken rules, for which Coq has no control.
 #[rustfmt::skip]
-const SOLVERS: &[(&str, Shows)] = &[
+const FURTHER_CONTROLS: &[(&str, Shows)] = &[
     ("control-a-liars-record", Shows::Not("an assumption about clients")),
     ("control-arrival-rank", Shows::Seeded("applies in key order", late_cause, "value")),
     ("control-claims-more-than-it-sends", Shows::Function("gossip carries nothing",
@@ -168,20 +168,6 @@ const SOLVERS: &[(&str, Shows)] = &[
         &[Change::Body("keeps", "True")], At::Restarts(reader), "timestamp table")),
     ("control-timestamps-of-liars", Shows::Not("an assumption about clients")),
     ("control-values-in-between", Shows::Not("a handler is one step: intermediate values are invisible")),
-];
-
-/// The solvers' controls of replacement, each with the equivalent control of Coq or the reason why there is
-/// none.
-const REPLACEMENT: [(&str, &str); 9] = [
-    ("replace-control-confirms-without-all", "copied_too_early"),
-    ("replace-control-copies-before-all-confirmed", "copied_too_early"),
-    ("replace-control-copies-less-than-was-discarded", "copied_when_behind"),
-    ("replace-control-does-not-ask-the-new-one", "newcomer_not_asked"),
-    ("replace-control-keeps-the-old-entry", "entry_reused"),
-    ("replace-control-keeps-the-old-row", "newcomer_believed"),
-    ("replace-control-keeps-the-old-row-after-a-crash", "newcomer_believed"),
-    ("replace-control-no-fence-for-records", "lost_one_heard"),
-    ("replace-control-no-fence-for-tables", "early_teaches"),
 ];
 
 fn oracle() -> Oracle {
@@ -256,7 +242,7 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
 fn every_negative_control_has_a_case_or_a_reason() {
     let mut shown = 0;
     let mut not = 0;
-    for (name, shows) in CONTROLS.iter().chain(SOLVERS) {
+    for (name, shows) in CONTROLS.iter().chain(FURTHER_CONTROLS) {
         let expected = match shows {
             Shows::Seeded(.., part) => part,
             Shows::Function(.., part) | Shows::Starts(.., part) | Shows::Records(_, part) => part,
@@ -348,25 +334,4 @@ fn corpus_lists_every_control_of_coq() {
     let words: Vec<_> = CONTROLS.iter().map(|(name, shows)| (*name, shows.words())).collect();
     let words: Vec<_> = words.iter().map(|(name, words)| (*name, words.as_str())).collect();
     assert_eq!(said, words);
-}
-
-/// The oracle finds the controls that are named after a seeded bug of a replica (`local_steps.rs`). The
-/// others are in this corpus.
-#[test]
-fn every_control_of_the_solvers_is_covered() {
-    let mutants =
-        MUTANTS.iter().filter(|mutant| matches!(mutant.expected, Expected::Killed { .. }));
-    let slug = |name: &str| format!("control-{}", name.replace('\'', "").replace(' ', "-"));
-    let bugs: BTreeSet<_> = mutants.map(|mutant| slug(mutant.name)).collect();
-    let index = text("proofs/smt/obligations.md");
-    let names = index.split('`').filter_map(|name| name.strip_suffix(".sat"));
-    let controls: BTreeSet<_> =
-        names.filter(|name| name.contains("control-")).map(str::to_owned).collect();
-    let here = |name: &String| SOLVERS.iter().any(|(known, _)| known == name);
-    let (own, rest): (Vec<_>, Vec<_>) = controls.iter().partition(|name| here(name));
-    assert_eq!(own.len(), SOLVERS.len(), "{own:?}");
-    let rest: Vec<_> = rest.into_iter().filter(|name| !bugs.contains(*name)).collect();
-    assert_eq!(rest, REPLACEMENT.map(|(name, _)| name));
-    let coq = |name: &str| CONTROLS.iter().any(|(known, _)| *known == name);
-    assert!(REPLACEMENT.iter().all(|(_, same)| coq(same) || same.contains(' ')));
 }

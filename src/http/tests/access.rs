@@ -72,8 +72,11 @@ fn token_gives_rights_by_the_prefix_of_keys() {
 #[test]
 fn other_machines_need_tokens() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let serve = |settings| crate::http::serve::<Store>(cluster.configs[0].clone(), &settings, None);
-    let everywhere = Settings { address: ([0, 0, 0, 0], 0).into(), ..open_to_all() };
+    let serve = |settings| {
+        let api = crate::http::Api::new::<Store>(cluster.configs[0].clone(), &settings, None)?;
+        api.listen(([0, 0, 0, 0], 0).into()).map(drop)
+    };
+    let everywhere = open_to_all();
     let refused = serve(everywhere.clone()).unwrap_err().to_string();
     assert!(refused.contains("Name a file with tokens by `api_tokens`"), "{refused}");
 

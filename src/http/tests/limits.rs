@@ -7,9 +7,9 @@ use super::{
 use crate::{
     client,
     http::{
-        SESSIONS_MAX,
         budget::{Budget, Client, stranger},
         connections::Connections,
+        sessions::SESSIONS_MAX,
         socket::Socket,
     },
     protocol::ReplicaId,

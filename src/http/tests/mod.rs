@@ -3,6 +3,7 @@
 mod access;
 mod common;
 mod credentials;
+mod embedded;
 mod limits;
 mod panics;
 mod service;

@@ -45,8 +45,8 @@ fn edited_and_foreign_tokens_and_positions_are_gone() {
         text + digit
     };
     let mut cluster = Cluster::start::<Store>(1, &open_to_all());
-    let gateway = crate::http::serve::<Store>(cluster.configs[0].clone(), &open_to_all(), None);
-    cluster.urls.push(gateway.unwrap());
+    let gateway = super::common::serve::<Store>(&cluster.configs[0], &open_to_all(), None);
+    cluster.urls.push(gateway);
     let foreign = issue(&Cluster::start::<Store>(1, &open_to_all()));
     let own = issue(&cluster);
 
@@ -75,8 +75,8 @@ fn edited_and_foreign_tokens_and_positions_are_gone() {
 #[test]
 fn gateway_sends_changes_and_resumes() {
     let mut cluster = Cluster::start::<Store>(2, &open_to_all());
-    let gateway = crate::http::serve::<Store>(cluster.configs[0].clone(), &open_to_all(), None);
-    cluster.urls.fill(gateway.unwrap());
+    let gateway = super::common::serve::<Store>(&cluster.configs[0], &open_to_all(), None);
+    cluster.urls.fill(gateway);
 
     watch_and_resume(&cluster);
 }

@@ -5,7 +5,6 @@ use super::{KeyFile, Opened, SealError, SecureChannel};
 use crate::{
     net::{Process, Transport},
     protocol::ClientId,
-    telemetry::Metrics,
     wire::LinkError,
 };
 use std::{
@@ -24,12 +23,13 @@ use tracing::{info, warn};
 const DROPPED_AT_ONCE: usize = 16;
 
 /// Encrypts outgoing and decrypts incoming datagrams. Without keys, it changes nothing.
-#[derive(Debug)]
+#[derive_where::derive_where(Debug; T)]
 pub struct Channel<T> {
     inner: T,
     sealer: Option<SecureChannel>,
     dropped: BTreeMap<SealError, u64>,
-    metrics: Option<Metrics>,
+    #[derive_where(skip)]
+    on_drop: Option<Box<dyn FnMut(SealError) + Send + Sync>>,
     /// The reason for dropped datagrams, for each address to which this channel sends.
     obstacles: BTreeMap<SocketAddr, LinkError>,
     buffer: Vec<u8>,
@@ -48,7 +48,7 @@ impl<T: Transport> Channel<T> {
             inner,
             sealer,
             dropped: BTreeMap::new(),
-            metrics: None,
+            on_drop: None,
             obstacles: BTreeMap::new(),
             buffer,
             keys: None,
@@ -87,9 +87,9 @@ impl<T: Transport> Channel<T> {
         Err(io::Error::other("the channel belongs to the process before a fork: open a new one"))
     }
 
-    /// Also counts dropped datagrams in these metrics.
-    pub fn count_in(&mut self, metrics: Metrics) {
-        self.metrics = Some(metrics);
+    /// Calls this function for each dropped datagram, for example to count it in the metrics.
+    pub fn on_drop(&mut self, notify: impl FnMut(SealError) + Send + Sync + 'static) {
+        self.on_drop = Some(Box::new(notify));
     }
 
     /// The underlying transport.
@@ -109,8 +109,8 @@ impl<T: Transport> Channel<T> {
 
     fn count(&mut self, why: SealError) {
         *self.dropped.entry(why).or_default() += 1;
-        if let Some(metrics) = &mut self.metrics {
-            metrics.dropped.add(why.reason(), 1);
+        if let Some(notify) = &mut self.on_drop {
+            notify(why);
         }
     }
 

@@ -12,7 +12,7 @@
 //! the old one. At every moment, every process can then decrypt the datagrams of all others.
 
 use crate::{
-    encoding::{from_secret_toml, secret_file_name, toml_writer::to_toml},
+    encoding::{from_secret_toml, secret_file_name},
     storage::disk::replace_within,
 };
 use serde::{Deserialize, Serialize};
@@ -263,7 +263,7 @@ impl KeyRing {
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
         let keys = self.keys.iter().map(written_key).collect();
         let written = Written { keys, named: self.named.clone() };
-        let text = to_toml(&written);
+        let text = toml::to_string(&written).expect("it has only text and numbers");
         replace_within(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
             path: path.into(),
             problem: format!("cannot be written: {e}"),

@@ -13,7 +13,7 @@ use crate::{
     lab::{self, Panicked},
 };
 use chinwag::{
-    http::page_server::{self as http, Request},
+    http::pages::{self as http, Request},
     telemetry::{
         live,
         pages::{JSON, Response},

@@ -1,7 +1,7 @@
 //! The limits of this machine: servers without a protocol, under the same load.
 
 use super::load::{Load, Measured, Target, drive};
-use chinwag::{net::UdpTransport, server::STOP_POLL};
+use chinwag::{net::STOP_POLL, net::UdpTransport};
 use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},

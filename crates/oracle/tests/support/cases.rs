@@ -255,7 +255,7 @@ pub fn at_a_reader() -> Case {
     (Rm::of(Membership::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
 }
 
-// ---- cases for the controls of the solvers ----
+// ---- cases for the further controls ----
 
 /// Update 2 arrives and acknowledges update 1.
 pub fn acknowledging() -> Case {

@@ -1,11 +1,14 @@
 //! Replicas and the HTTP API in this process, and requests to it.
 
-use crate::http::Settings;
 use crate::{
     config::Config,
     net,
     protocol::Service,
     server::{Server, ServerOptions},
+};
+use crate::{
+    host::Subscriptions,
+    http::{Api, Settings},
 };
 use serde_json::Value;
 use std::{
@@ -20,10 +23,23 @@ use std::{
     time::Duration,
 };
 
-/// The API on a free loopback port, without tokens.
+/// The settings of an API without tokens.
 pub fn open_to_all() -> Settings {
-    let address = (Ipv4Addr::LOCALHOST, 0).into();
-    Settings { address, tokens: None, certificate: None, private_key: None, reload: Arc::default() }
+    Settings::default()
+}
+
+/// Serves an API on a free loopback port until the process ends, and returns its URL.
+pub fn serve<S: crate::Service>(
+    config: &Config,
+    settings: &Settings,
+    subscriptions: Option<Subscriptions<S>>,
+) -> String {
+    let api = Api::new(config.clone(), settings, subscriptions).unwrap();
+    let server = api.listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let scheme = if settings.certificate.is_some() { "https" } else { "http" };
+    let url = format!("{scheme}://{}/v1", server.address());
+    server.detach();
+    url
 }
 
 /// Replicas, each with its API. The replicas stop when this value is dropped.
@@ -65,7 +81,7 @@ impl Cluster {
             stop.push(server.stop_flag());
             let subscriptions = Some(server.subscriptions());
             thread::spawn(|| server.run());
-            urls.push(crate::http::serve(config.clone(), settings, subscriptions).unwrap());
+            urls.push(serve(&config, settings, subscriptions));
             configs.push(config);
         }
         Self { urls, configs, stop, _directory: directory }

@@ -2,7 +2,7 @@
 
 import { webcrypto } from "node:crypto";
 import { createInterface } from "node:readline";
-import { Client } from "../../../clients/typescript/index.js";
+import { Client } from "../../../../../clients/typescript/index.js";
 
 // Node.js 18 lacks this global.
 globalThis.crypto ??= webcrypto;

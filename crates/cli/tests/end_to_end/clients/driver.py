@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parents[3] / "clients" / "python"))
+sys.path.insert(0, str(Path(__file__).parents[5] / "clients" / "python"))
 
 from chinwag import Client, Error
 

@@ -1,7 +1,7 @@
 //! The page on which people browse and edit the keys of a store. Its scripts use the API as any client does.
 
 use crate::{
-    http::page_server::POLICY,
+    http::pages::POLICY,
     telemetry::live::{CARDS, STYLE},
 };
 use axum::{
@@ -18,9 +18,9 @@ pub fn files() -> Router {
         get(move || async move { (headers, text) })
     };
     Router::new()
-        .route("/", file("text/html; charset=utf-8", include_str!("page/data.html")))
-        .route("/data.css", file("text/css", include_str!("page/data.css")))
-        .route("/data.js", file("text/javascript", include_str!("page/data.js")))
+        .route("/", file("text/html; charset=utf-8", include_str!("data_page/data.html")))
+        .route("/data.css", file("text/css", include_str!("data_page/data.css")))
+        .route("/data.js", file("text/javascript", include_str!("data_page/data.js")))
         .route("/page.css", file("text/css", STYLE))
         .route("/cards.js", file("text/javascript", CARDS))
 }
