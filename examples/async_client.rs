@@ -3,12 +3,8 @@
 //! Start a cluster with `chinwag cluster --service counter &`, then run `cargo run --release --example
 //! async_client`.
 
-use chinwag::{
-    AsyncClient, Config,
-    client::{REQUEST_TIMEOUT, random_client_id},
-    services::Counter,
-};
-use std::{error::Error, path::Path};
+use chinwag::{AsyncClient, Config, services::Counter};
+use std::error::Error;
 
 const SESSIONS: usize = 100;
 const UPDATES: i128 = 10;
@@ -16,9 +12,7 @@ const UPDATES: i128 = 10;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 async fn session(config: Config) -> Result<i128> {
-    let name = (random_client_id()?, 0);
-    let seen = config.membership().zero();
-    let mut client = AsyncClient::<Counter>::connect(&config, name, seen, REQUEST_TIMEOUT).await?;
+    let client = AsyncClient::<Counter>::connect(&config).await?;
     for _ in 0..UPDATES {
         client.update(1).await?;
     }
@@ -27,7 +21,7 @@ async fn session(config: Config) -> Result<i128> {
 
 fn main() -> Result<()> {
     let path = std::env::args().nth(1).unwrap_or("chinwag-cluster/cluster.toml".into());
-    let config = Config::read(Path::new(&path))?;
+    let config = Config::read(path)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let sessions: Vec<_> =

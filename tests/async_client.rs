@@ -3,7 +3,8 @@
 
 use crate::common::hosts;
 use chinwag::{
-    AsyncClient, ClientError, Config, ReplicaId, Route, SessionToken,
+    AsyncClient, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
+    Since,
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
     protocol::{ClientId, ReplicaManager},
@@ -12,6 +13,7 @@ use chinwag::{
 };
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     net::UdpSocket,
     pin::pin,
     rc::Rc,
@@ -80,13 +82,16 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
 
 impl Site {
     async fn client(&self, number: u64, give_up_after: Duration) -> AsyncClient<Counter> {
-        let name = (ClientId(number), 0);
-        let seen = self.config.membership().zero();
-        AsyncClient::connect(&self.config, name, seen, give_up_after).await.unwrap()
+        AsyncClient::builder(&self.config)
+            .client_id(ClientId(number))
+            .timeout(give_up_after)
+            .connect()
+            .await
+            .unwrap()
     }
 
     async fn client_of(&self, replica: u16, number: u64) -> AsyncClient<Counter> {
-        let mut client = self.client(number, TIMEOUT).await;
+        let client = self.client(number, TIMEOUT).await;
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
@@ -99,7 +104,7 @@ fn poll_once<F: Future>(future: F) {
 }
 
 async fn count_to_five(site: Site, number: u64) {
-    let mut client = site.client_of(0, number).await;
+    let client = site.client_of(0, number).await;
     for own in 1..=5 {
         client.update(1).await.unwrap();
         assert!(client.query(()).await.unwrap() >= own);
@@ -121,8 +126,8 @@ fn many_sessions_share_one_thread() {
 #[test]
 fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
-        let mut client = site.client_of(0, 1).await;
-        client.build_on_latest(false); // So the first update is sent at once.
+        let client = site.client_of(0, 1).await;
+        client.with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
         let mut total = 0;
         for _ in 0..20 {
             site.open[0].set(false);
@@ -143,8 +148,8 @@ fn dropped_futures_leave_the_session_consistent() {
 #[test]
 fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
-        let mut client = site.client_of(0, 1).await;
-        client.build_on_latest(false); // So the first update is sent at once.
+        let client = site.client_of(0, 1).await;
+        client.with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
         for total in 1..=30 {
             // The future is dropped before, while or after the answer arrives.
             let cut = Duration::from_micros(300 * total);
@@ -157,8 +162,8 @@ fn update_of_a_dropped_future_is_applied_once() {
 #[test]
 fn flush_waits_for_all_posted_updates() {
     run(async |site| {
-        let mut client = site.client_of(0, 1).await;
-        client.build_on_latest(false); // So the first update is sent at once.
+        let client = site.client_of(0, 1).await;
+        client.with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
         site.open[0].set(false);
         for _ in 0..100 {
             client.post(1).await.unwrap();
@@ -168,7 +173,7 @@ fn flush_waits_for_all_posted_updates() {
 
         client.flush().await.unwrap();
 
-        let mut reader = site.client_of(0, 2).await;
+        let reader = site.client_of(0, 2).await;
         assert_eq!(reader.query(()).await.unwrap(), 100);
     });
 }
@@ -176,8 +181,8 @@ fn flush_waits_for_all_posted_updates() {
 #[test]
 fn posted_updates_need_no_further_call() {
     run(async |site| {
-        let mut kept = site.client_of(0, 1).await;
-        let mut dropped = site.client_of(0, 2).await;
+        let kept = site.client_of(0, 1).await;
+        let dropped = site.client_of(0, 2).await;
 
         for _ in 0..10 {
             kept.post(1).await.unwrap();
@@ -185,7 +190,7 @@ fn posted_updates_need_no_further_call() {
         }
         drop(dropped);
 
-        let mut reader = site.client_of(0, 3).await;
+        let reader = site.client_of(0, 3).await;
         let all_arrived = async { while reader.query(()).await.unwrap() != 1_010 {} };
         tokio::time::timeout(TIMEOUT, all_arrived).await.unwrap();
         kept.flush().await.unwrap();
@@ -198,8 +203,8 @@ fn refused_post_is_reported_once() {
     run(async |site| {
         let unknown = site.config.membership().zero().with(ReplicaId(0), 9);
         let connected =
-            AsyncClient::<Counter>::connect(&site.config, (ClientId(1), 0), unknown, TIMEOUT);
-        let mut client = connected.await.unwrap();
+            AsyncClient::<Counter>::builder(&site.config).seen(unknown).timeout(TIMEOUT).connect();
+        let client = connected.await.unwrap();
         client.set_route(Route::Only(ReplicaId(0)));
 
         let posted = client.post(1).await.unwrap();
@@ -216,8 +221,8 @@ fn refused_post_is_reported_once() {
 #[test]
 fn late_replies_never_reach_the_next_session() {
     run(async |site| {
-        let mut client = site.client_of(0, 1).await;
-        client.build_on_latest(false);
+        let client = site.client_of(0, 1).await;
+        client.with_session(|session| session.build_on_latest(false));
         poll_once(client.query(()));
         poll_once(client.update(1));
         site.client_of(0, 2).await.query(()).await.unwrap(); // Both replies are in the socket now.
@@ -233,13 +238,13 @@ fn late_replies_never_reach_the_next_session() {
 #[test]
 fn late_status_does_not_end_a_later_round() {
     run(async |site| {
-        let mut client = site.client_of(0, 1).await;
+        let client = site.client_of(0, 1).await;
         poll_once(client.catch_up());
         let done = site.client_of(0, 2).await.update(1).await.unwrap();
 
         client.catch_up().await.unwrap();
 
-        assert_eq!(client.seen(), &done.ts);
+        assert_eq!(client.seen(), done.ts);
     });
 }
 
@@ -247,8 +252,8 @@ fn late_status_does_not_end_a_later_round() {
 fn identifier_of_a_key_covers_the_dependencies() {
     run(async |site| {
         let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
-        let mut first = site.client_of(0, 1).await;
-        let mut later = site.client_of(1, 2).await;
+        let first = site.client_of(0, 1).await;
+        let later = site.client_of(1, 2).await;
         later.update(5).await.unwrap();
 
         let original = first.update_with_key(&key, 1).await.unwrap();
@@ -265,7 +270,7 @@ fn identifier_of_a_key_covers_the_dependencies() {
 fn dropped_update_with_key_leaves_no_identifier() {
     run(async |site| {
         let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
-        let mut client = site.client_of(0, 1).await;
+        let client = site.client_of(0, 1).await;
         let before = client.update(1).await.unwrap().id;
 
         poll_once(client.update_with_key(&key, 1));
@@ -278,12 +283,12 @@ fn dropped_update_with_key_leaves_no_identifier() {
 #[test]
 fn errors_match_the_blocking_client() {
     run(async |site| {
-        let mut writer = site.client_of(0, 1).await;
+        let writer = site.client_of(0, 1).await;
         writer.update(1).await.unwrap();
         let token: SessionToken = writer.token().to_string().parse().unwrap();
         site.open[0].set(false);
 
-        let mut reader = site.client(3, Duration::from_secs(1)).await;
+        let reader = site.client(3, Duration::from_secs(1)).await;
         assert_eq!(reader.query(()).await.unwrap(), 0, "another one answers");
         reader.merge_token(&token).unwrap();
         let error = reader.query(()).await.unwrap_err();
@@ -306,12 +311,86 @@ fn errors_match_the_blocking_client() {
 }
 
 #[test]
-fn a_session_and_its_futures_may_move_between_threads() {
+fn client_and_its_futures_may_move_between_threads() {
+    fn is_shareable<T: Clone + Send + Sync>(_: &T) {}
     fn is_send<T: Send>(_: &T) {}
     run(async |site| {
-        let mut client = site.client(1, TIMEOUT).await;
-        is_send(&client);
+        let client = site.client(1, TIMEOUT).await;
+        is_shareable(&client);
+        is_send(&AsyncClient::<Counter>::connect(&site.config));
         is_send(&client.update(1));
+        is_send(&client.post(1));
         is_send(&client.query(()));
+        is_send(&client.next_notification());
+    });
+}
+
+#[test]
+fn clones_share_one_session() {
+    run(async |site| {
+        let client = site.client_of(0, 1).await;
+        let update = |clone: AsyncClient<Counter>| async move { clone.update(1).await.unwrap() };
+
+        let tasks: Vec<_> = (0..50).map(|_| tokio::spawn(update(client.clone()))).collect();
+
+        let mut numbers = BTreeSet::new();
+        for task in tasks {
+            let done = task.await.unwrap();
+            assert!(client.seen().covers(&done.ts));
+            numbers.insert(done.id.serial.number);
+        }
+        assert_eq!(numbers, (0..50).collect());
+        assert_eq!(client.query(()).await.unwrap(), 50);
+    });
+}
+
+#[test]
+fn paused_request_delays_no_clone() {
+    run(async |site| {
+        let client = site.client_of(0, 1).await;
+        let mut paused = pin!(client.update(1));
+        poll_once(&mut paused);
+
+        let answer = client.clone().query(()).await.unwrap();
+
+        assert_eq!(answer, 1);
+        paused.await.unwrap();
+    });
+}
+
+#[test]
+fn waiting_subscriber_delays_no_clone_and_loses_nothing() {
+    run(async |site| {
+        let client = site.client_of(0, 1).await;
+        client.subscribe(&(), Since::Now).unwrap();
+        client.next_notification().await.unwrap();
+        let mut waiting = Box::pin(client.next_notification());
+        poll_once(&mut waiting);
+
+        // The clone receives the notification, before the answer to its query.
+        let clone = client.clone();
+        clone.update(5).await.unwrap();
+        clone.query(()).await.unwrap();
+        drop(waiting);
+
+        let next = tokio::time::timeout(TIMEOUT, clone.next_notification()).await.unwrap();
+        assert_eq!(next.unwrap().unwrap().answer, Some(5));
+    });
+}
+
+#[test]
+fn builder_continues_after_a_token() {
+    run(async |site| {
+        let writer = site.client_of(0, 1).await;
+        writer.update(5).await.unwrap();
+        let foreign = Config { cluster: "other".into(), ..site.config.clone() };
+        let connect =
+            |config| AsyncClient::<Counter>::builder(config).token(writer.token()).connect();
+
+        let reader = connect(&site.config).await.unwrap();
+        let refused = connect(&foreign).await;
+
+        assert_eq!(reader.seen(), writer.seen());
+        assert!(matches!(refused, Err(ConnectError::Token(SessionError::Foreign))));
     });
 }

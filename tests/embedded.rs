@@ -1,6 +1,6 @@
 //! A replica and a client inside another program. Each takes one call.
 
-use chinwag::{Server, client, net, services::Counter};
+use chinwag::{Client, Config, Server, net, services::Counter};
 use std::{fs, sync::atomic::Ordering, thread};
 
 #[test]
@@ -18,7 +18,7 @@ fn a_replica_and_a_client_take_one_call_each() {
     let stop = server.stop_flag();
     let serving = thread::spawn(|| server.run());
 
-    let mut client = client::session::<Counter>(&path).unwrap();
+    let mut client = Client::<Counter>::connect(&Config::read(&path).unwrap()).unwrap();
     client.update(1).unwrap();
     let posted: Vec<_> = (0..100).map(|_| client.post(1).unwrap()).collect();
     assert!(posted.is_sorted_by(|a, b| a < b));
@@ -28,7 +28,10 @@ fn a_replica_and_a_client_take_one_call_each() {
         client.post(1).unwrap();
     }
     drop(client);
-    assert_eq!(client::session::<Counter>(&path).unwrap().query(()).unwrap(), 201);
+    assert_eq!(
+        Client::<Counter>::connect(&Config::read(&path).unwrap()).unwrap().query(()).unwrap(),
+        201
+    );
 
     stop.store(true, Ordering::Relaxed);
     serving.join().unwrap().unwrap();

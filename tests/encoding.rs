@@ -2,8 +2,8 @@
 
 use crate::common::hosts::{self, address};
 use chinwag::{
-    AppliedUpdate, Client, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since,
-    Timestamp,
+    AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since, Timestamp,
+    client::Connection,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
     host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
     net::{Clock, Transport},
@@ -179,7 +179,7 @@ impl Pair {
         pair
     }
 
-    fn client(&self) -> Client<Shelf, &Self, &Self> {
+    fn client(&self) -> Connection<Shelf, &Self, &Self> {
         let setup = ClientSetup {
             front_end: ClientId(2),
             incarnation: 0,
@@ -190,7 +190,7 @@ impl Pair {
             give_up_after: Duration::from_secs(10),
             sending: Default::default(),
         };
-        Client::new(setup, self, self)
+        Connection::new(setup, self, self)
     }
 
     fn pass(&self, time: Duration) {

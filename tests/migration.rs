@@ -9,7 +9,7 @@ use chinwag::{
         ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
     server::replacement,
-    session::{ClientSetup, Session},
+    session::{ClientSetup, Operation, Session},
     storage::{Backup, FileStorage, StorageError, inspect},
     wire::{DecodeError, LinkError, Packet},
 };
@@ -325,14 +325,16 @@ fn old_client_learns_the_decision_of_a_new_replica() {
     let mut session = Session::<first::List>::new(setup, config.membership().zero());
 
     let outcomes = [0, 1].map(|item| {
-        let id = session.update(Duration::ZERO, first::Op::Check(item)).unwrap();
+        session.submit(Duration::ZERO, Operation::Update(first::Op::Check(item))).unwrap();
+        let serial = Serial { incarnation: 0, number: session.state().next - 1 };
+        let id = RequestId { front_end: ClientId(5), serial };
         let decided = Some(second::Op::Check(item.into()));
         let reply =
             Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
         let sent = config.codec().towards(1).datagrams(Sender::Replica(ReplicaId(0)), &reply);
         session.handle_datagram(Duration::ZERO, &sent.unwrap()[0]);
-        let end = session.take_events().pop().expect("the client can read the reply");
-        session.outcome(end).map(drop).map_err(|error| error.to_string())
+        let end = session.poll_completion().expect("the client can read the reply");
+        end.result.map(drop).map_err(|error| error.to_string())
     });
 
     assert_eq!(outcomes, [Err("declined, without effect: there is no item 0".into()), Ok(())]);

@@ -2,8 +2,8 @@
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address};
 use chinwag::{
-    AppliedUpdate, Client, ClientError, Order, ReplicaId, RequestId, Route, Service, Since,
-    Timestamp,
+    AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Since, Timestamp,
+    client::Connection,
     host::{Counters, Host, HostConfig, Input},
     net::{Clock, Transport},
     protocol::{
@@ -228,7 +228,7 @@ impl Cluster {
         Self(RefCell::new(network))
     }
 
-    fn client(&self, number: u64) -> Client<Faulty, &Self, &Self> {
+    fn client(&self, number: u64) -> Connection<Faulty, &Self, &Self> {
         let membership = self.0.borrow().membership;
         let setup = ClientSetup {
             front_end: ClientId(number),
@@ -240,10 +240,10 @@ impl Cluster {
             give_up_after: Duration::from_secs(60),
             sending: Default::default(),
         };
-        Client::new(setup, self, self)
+        Connection::new(setup, self, self)
     }
 
-    fn client_at(&self, number: u64, replica: u16) -> Client<Faulty, &Self, &Self> {
+    fn client_at(&self, number: u64, replica: u16) -> Connection<Faulty, &Self, &Self> {
         let mut client = self.client(number);
         client.set_route(Route::Only(ReplicaId(replica)));
         client
@@ -260,7 +260,7 @@ impl Cluster {
     }
 
     /// Lets rm0 and rm1 acknowledge two concurrent updates whose sum overflows.
-    fn overflow(&self) -> [Client<Faulty, &Self, &Self>; 2] {
+    fn overflow(&self) -> [Connection<Faulty, &Self, &Self>; 2] {
         self.0.borrow_mut().is_partitioned = true;
         let mut clients = [self.client_at(1, 0), self.client_at(2, 1)];
         clients[0].update(Op::Add(200)).unwrap();

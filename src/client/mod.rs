@@ -1,281 +1,111 @@
-//! The blocking client. It runs the same protocol code as the model checker.
+//! The clients of a cluster: [`Client`] for threads, and `AsyncClient` for tokio.
 //!
-//! The decisions are in `session/mod.rs`, without sockets and clocks. Here, a thread waits for replies and
-//! timers.
-
-mod connect;
-
-pub(crate) use connect::client_setup;
-pub use connect::{Name, REQUEST_TIMEOUT, UdpClient, connect, random_client_id, session};
+//! They move bytes and time for a [`Session`](crate::session::Session), which makes all decisions.
 
 #[cfg(feature = "tokio")]
 mod async_client;
-mod backup;
-mod poster;
-mod subscriber;
-mod value_reports;
+#[cfg(feature = "tokio")]
+mod async_connection;
+mod background;
+mod builder;
+mod connection;
+mod session_file;
+mod tools;
 
-use self::poster::Poster;
-use crate::session::{CatchUp, Ticket};
+#[cfg(feature = "tokio")]
+pub use async_client::AsyncClient;
+#[cfg(feature = "tokio")]
+pub use async_connection::AsyncConnection;
+pub use background::POSTED_MAX;
+pub use builder::{ClientBuilder, ConnectError, REQUEST_TIMEOUT, random_client_id};
+pub use connection::Connection;
+pub use session_file::{SessionFile, SessionFileError};
 
 use crate::{
     config::Config,
-    net::{Clock, Found, Lookups, Process, Transport},
-    protocol::{Event, Order, ReplicaId, RequestId, Service, Timestamp, reason_to_decline},
-    wire::{DATAGRAM_BYTES_MAX, Since, Status, SubscribeError},
-};
-use crate::{
-    session::{ClientError, ClientSetup, Route, Session},
-    wire::{SessionError, SessionToken},
+    net::{Channel, SystemClock, UdpTransport},
+    protocol::{RequestId, Service},
+    session::{Acknowledged, ClientError, Route},
+    wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use std::time::Duration;
 
-/// Maximum number of received datagrams to handle before a request begins.
-pub(crate) const MAIL_MAX: usize = 64;
+/// The connection of a [`Client`].
+pub type UdpConnection<S> = Connection<S, Channel<UdpTransport>, SystemClock>;
 
-/// A client of a cluster: one session.
-pub struct Client<S: Service, T, C> {
-    core: Session<S>,
-    transport: T,
-    clock: C,
-    lookups: Lookups,
-    process: Process,
-    /// The configuration from which the first `post` starts the poster.
-    config: Option<Box<Config>>,
-    poster: Option<Poster<S>>,
+/// A blocking client of a cluster: one session.
+///
+/// The client selects a replica, repeats lost requests, and gives the session guarantees. After an error,
+/// [`ClientError::had_no_effect`] tells whether an update can still take effect.
+///
+/// ```no_run
+/// use chinwag::{Client, Config, services::Counter};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut client = Client::<Counter>::connect(&Config::read("cluster.toml")?)?;
+/// client.update(5)?;
+/// println!("{}", client.query(())?); // includes the update
+/// # Ok(())
+/// # }
+/// ```
+pub struct Client<S: Service> {
+    connection: UdpConnection<S>,
 }
 
-/// The confirmation that a replica has stored an update.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
-    /// The identifier of the update, which the service gets as
-    /// [`AppliedUpdate::id`](crate::protocol::AppliedUpdate::id).
-    pub id: RequestId,
-    /// The timestamp of the update.
-    pub ts: Timestamp,
-}
-
-/// The service may decline a fence, because it changes nothing anyway.
-fn after_fence(end: Result<Acknowledged, ClientError>) -> Result<(), ClientError> {
-    match end {
-        Ok(_) | Err(ClientError::Declined(_)) => Ok(()),
-        // A fence has no effect, whether it is applied later or not.
-        Err(ClientError::OutcomeUnknown { .. }) => Err(ClientError::NoMajority),
-        Err(error) => Err(error),
-    }
-}
-
-impl<S: Service> Session<S> {
-    /// Returns the result of the update that has just ended with this event. Errors: the service declined it.
-    ///
-    /// # Panics
-    ///
-    /// If the event is not [`Event::Acknowledged`].
-    pub fn outcome(&mut self, end: Event<S>) -> Result<Acknowledged, ClientError> {
-        let Event::Acknowledged { id, ts, decided } = end else {
-            panic!("an update ends with its acknowledgement")
-        };
-        let told = self.declined.take_if(|(of, _)| *of == id).map(|(_, reason)| reason);
-        let reason = told.or_else(|| reason_to_decline::<S>(&decided?));
-        reason.map_or(Ok(Acknowledged { id, ts }), |reason| Err(ClientError::Declined(reason)))
-    }
-}
-
-/// How many updates of [`Client::post`] may be without an acknowledgement.
-pub const POSTED_MAX: usize = 1_024;
-
-/// The methods that do not wait, and are the same for threads and for tokio.
-macro_rules! session_methods {
-    () => {
-        /// Selects the replicas for all further requests.
-        pub fn set_route(&mut self, route: Route) {
-            self.core.set_route(route);
-            if let Some(poster) = &mut self.poster {
-                poster.configure(&self.core);
-            }
-        }
-
-        /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
-        pub fn prefer(&mut self, replica: $crate::ReplicaId) {
-            self.core.nearest.preferred = Some(replica);
-        }
-
-        /// Sets whether the first update of a session that has seen nothing depends on the existing updates.
-        ///
-        /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
-        /// With `false`, a `put` leaves existing values beside the new one.
-        /// Sessions made by `connect` and `AsyncClient::connect` begin with `true`, those made by
-        /// `Client::new` with `false`.
-        pub fn build_on_latest(&mut self, builds_on_latest: bool) {
-            self.core.builds_on_latest = builds_on_latest;
-        }
-
-        /// Sets the total time after which the client gives up a request.
-        pub fn set_timeout(&mut self, give_up_after: Duration) {
-            self.core.setup.give_up_after = give_up_after;
-            if let Some(poster) = &mut self.poster {
-                poster.configure(&self.core);
-            }
-        }
-
-        /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
-        ///
-        /// [`Self::next_notification`] contacts the replicas and returns the notifications. The session sees
-        /// each of them, so its later requests depend on the reported updates.
-        pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
-            self.core.subscribe(query, since)
-        }
-
-        /// Returns the timestamp of everything that the client has seen.
-        pub fn seen(&self) -> &Timestamp {
-            &self.core.state.ts
-        }
-
-        /// Returns a token with which another process can continue from the updates that this client has
-        /// seen.
-        pub fn token(&self) -> SessionToken {
-            self.core.token()
-        }
-
-        /// Continues after another session: from now on, this session sees everything that the other one has
-        /// seen.
-        ///
-        /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
-        /// only with the next reply. All its requests then fail with
-        /// [`Refusal::UnknownSession`](crate::protocol::Refusal::UnknownSession), and none of them is sent.
-        pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
-            self.core.merge_token(token)
-        }
-
-        /// Queues an update for the poster. Returns the operation if its caller must wait for the reply.
-        fn queue(&mut self, op: S::Op) -> Result<RequestId, S::Op> {
-            // The poster believes the timestamps that it gets.
-            if S::order(&op) != Order::Causal || !self.core.trust.is_verified() {
-                return Err(op);
-            }
-            if let (None, Some(config)) = (&self.poster, &self.config) {
-                self.poster = Poster::start(config, &self.core).ok();
-            }
-            let Some(poster) = &mut self.poster else { return Err(op) };
-            Ok(poster.post(&mut self.core, op))
-        }
-
-        fn check_process(&self) -> Result<(), ClientError> {
-            if self.process.is_current() { Ok(()) } else { Err(ClientError::Forked) }
-        }
-
-        /// Checks that the replies so far have confirmed all tokens of this session. Sends nothing.
-        pub fn check_tokens(&self) -> Result<(), SessionError> {
-            self.core.check_tokens()
-        }
-    };
-}
-#[cfg(feature = "tokio")]
-pub(crate) use session_methods;
-
-impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
-    /// Creates a client whose session has seen no updates.
-    pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
-        let seen = setup.codec.membership.zero();
-        Self::resume(setup, seen, transport, clock)
+impl<S: Service> Client<S> {
+    /// Starts a new session with the cluster of this configuration. A request fails after 10 s.
+    pub fn connect(config: &Config) -> Result<Self, ConnectError> {
+        Self::builder(config).connect()
     }
 
-    /// Creates a client whose session has seen `seen`.
-    pub fn resume(setup: ClientSetup, seen: Timestamp, transport: T, clock: C) -> Self {
-        Self {
-            core: Session::new(setup, seen),
-            transport,
-            clock,
-            lookups: Lookups::none(),
-            process: Process::current(),
-            config: None,
-            poster: None,
-        }
+    /// Returns a builder for a client with a token or another timeout.
+    pub fn builder(config: &Config) -> ClientBuilder<Self> {
+        ClientBuilder::new(config)
     }
-
-    /// Looks names up again while a replica does not answer. `found` are the results so far.
-    pub(crate) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
-        self.lookups = lookups;
-        for found in found {
-            self.core.found(self.clock.now(), found);
-        }
-    }
-
-    /// Lets [`Client::post`] open a further socket to the cluster with this configuration.
-    pub(crate) fn post_in_background(&mut self, config: &Config) {
-        self.config = Some(Box::new(config.clone()));
-    }
-
-    session_methods!();
 
     /// Changes the value, and waits until a replica has stored the update.
+    ///
+    /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
+    /// no effect.
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
-        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
-        self.take_mail();
-        let start = self.core.prepare(self.clock.now(), &op)?;
-        let start = self.finish(start)?;
-        let ticket = self.core.begin_update(self.clock.now(), op, &start);
-        let end = self.wait(ticket)?;
-        self.core.outcome(end)
+        self.connection.update(op)
+    }
+
+    /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
+    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.connection.query(query)
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
     ///
     /// A thread of this client sends and repeats the updates in order. Later updates and queries wait for
-    /// them, so the session still reads its own writes. If [`POSTED_MAX`] updates have no acknowledgement
-    /// yet, this method waits for one. After an error, this update was not queued.
+    /// them, so the session still reads its own writes. If 1,024 updates have no acknowledgement yet, this
+    /// method waits for one. After an error other than [`ClientError::OutcomeUnknown`], this update has no
+    /// effect.
     ///
     /// Dropping the client waits for the posted updates as `flush` does, and logs those that fail.
     ///
     /// An ordered update waits for its reply, because the service can decline it. So does every update of a
-    /// client with a transport of your own, or without the resources for a thread.
+    /// client without the resources for a thread, or with a token that no replica has verified yet.
     pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.wait_for_posted(POSTED_MAX - 1).map_err(ClientError::for_later_request)?;
-        if self.core.open() > 0 {
-            self.wait_for_first().map_err(ClientError::for_later_request)?;
-        }
-        let start = self.core.prepare(self.clock.now(), &op)?;
-        if self.poster.as_ref().is_none_or(|poster| poster.open() == 0) {
-            self.finish(start)?;
-        }
-        match self.queue(op) {
-            Ok(id) => Ok(id),
-            Err(op) => self.update(op).map(|done| done.id),
-        }
+        self.connection.post(op)
     }
 
-    /// Waits until at most `open_max` posted updates have no result. Every request begins with this.
-    fn wait_for_posted(&mut self, open_max: usize) -> Result<(), ClientError> {
-        self.check_process()?;
-        let Some(poster) = &self.poster else { return Ok(()) };
-        poster.wait(open_max);
-        poster.collect(&mut self.core, open_max)
-    }
-
-    /// Waits until a replica has stored every update of [`Client::post`].
+    /// Waits until a replica has stored every update of [`Client::post`], and every update that the session
+    /// repeats after an unknown outcome.
     ///
-    /// Errors: an update was not acknowledged in time, and later ones may not have been either. They
-    /// stay in progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
+    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
     pub fn flush(&mut self) -> Result<(), ClientError> {
-        self.wait_for_posted(0)?;
-        while self.core.open() > 0 {
-            self.wait_for_first()?;
-        }
-        Ok(())
-    }
-
-    fn wait_for_first(&mut self) -> Result<(), ClientError> {
-        let ticket = self.core.first_open(self.clock.now());
-        self.wait(ticket).map(drop)
+        self.connection.flush()
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
     ///
     /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
-    /// answered.
+    /// answered, or the cluster has not issued a token of the session.
     pub fn catch_up(&mut self) -> Result<(), ClientError> {
-        let start = self.core.prepare_query(self.clock.now());
-        self.finish(start).map(drop)
+        self.connection.catch_up()
     }
 
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
@@ -285,120 +115,75 @@ impl<S: Service, T: Transport, C: Clock> Client<S, T, C> {
     /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
     /// of an update, except that a missing reply is [`ClientError::NoMajority`].
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
-        self.catch_up()?;
-        let Some(fence) = self.core.fence()? else { return Ok(()) };
-        after_fence(self.update(fence))
+        self.connection.synchronize()
     }
 
-    fn finish(&mut self, mut start: CatchUp) -> Result<CatchUp, ClientError> {
-        self.check_process()?;
-        while !self.core.is_caught_up(self.clock.now(), &mut start)? {
-            self.advance(start.wake_at());
-        }
-        Ok(start)
+    /// Returns a token with which another process can continue from the updates that this client has seen.
+    pub fn token(&self) -> SessionToken {
+        self.connection.token()
     }
 
-    /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
-    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
-        self.take_mail();
-        let ticket = self.core.begin_query(self.clock.now(), query)?;
-        match self.wait(ticket)? {
-            Event::Answered { answer, .. } => Ok(answer),
-            _ => unreachable!("a query ends with its answer"),
-        }
+    /// Continues after another session: from now on, this session sees everything that the other one has
+    /// seen.
+    ///
+    /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
+    /// only with the next reply. All its requests then fail with
+    /// [`Refusal::UnknownSession`](crate::Refusal::UnknownSession), and none of them is sent.
+    pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+        self.connection.merge_token(token)
     }
 
-    /// Handles datagrams that arrived after the last request ended.
-    fn take_mail(&mut self) {
-        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-        for _ in 0..MAIL_MAX {
-            if !self.core.may_have_mail() {
-                return;
-            }
-            let received = self.transport.receive(&mut buffer, Duration::ZERO);
-            let Ok(Some((length, _))) = received else { return };
-            self.core.handle_datagram(self.clock.now(), &buffer[..length]);
-        }
+    /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
+    ///
+    /// [`Client::next_notification`] contacts the replicas and returns the notifications. The session sees
+    /// each of them, so its later requests depend on the reported updates.
+    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+        self.connection.subscribe(query, since)
     }
 
-    /// Drives the session until the request is answered, or it is certain that it will not be in time.
-    fn wait(&mut self, ticket: Ticket) -> Result<Event<S>, ClientError> {
-        loop {
-            match self.core.poll(self.clock.now(), ticket) {
-                Some(Err(ClientError::OutcomeUnknown { .. }))
-                    if self
-                        .core
-                        .addresses(ticket)
-                        .is_some_and(|to| self.transport.take_back(&to)) =>
-                {
-                    return Err(self.core.retract(ticket));
-                }
-                Some(Ok(event)) => {
-                    // The replica keeps a long answer until it hears that the transfer has ended.
-                    self.send_datagrams();
-                    return Ok(event);
-                }
-                Some(result) => return result,
-                None => {}
-            }
-            self.advance(Session::<S>::end_of(ticket));
-        }
+    /// Waits for the next notification of [`Client::subscribe`]. Returns `None` after `at_most`, and without
+    /// a subscription.
+    ///
+    /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
+    /// large. The subscription keeps its position, so the next call continues without a loss.
+    pub fn next_notification(
+        &mut self,
+        at_most: Duration,
+    ) -> Result<Option<Notification<S>>, ClientError> {
+        self.connection.next_notification(at_most)
     }
 
-    fn send_datagrams(&mut self) {
-        for (to, bytes) in self.core.take_datagrams() {
-            // A datagram that cannot be sent counts as lost, because timers repeat it.
-            let _ = self.transport.send(to, &bytes);
-        }
+    /// Returns the notifications of [`Client::subscribe`] as an iterator that waits for each.
+    pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification<S>, ClientError>> {
+        self.connection.notifications()
     }
 
-    /// Handles due timers, then waits for one datagram, at most until `end`.
-    fn advance(&mut self, end: Duration) {
-        let now = self.clock.now();
-        self.core.look_up(now, &mut self.lookups);
-        self.core.handle_time(now);
-        self.send_datagrams();
-        let wake_at = self.core.wake_by(end);
-        let wake_at = self.core.look_up_at(now, &self.lookups, wake_at);
-        let wait = wake_at.saturating_sub(now);
-        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-        if wait.is_zero() {
-            return;
-        }
-        if let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) {
-            self.core.handle_datagram(self.clock.now(), &buffer[..length]);
-        }
+    /// Selects the replicas for all further requests.
+    pub fn set_route(&mut self, route: Route) {
+        self.connection.set_route(route);
     }
 
-    /// Returns the status of one replica, or `None` if it does not answer in time.
-    pub fn status(&mut self, replica: ReplicaId, wait: Duration) -> Option<Status> {
-        self.core.setup.replicas[replica.index()]?;
-        self.ask_statuses(&[replica], wait);
-        self.core.statuses()[replica.index()].clone()
-    }
-
-    /// Returns the status of each replica, or `None` for those that do not answer in time.
-    pub fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
-        self.ask_statuses(&self.core.everyone(), wait);
-        self.core.statuses().to_vec()
-    }
-
-    fn ask_statuses(&mut self, of: &[ReplicaId], wait: Duration) {
-        let end = self.clock.now() + wait;
-        let mut again = self.clock.now();
-        self.core.forget_statuses();
-        while self.clock.now() < end && self.core.any_silent(of) {
-            if self.clock.now() >= again {
-                self.core.ask_silent(of);
-                again = self.clock.now() + self.core.setup.retry_after;
-            }
-            self.advance(again.min(end));
-        }
+    /// Sets the total time after which the client gives up a request.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.connection.set_timeout(timeout);
     }
 }
 
-#[cfg(test)]
-mod tests;
-#[cfg(feature = "tokio")]
-pub use async_client::{AsyncClient, Latest};
+/// Gives the tools of this workspace the further methods of the connection, such as `status` and `backup`.
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+impl<S: Service> std::ops::Deref for Client<S> {
+    type Target = UdpConnection<S>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.connection
+    }
+}
+
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+impl<S: Service> std::ops::DerefMut for Client<S> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.connection
+    }
+}

@@ -10,7 +10,7 @@ mod replaced;
 
 pub(crate) use channel::sealed_with;
 pub use channel::{key_file, sealed};
-pub use client::ClientConfig;
+pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
 pub use interval::INTERVAL_MS_MAX;
 
 use crate::{
@@ -162,7 +162,8 @@ impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Reads and checks a file.
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        let path = path.as_ref();
         let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
         let text = fs::read_to_string(path)
             .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;

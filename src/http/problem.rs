@@ -82,6 +82,7 @@ impl From<ClientError> for Problem {
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
             // The server neither posts nor forks.
             ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
+            ClientError::QueueFull => (unavailable, "overloaded"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
             ClientError::NoAddress(_) => (unavailable, "no_address"),
             ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {
@@ -111,10 +112,7 @@ impl From<SessionError> for Problem {
             SessionError::NotAToken
             | SessionError::NotAPosition
             | SessionError::Malformed(_)
-            | SessionError::TooMany
-            | SessionError::InUse
-            | SessionError::Io(_)
-            | SessionError::NotASession(_) => Self::invalid(why),
+            | SessionError::TooMany => Self::invalid(why),
         }
     }
 }

@@ -117,9 +117,9 @@ async fn change<S: Service>(
     rights.check_update::<S>(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;
-    let (mut session, seen) = begin(api, rights, headers, is_ordered).await?;
+    let (session, seen) = begin(api, rights, headers, is_ordered).await?;
     if seen.is_nothing() {
-        api.catch_up(&mut session, Some(S::order(&op))).await?;
+        api.catch_up(&session, Some(S::order(&op))).await?;
     }
     if key.is_some() && !seen.is_in_header() {
         let problem = idempotency::session_required(&session.token());
@@ -148,12 +148,12 @@ async fn ask<S: Service>(
     rights.check_read(S::prefix_of_query(&query))?;
     let is_fresh =
         headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
-    let (mut session, seen) = begin(api, rights, headers, is_fresh).await?;
+    let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     if is_fresh {
         session.synchronize().await?;
     } else if seen.is_nothing() {
         // Otherwise, a query directly after an update could miss it.
-        api.catch_up(&mut session, None).await?;
+        api.catch_up(&session, None).await?;
     }
     let answer = session.query(query).await?;
     api.note_served(&session);
@@ -168,14 +168,14 @@ async fn begin<S: Service>(
     needs_majority: bool,
 ) -> Result<(Session<S>, Seen)> {
     if !needs_majority {
-        let mut session = api.begin(rights).await?;
-        let seen = Seen::of(headers, &mut session, api.cluster())?;
+        let session = api.begin(rights).await?;
+        let seen = Seen::of(headers, &session, api.cluster())?;
         if api.has_served(&session) {
             return Ok((session, seen));
         }
     }
-    let mut session = api.begin_slow(rights).await?;
-    let seen = Seen::of(headers, &mut session, api.cluster())?;
+    let session = api.begin_slow(rights).await?;
+    let seen = Seen::of(headers, &session, api.cluster())?;
     Ok((session, seen))
 }
 
@@ -262,16 +262,18 @@ async fn entries<S: Service>(
 
 /// Tells which replicas have applied everything that the session has seen.
 async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
-    let mut session = api.begin(&rights).await?;
-    let seen = Seen::of(&headers, &mut session, api.cluster())?;
+    let session = api.begin(&rights).await?;
+    let seen = Seen::of(&headers, &session, api.cluster())?;
     let statuses = session.statuses(STATUS_TIMEOUT).await;
-    if let Err(error @ crate::wire::SessionError::NotIssued) = session.check_tokens() {
+    if let Err(error @ crate::wire::SessionError::NotIssued) =
+        session.with_session(|session| session.check_tokens())
+    {
         return Err(error.into());
     }
     let state = |(replica, status): (usize, &Option<Status>)| match status {
         None => json!({ "replica": replica, "answers": false, "has_session": false }),
         Some(status) => {
-            let has_session = status.value_ts.covers(session.seen());
+            let has_session = status.value_ts.covers(&session.seen());
             json!({ "replica": replica, "answers": true, "has_session": has_session })
         }
     };

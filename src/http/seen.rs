@@ -40,7 +40,7 @@ impl Seen {
     /// Makes the session see everything that the client has seen.
     pub fn of<S: Service>(
         headers: &HeaderMap,
-        session: &mut Session<S>,
+        session: &Session<S>,
         cluster: &str,
     ) -> Result<Self, Problem> {
         let all = |name| headers.get_all(name).iter().filter_map(|value| value.to_str().ok());

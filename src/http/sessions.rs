@@ -1,10 +1,10 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
 //! An HTTP request names the updates that its client has seen, in tokens. So any session can serve it, after
-//! [`AsyncClient::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
+//! [`AsyncConnection::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
 
 use crate::{
-    client::{self, Acknowledged, AsyncClient, Latest},
+    client::{AsyncClient, AsyncConnection, ConnectError},
     config::Config,
     host::Penalties,
     http::{
@@ -14,13 +14,13 @@ use crate::{
         problem::Problem,
     },
     protocol::{Order, Refusal, ReplicaId, Service, Timestamp},
-    session::{ClientError, IdempotencyKey},
+    session::{Acknowledged, CausalContext, ClientError, IdempotencyKey},
     wire::VALUE_BYTES_DEFAULT,
 };
 use axum::{extract::State, http::StatusCode};
 use std::{
     future::poll_fn,
-    ops::{Deref, DerefMut},
+    ops::Deref,
     panic::resume_unwind,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -63,11 +63,11 @@ pub struct Sessions<S: Service> {
 /// A request to all replicas for their timestamps.
 struct Round {
     begun: Instant,
-    result: Result<Latest, ClientError>,
+    result: Result<CausalContext, ClientError>,
 }
 
 /// Boxed, because a client has several kilobytes and moves with every request.
-type Own<S> = Box<AsyncClient<S>>;
+type Own<S> = Box<AsyncConnection<S>>;
 
 /// A session in use, which has seen nothing at first.
 pub struct Session<S: Service> {
@@ -126,7 +126,7 @@ impl<S: Service> Sessions<S> {
 
     /// Notes that the cluster has answered a request of this session.
     pub fn note_served(&self, session: &Session<S>) {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(session.seen());
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(&session.seen());
     }
 
     /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
@@ -166,7 +166,7 @@ impl<S: Service> Sessions<S> {
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
     pub fn has_served(&self, session: &Session<S>) -> bool {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).covers(session.seen())
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).covers(&session.seen())
     }
 
     /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
@@ -182,9 +182,9 @@ impl<S: Service> Sessions<S> {
     pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
         let turn = take_turn(&self.turns, rights).await?;
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let mut own = match idle {
+        let own = match idle {
             Some(own) => own,
-            None => Box::pin(self.connect()).await.map_err(|error| {
+            None => Box::pin(self.connect_for_pool()).await.map_err(|error| {
                 let why = format!("the server has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?,
@@ -204,7 +204,7 @@ impl<S: Service> Sessions<S> {
     /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
     pub async fn catch_up(
         &self,
-        session: &mut Session<S>,
+        session: &Session<S>,
         order: Option<Order>,
     ) -> Result<(), ClientError> {
         let arrived = Instant::now();
@@ -213,28 +213,25 @@ impl<S: Service> Sessions<S> {
             Some(round) if round.begun > arrived => round,
             old => {
                 let begun = Instant::now();
-                old.insert(Round { begun, result: session.find_latest(order).await })
+                old.insert(Round { begun, result: session.catch_up(order).await })
             }
         };
-        session.adopt(round.result.as_ref().map_err(ClientError::clone)?);
+        let context = round.result.as_ref().map_err(ClientError::clone)?;
+        session.with_session(|session| session.adopt(context));
         Ok(())
     }
 
-    async fn connect(&self) -> std::io::Result<Own<S>> {
-        let front_end = client::random_client_id()?;
-        let zero = self.config.membership().zero();
-        let config = &self.config;
-        let mut client = AsyncClient::connect_with_keys(
-            config,
-            self.credentials.keys(),
-            (front_end, 0),
-            zero,
-            ANSWER_TIMEOUT,
-        )
-        .await?;
-        if let Some(replica) = &config.replica {
+    /// Opens a session outside the pool.
+    pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
+        let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
+        AsyncConnection::connect(builder.timeout(ANSWER_TIMEOUT)).await
+    }
+
+    async fn connect_for_pool(&self) -> Result<Own<S>, ConnectError> {
+        let client = self.connect().await?;
+        if let Some(replica) = &self.config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            client.prefer(ReplicaId(replica.id));
+            client.with_session(|session| session.prefer(ReplicaId(replica.id)));
         }
         Ok(Box::new(client))
     }
@@ -288,16 +285,10 @@ impl<S: Service> Session<S> {
 }
 
 impl<S: Service> Deref for Session<S> {
-    type Target = AsyncClient<S>;
+    type Target = AsyncConnection<S>;
 
     fn deref(&self) -> &Self::Target {
         self.own.as_ref().expect("it is there until the session is dropped")
-    }
-}
-
-impl<S: Service> DerefMut for Session<S> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        self.own.as_mut().expect("it is there until the session is dropped")
     }
 }
 

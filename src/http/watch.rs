@@ -1,7 +1,7 @@
 //! `GET /v1/watch`: the changes of an answer, as server-sent events.
 
 use crate::{
-    client::{self, AsyncClient},
+    client::AsyncConnection,
     host::{Subscription, Subscriptions},
     http::{
         access::Rights,
@@ -28,7 +28,6 @@ use futures_util::{StreamExt, stream::unfold};
 use serde::Deserialize;
 use std::{
     convert::Infallible,
-    io,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -90,9 +89,9 @@ pub async fn watch<S: Service>(
             Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
         }
         None => {
-            let mut session = api.begin(&rights).await?;
-            if Seen::of(&headers, &mut session, api.cluster())?.is_nothing() {
-                api.catch_up(&mut session, None).await?;
+            let session = api.begin(&rights).await?;
+            if Seen::of(&headers, &session, api.cluster())?.is_nothing() {
+                api.catch_up(&session, None).await?;
             }
             Since::Session(session.token())
         }
@@ -101,7 +100,7 @@ pub async fn watch<S: Service>(
     rights.check_read(S::prefix_of_query(&query))?;
     // A gateway cannot check the start itself, and no replica knows which updates a replaced one has lost.
     if local.is_none() || !api.config().replaced.is_empty() {
-        check_start(&mut *api.begin_slow(&rights).await?, &query, &since).await?;
+        check_start(&*api.begin_slow(&rights).await?, &query, &since).await?;
     }
     let source = match local {
         Some(local) => Source::Replica(
@@ -109,7 +108,7 @@ pub async fn watch<S: Service>(
             local,
         ),
         None => {
-            let mut client = connect(&api).await.map_err(|error| {
+            let client = api.connect().await.map_err(|error| {
                 let why = format!("the gateway has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?;
@@ -165,26 +164,12 @@ enum Source<S: Service> {
     /// The replica in this process.
     Replica(Subscription<S>, Arc<Local<S>>),
     /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
-    Cluster(Box<AsyncClient<S>>),
-}
-
-async fn connect<S: Service>(api: &Sessions<S>) -> io::Result<AsyncClient<S>> {
-    let config = api.config();
-    let keys = api.credentials().keys();
-    let name = (client::random_client_id()?, 0);
-    AsyncClient::connect_with_keys(
-        config,
-        keys,
-        name,
-        config.membership().zero(),
-        client::REQUEST_TIMEOUT,
-    )
-    .await
+    Cluster(Box<AsyncConnection<S>>),
 }
 
 /// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
 async fn check_start<S: Service>(
-    client: &mut AsyncClient<S>,
+    client: &AsyncConnection<S>,
     query: &S::Query,
     since: &Since,
 ) -> Result<(), Problem> {

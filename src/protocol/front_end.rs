@@ -19,6 +19,21 @@ pub enum Routing {
     Any,
 }
 
+/// A request that its program has given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Cancel {
+    /// A request that was not sent, and so has no effect.
+    Queued {
+        /// The place of the request in [`FrontEndState::outbox`].
+        index: usize,
+    },
+    /// A request that was sent.
+    InFlight {
+        /// The number of the request.
+        number: u64,
+    },
+}
+
 /// The identity and the settings of a client. They never change while it runs.
 #[derive(Clone, Debug)]
 pub struct FrontEnd {
@@ -82,13 +97,18 @@ impl FrontEnd {
 
     /// Starts a session that has seen `ts`: the zero timestamp, or the timestamp of another session.
     pub fn start<S: Service>(&self, ts: Timestamp) -> FrontEndState<S> {
+        self.resume(ts, 0)
+    }
+
+    /// Starts a session that has seen `ts`, and whose next request has the number `next`.
+    pub fn resume<S: Service>(&self, ts: Timestamp, next: u64) -> FrontEndState<S> {
         let contact = match self.routing {
             Routing::Home(replica) => replica,
             Routing::Any => ReplicaId(0),
         };
         let outbox = VecDeque::new();
         let in_flight = BTreeMap::new();
-        FrontEndState { ts, next: 0, outbox, in_flight, contact }
+        FrontEndState { ts, next, outbox, in_flight, contact }
     }
 
     /// Queues a request, and returns without waiting for a reply.
@@ -99,6 +119,31 @@ impl FrontEnd {
         fx: &mut Effects<S>,
     ) {
         state.outbox.push_back(request);
+        self.send_next(state, fx);
+    }
+
+    /// Forgets a request, and sends the requests that have waited for it.
+    ///
+    /// Later requests do not depend on a cancelled update. If a replica may have recorded it, they can
+    /// overtake it, so the runtime cancels such an update only if its repetitions would fail forever.
+    pub fn on_cancel<S: Service>(
+        &self,
+        state: &mut FrontEndState<S>,
+        cancel: Cancel,
+        fx: &mut Effects<S>,
+    ) {
+        match cancel {
+            Cancel::Queued { index } => {
+                state.outbox.remove(index);
+            }
+            Cancel::InFlight { number } => {
+                self.settle(
+                    state,
+                    RequestId { front_end: self.id, serial: self.serial(number) },
+                    fx,
+                );
+            }
+        }
         self.send_next(state, fx);
     }
 
@@ -265,8 +310,13 @@ impl FrontEnd {
         body: Vec<u8>,
         fx: &mut Effects<S>,
     ) {
-        self.rules.hear(&mut state.ts, &ts);
+        self.on_seen(state, &ts);
         fx.events.push(Event::Told { body });
+    }
+
+    /// Makes all later requests depend on updates that the program has learnt of, for example by a token.
+    pub fn on_seen<S: Service>(&self, state: &mut FrontEndState<S>, ts: &Timestamp) {
+        self.rules.hear(&mut state.ts, ts);
     }
 
     fn settle<S: Service>(

@@ -39,7 +39,7 @@ mod timestamp;
 
 pub use effects::{Destination, Effects, Event, Sender, Timer};
 pub use feed::{Feed, Unseen};
-pub use front_end::{FrontEnd, FrontEndState, InFlight, Routing};
+pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
 pub use limits::{
     GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
 };

@@ -1,8 +1,8 @@
 //! Replicas and clients behind one interface, for the model checker, the simulator and the runtime.
 
 use super::{
-    Effects, FrontEnd, FrontEndState, ManagerState, Message, Replica, ReplicaManager, Request,
-    Sender, Service, Timer, Timestamp, WaitingQuery,
+    Cancel, Effects, FrontEnd, FrontEndState, ManagerState, Message, Replica, ReplicaManager,
+    Request, Sender, Service, Timer, Timestamp, WaitingQuery,
 };
 use crate::protocol::Hashable;
 use derive_where::derive_where;
@@ -37,6 +37,8 @@ pub enum Input<S: Service> {
     Timer(Timer),
     /// The program that uses a client makes a request.
     Request(Request<S>),
+    /// The program that uses a client gives up a request.
+    Cancel(Cancel),
 }
 
 impl Node {
@@ -105,7 +107,10 @@ impl ReplicaManager {
             }
             Input::Timer(Timer::Gossip { to }) => self.on_gossip_timer(state, to, fx),
             Input::Timer(Timer::Order) => self.on_order_timer(state, fx),
-            Input::Message(..) | Input::Timer(Timer::Retry { .. }) | Input::Request(_) => {}
+            Input::Message(..)
+            | Input::Timer(Timer::Retry { .. })
+            | Input::Request(_)
+            | Input::Cancel(_) => {}
         }
         // Without its timer, a replica would wait forever for a leader that has failed. The handlers only
         // restart the timer, so none of them can forget to start it.
@@ -126,6 +131,7 @@ impl FrontEnd {
     ) {
         match input {
             Input::Request(request) => self.on_request(state, request, fx),
+            Input::Cancel(cancel) => self.on_cancel(state, cancel, fx),
             Input::Timer(Timer::Retry { number }) => self.on_retry_timer(state, number, fx),
             Input::Message(Sender::Replica(_), Message::UpdateReply { id, ts, decided }) => {
                 self.on_update_reply(state, id, (ts, decided), fx);

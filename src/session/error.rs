@@ -3,6 +3,7 @@
 use crate::{
     encoding::DataError,
     protocol::{Refusal, ReplicaId, RequestId},
+    session::OPERATIONS_MAX,
     wire::EncodeError,
 };
 use std::{borrow::Cow, fmt};
@@ -53,28 +54,47 @@ impl fmt::Display for UnavailableDependencies {
 }
 
 /// Why a request did not succeed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClientError {
     /// Nothing was sent: the request is too large.
+    #[error("the request is too large: {0}")]
     TooLarge(EncodeError),
     /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
+    #[error("not sent: the request cannot be encoded and decoded again: {0}")]
     UnencodableRequest(DataError),
     /// Nothing was sent: [`Service::validate`](crate::protocol::Service::validate) refuses the operation, for this
     /// reason.
+    #[error("not sent: the operation is invalid: {0}")]
     Invalid(String),
     /// The answer does not fit the types of this program.
+    #[error("the answer cannot be decoded: {0}. Check that the replicas have the same types")]
     UnreadableAnswer(DataError),
     /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
+    #[error("refused, without effect: {}", explain(*.0))]
     Refused(Refusal),
     /// The service refused the update because of its data, for this reason: see
     /// [`Service::refusal`](crate::protocol::Service::refusal). It has no effect, and never will have.
+    #[error("declined, without effect: {0}")]
     Declined(String),
     /// Nothing was sent: none of these names of replicas has an address.
+    #[error(
+        "not sent: {}. Correct `replicas` in the configuration, or check the name server",
+        no_address(.0)
+    )]
     NoAddress(Vec<String>),
-    /// Nothing was sent: an earlier update of this session, which must come first, is not answered yet.
+    /// Nothing was sent: an earlier request of this session, which must come first, is not answered yet.
+    #[error("not sent: an earlier request of this session is not answered yet")]
     EarlierUpdatePending,
+    /// Nothing was sent: 10,000 calls of this session are in progress.
+    #[error(
+        "not sent: {OPERATIONS_MAX} calls of this session are in progress. Wait for some of them, or connect \
+         further clients"
+    )]
+    QueueFull,
     /// Nothing was sent: an earlier update of `post` has failed, and has no effect. A client reports each
     /// failure once, and still sends the other posted updates.
+    #[error("posted update {id} and {further} later ones failed: {cause}")]
     PostFailed {
         /// The first update that failed.
         id: RequestId,
@@ -84,21 +104,43 @@ pub enum ClientError {
         further: usize,
     },
     /// Nothing was sent: the client was created before a `fork`, and belongs to the parent process.
+    #[error(
+        "not sent: this client belongs to the process before a fork. Connect again, and pass the `token` of \
+         this client to `merge_token`"
+    )]
     Forked,
     /// A query was not answered in time. It has no effect, and may be asked again.
+    #[error(
+        "no replica answered in time, and the request has no effect. `chinwag doctor` shows which replicas \
+         answer. Replicas do not answer an unknown or revoked key"
+    )]
     TimedOut,
     /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
+    #[error(
+        "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which replicas \
+         answer. An ordinary read needs only one"
+    )]
     NoMajority,
     /// Nothing was sent: an immediate update or a fresh read needs a service with an ordered
     /// [`fence`](crate::protocol::Service::fence).
+    #[error(
+        "not sent: immediate updates and fresh reads need `Service::fence`. Implement it with a forced \
+         operation that changes nothing"
+    )]
     NoFence,
     /// The request cannot be served at present: it depends on updates that the session has seen, and no
     /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
     /// replica refused.
     ///
     /// Try again when a replica with these updates is back. A new session does not depend on them.
+    #[error("dependency unavailable: this session depends on missing updates: {0}")]
     DependencyUnavailable(UnavailableDependencies),
     /// The answer exceeds the size limit.
+    #[error(
+        "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask for less, or \
+         increase this setting. If many values of one key are the reason, an update without a session \
+         replaces them"
+    )]
     AnswerTooLarge {
         /// The size of the answer, in bytes.
         bytes: u64,
@@ -108,6 +150,7 @@ pub enum ClientError {
     ///
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`] and [`Refusal::Invalid`], so its later updates can overtake this one.
+    #[error("update {id:?} may or may not take effect: {}", unknown_cause(.refused, .missing))]
     OutcomeUnknown {
         /// The update.
         id: RequestId,
@@ -127,78 +170,25 @@ impl ClientError {
     /// Turns the error of an earlier update into the error of a request that has waited for it.
     pub(crate) fn for_later_request(self) -> Self {
         match self {
-            Self::PostFailed { .. } | Self::Forked => self,
+            Self::PostFailed { .. } | Self::Forked | Self::QueueFull => self,
             _ => Self::EarlierUpdatePending,
         }
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge(error) => write!(f, "the request is too large: {error}"),
-            Self::UnencodableRequest(error) => {
-                write!(f, "not sent: the request cannot be encoded and decoded again: {error}")
-            }
-            Self::Invalid(reason) => write!(f, "not sent: the operation is invalid: {reason}"),
-            Self::UnreadableAnswer(error) => write!(
-                f,
-                "the answer cannot be decoded: {error}. Check that the replicas have the same types"
-            ),
-            Self::Refused(reason) => write!(f, "refused, without effect: {}", explain(*reason)),
-            Self::Declined(reason) => write!(f, "declined, without effect: {reason}"),
-            Self::NoAddress(names) => {
-                let has = if names.len() == 1 { "has" } else { "have" };
-                write!(
-                    f,
-                    "not sent: {} {has} no address. Correct `replicas` in the configuration, or check the \
-                     name server",
-                    names.join(", ")
-                )
-            }
-            Self::EarlierUpdatePending => f.write_str("not sent: an earlier update is not answered yet"),
-            Self::PostFailed { id, cause, further } => {
-                write!(f, "posted update {id} and {further} later ones failed: {cause}")
-            }
-            Self::Forked => f.write_str(
-                "not sent: this client belongs to the process before a fork. Connect again, and pass the \
-                 `token` of this client to `merge_token`",
-            ),
-            Self::TimedOut => f.write_str(
-                "no replica answered in time, and the request has no effect. `chinwag doctor` shows which \
-                 replicas answer. Replicas do not answer an unknown or revoked key",
-            ),
-            Self::NoMajority => f.write_str(
-                "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which \
-                 replicas answer. An ordinary read needs only one",
-            ),
-            Self::NoFence => f.write_str(
-                "not sent: immediate updates and fresh reads need `Service::fence`. Implement it with a \
-                 forced operation that changes nothing",
-            ),
-            Self::DependencyUnavailable(missing) => {
-                write!(f, "dependency unavailable: this session depends on missing updates: {missing}")
-            }
-            Self::AnswerTooLarge { bytes } => {
-                write!(
-                    f,
-                    "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask \
-                     for less, or increase this setting. If many values of one key are the reason, an \
-                     update without a session replaces them"
-                )
-            }
-            Self::OutcomeUnknown { id, refused, missing } => {
-                write!(f, "update {id:?} may or may not take effect: ")?;
-                match refused {
-                    None => f.write_str("no reply in time")?,
-                    Some(reason) => write!(f, "a copy was refused: {}", explain(*reason))?,
-                }
-                match missing {
-                    None => Ok(()),
-                    Some(missing) => write!(f, "; it depends on missing updates: {missing}"),
-                }
-            }
-        }
+fn no_address(names: &[String]) -> String {
+    let has = if names.len() == 1 { "has" } else { "have" };
+    format!("{} {has} no address", names.join(", "))
+}
+
+fn unknown_cause(refused: &Option<Refusal>, missing: &Option<UnavailableDependencies>) -> String {
+    let cause = match refused {
+        None => "no reply in time".into(),
+        Some(reason) => format!("a copy was refused: {}", explain(*reason)),
+    };
+    match missing {
+        None => cause,
+        Some(missing) => format!("{cause}; it depends on missing updates: {missing}"),
     }
 }
 
@@ -260,5 +250,3 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
     };
     text.into()
 }
-
-impl std::error::Error for ClientError {}

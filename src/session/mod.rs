@@ -1,63 +1,84 @@
-//! A session of a client without a socket and a clock. Blocking, asynchronous and simulated clients drive it.
+//! A client's session, without sockets and clocks. The blocking, the asynchronous and the simulated clients
+//! only move its bytes and its time, so they all have the same timeouts and errors.
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
+//! | `Replicas` | addresses, response times, status, and the selection of a replica |
+//! | `Subscription` | the position of the subscription, and its poll |
+//! | `Trust` | the secret of the cluster, and the tokens that are not verified yet |
+//! | `Outbox` | the datagrams to send, and the transfers of long messages |
 
-mod addresses;
-mod arrivals;
-mod attempts;
 mod error;
-mod latest;
-mod lost_dependencies;
-mod nearest;
-mod polling;
-mod probes;
-mod refusals;
-#[cfg(feature = "tokio")]
-mod restart;
-mod sending;
-mod setup;
-mod transfers;
+mod operation;
+mod outbox;
+mod replicas;
+mod requests;
+mod subscription;
+#[cfg(test)]
+pub(crate) mod tests;
 mod trust;
-mod waiting;
 
-pub(crate) use attempts::Attempts;
-pub use attempts::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
-pub(crate) use latest::CatchUp;
-pub(crate) use nearest::Nearest;
-pub(crate) use polling::Subscriber;
-pub(crate) use probes::Probes;
-#[cfg(feature = "tokio")]
-pub use restart::IdempotencyKey;
-pub use sending::PROBE_INTERVAL;
-pub use setup::{COPIES_MAX, ClientSetup, Hedge, RequestPolicy, Route};
-pub(crate) use trust::Trust;
-pub(crate) use waiting::Ticket;
+pub use operation::{
+    Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
+};
+pub use outbox::Transmit;
+pub use replicas::{PROBE_INTERVAL, Route};
+pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
+use self::{
+    outbox::Outbox, replicas::Replicas, requests::Requests, subscription::Subscription,
+    trust::Trust,
+};
 use crate::{
-    encoding::check_request,
+    config::RequestPolicy,
+    encoding,
     protocol::{
-        Effects, Event, FrontEnd, FrontEndState, Input, Message, Order, ReplicaId, Request,
-        RequestId, Routing, Serial, Service, Timer, Timestamp, Update, validate,
+        ClientId, FrontEndState, Message, Refusal, ReplicaId, Request, RequestId, Sender, Service,
+        ServiceTypes, Timestamp,
     },
     wire::{
-        COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, Status, Transfers,
-        long::check_length,
+        Codec, Direction, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Progress, Readiness,
+        SessionError, SessionToken, Since, Status, SubscribeError, Topic, Transfer, Unreadable,
     },
 };
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
-/// Maximum back-off: intervals between repetitions double up to this multiple of the first one.
-pub const BACK_OFF_MAX: u32 = 16;
+/// Maximum number of operations of one session that have no result yet. Further ones fail with
+/// [`ClientError::QueueFull`].
+pub const OPERATIONS_MAX: usize = 10_000;
 
-/// A session of a client, without sockets and clocks: for your own event loop, or for a simulation.
+/// The identity and the settings of a client.
+#[derive(Clone, Debug)]
+pub struct ClientSetup {
+    /// The client identifier: random, or that of a stored session.
+    pub front_end: ClientId,
+    /// The incarnation. It must exceed all earlier ones of this client identifier.
+    pub incarnation: u32,
+    /// The encoding of the cluster's datagrams.
+    pub codec: Codec,
+    /// The encodings before each replacement, oldest first, so that older sessions can continue.
+    pub earlier: Vec<Codec>,
+    /// The address of each replica, or `None` if it is unknown.
+    pub replicas: Vec<Option<SocketAddr>>,
+    /// How long to wait for a reply before asking another replica.
+    pub retry_after: Duration,
+    /// The total time after which the client gives up a request.
+    pub give_up_after: Duration,
+    /// How many replicas to ask.
+    pub sending: RequestPolicy,
+}
+
+/// A client's session, for an event loop or a simulation.
 ///
-/// A session selects replicas, repeats requests, and sends late requests to a second replica, as
-/// [`Client`](crate::client::Client) does. The caller passes the time since a fixed moment to each method,
-/// sends the datagrams of [`Session::take_datagrams`] after each call, and calls [`Session::handle_time`] at
-/// [`Session::wake_at`].
+/// The caller passes the time since a fixed moment to each method. After each input, it first sends the
+/// datagrams of [`Session::poll_transmit`], and then takes the results of [`Session::poll_completion`]. It
+/// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
 ///
 /// ```
-/// use chinwag::{Event, ClientId, Membership, services::Counter};
-/// use chinwag::{session::{ClientSetup, RequestPolicy, Session}, wire::{ClusterId, Codec}};
+/// use chinwag::{ClientError, services::Counter, wire::{ClusterId, Codec}};
+/// use chinwag::{protocol::{ClientId, Membership}, session::{ClientSetup, Operation, Session}};
 /// use std::time::Duration;
 ///
 /// let membership = Membership::of(3);
@@ -69,58 +90,45 @@ pub const BACK_OFF_MAX: u32 = 16;
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
-///     sending: RequestPolicy::default(),
+///     sending: Default::default(),
 /// };
 /// let mut session = Session::<Counter>::new(setup, membership.zero());
-/// let id = session.update(Duration::ZERO, 5).unwrap();
-/// assert_eq!(session.take_datagrams().len(), 1);
+/// session.submit(Duration::ZERO, Operation::Update(5)).unwrap();
 ///
-/// // No reply arrives in time, so another replica gets the same update.
-/// let now = session.wake_at().unwrap();
-/// session.handle_time(now);
-/// assert_eq!(session.take_datagrams().len(), 1);
-///
-/// let is_result = |event: &Event<_>| matches!(event, Event::Acknowledged { id: of, .. } if *of == id);
-/// assert!(!session.take_events().iter().any(is_result));
+/// let completion = loop {
+///     while session.poll_transmit().is_some() {} // This network loses every datagram.
+///     if let Some(completion) = session.poll_completion() {
+///         break completion;
+///     }
+///     session.handle_timeout(session.next_deadline().unwrap());
+/// };
+/// assert!(matches!(completion.result, Err(ClientError::OutcomeUnknown { .. })));
 /// ```
 pub struct Session<S: Service> {
-    pub(crate) setup: ClientSetup,
-    pub(crate) route: Route,
-    pub(crate) trust: Trust,
-    pub(crate) front_end: FrontEnd,
-    pub(crate) state: FrontEndState<S>,
-    pub(crate) timers: BTreeMap<u64, Duration>,
-    pub(crate) attempts: BTreeMap<u64, Attempts>,
-    pub(crate) nearest: Nearest,
-    /// Does the first update of a session that has seen nothing replace the values that are there?
-    pub(crate) builds_on_latest: bool,
-    /// Whether a replica is silent, so that its name may have another address now.
-    pub(crate) must_look_up: bool,
-    /// Names whose last lookup found no address.
-    pub(crate) nameless: BTreeMap<ReplicaId, String>,
-    /// The replica that gets the next request, because it has applied all that the request builds on.
-    pub(crate) first_choice: Option<ReplicaId>,
-    pub(crate) probes: Probes,
-    /// Budget for additional copies of late requests. Each request adds one.
-    pub(crate) hedges: u32,
-    pub(crate) transfers: Transfers,
-    pub(crate) too_large: Option<u64>,
-    /// The last update that a replica with a later version of the service has declined, and the reason.
-    pub(crate) declined: Option<(RequestId, String)>,
-    /// The status of each replica since [`Session::forget_statuses`].
-    pub(crate) statuses: Vec<Option<Status>>,
-    /// The number in the status requests since [`Session::forget_statuses`].
-    pub(crate) status_round: u32,
-    /// Whether all replicas were asked for their status. A probe asks only some.
-    pub(crate) asks_all: bool,
-    pub(crate) outgoing: Vec<(SocketAddr, Vec<u8>)>,
-    /// The results that the caller has not taken yet.
-    pub(crate) events: Vec<Event<S>>,
-    /// Nobody waits for datagrams, so it is unknown how long they were in the socket.
-    pub(crate) is_idle: bool,
-    pub(crate) subscriber: Option<Subscriber>,
-    /// The number of the last poll, in all subscriptions of this session.
-    pub(crate) polls: u64,
+    /// The settings. The present identifier and addresses are in the parts.
+    setup: ClientSetup,
+    requests: Requests<S>,
+    replicas: Replicas,
+    subscription: Subscription<S>,
+    trust: Trust,
+    outbox: Outbox,
+    next_operation: u64,
+}
+
+/// The time, and the parts that both requests and the subscription use.
+struct Context<'a> {
+    now: Duration,
+    setup: &'a ClientSetup,
+    replicas: &'a mut Replicas,
+    trust: &'a mut Trust,
+    outbox: &'a mut Outbox,
+}
+
+impl Context<'_> {
+    /// Returns the deadline of an operation that begins now.
+    fn deadline(&self) -> Duration {
+        self.now.saturating_add(self.setup.give_up_after)
+    }
 }
 
 impl<S: Service> Session<S> {
@@ -130,105 +138,148 @@ impl<S: Service> Session<S> {
     /// [`Session::merge_token`].
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
         setup.codec = setup.codec.of_service::<S>();
-        let membership = setup.codec.membership;
-        let mut front_end =
-            FrontEnd::new(setup.front_end, setup.incarnation.into(), membership, Routing::Any);
-        front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
         Self {
-            state: front_end.start(seen),
-            front_end,
-            route: Route::Fastest,
+            requests: Requests::new(&setup, seen),
+            replicas: Replicas::new(setup.codec.membership, &setup.replicas, setup.front_end),
+            subscription: Subscription::default(),
             trust: Trust::default(),
-            timers: BTreeMap::new(),
-            attempts: BTreeMap::new(),
-            nearest: Nearest::new(membership.replicas, setup.front_end),
-            builds_on_latest: false,
-            must_look_up: false,
-            nameless: BTreeMap::new(),
-            first_choice: None,
-            probes: Probes::new(setup.replicas.len()),
-            hedges: HEDGES_AT_ONCE * HEDGE_ONE_IN,
-            transfers: Transfers::default(),
-            too_large: None,
-            declined: None,
-            statuses: vec![None; setup.replicas.len()],
-            // An earlier client can have used the same port.
-            status_round: (setup.front_end.0 >> 32) as u32,
-            asks_all: false,
-            outgoing: Vec::new(),
-            events: Vec::new(),
-            is_idle: false,
-            subscriber: None,
-            polls: 0,
+            outbox: Outbox::default(),
+            next_operation: 0,
             setup,
         }
-    }
-
-    /// Begins an update. [`Event::Acknowledged`] has the same identifier, and says that a replica has stored it.
-    ///
-    /// An update waits for the result of all earlier requests before it is sent. Errors: the update is too
-    /// large, and has no effect.
-    pub fn update(&mut self, now: Duration, op: S::Op) -> Result<RequestId, ClientError> {
-        self.check_op(&op)?;
-        Ok(self.request(now, Request::Update(op)))
-    }
-
-    /// Begins an update as [`Session::update`] does, without waiting for the results of earlier updates.
-    /// Replicas may apply these updates in any order.
-    pub fn update_independently(
-        &mut self,
-        now: Duration,
-        op: S::Op,
-    ) -> Result<RequestId, ClientError> {
-        self.check_op(&op)?;
-        Ok(self.request(now, Request::Independent(op)))
-    }
-
-    /// Begins a query. [`Event::Answered`] has the same identifier, and the answer. It reflects all that the
-    /// session has seen. Errors: the query is too large.
-    pub fn query(&mut self, now: Duration, query: S::Query) -> Result<RequestId, ClientError> {
-        check_request::<S, _>(&query).map_err(ClientError::UnencodableRequest)?;
-        let id = self.id(COUNT_MAX);
-        let prev = self.state.ts.clone();
-        let packet = Packet::<S>::Message(Message::Query { id, prev, query: query.clone() });
-        let codec = self.request_codec();
-        let bytes = codec.encode_long(self.me(), &packet).map_err(ClientError::TooLarge)?;
-        check_length(bytes.len(), codec.request_bytes_max()).map_err(ClientError::TooLarge)?;
-        Ok(self.request(now, Request::Query(query)))
-    }
-
-    pub(crate) fn request(&mut self, now: Duration, request: Request<S>) -> RequestId {
-        self.probes.requests += 1;
-        let id = self.id(self.state.next + self.state.outbox.len() as u64);
-        self.step(now, Input::Request(request));
-        id
-    }
-
-    /// Selects the replicas for all further requests, and for repetitions.
-    pub fn set_route(&mut self, route: Route) {
-        self.route = route;
-    }
-
-    /// Returns the results since the last call, in the order in which they arrived.
-    pub fn take_events(&mut self) -> Vec<Event<S>> {
-        std::mem::take(&mut self.events)
-    }
-
-    /// The protocol's state of the session: all that it has seen, and the requests without a result.
-    pub fn state(&self) -> &FrontEndState<S> {
-        &self.state
     }
 
     /// Returns the same session with other rules, to seed a bug.
     #[cfg(feature = "mutants")]
     pub fn with_rules(mut self, rules: &'static crate::protocol::Rules) -> Self {
-        self.front_end = self.front_end.with_rules(rules);
+        self.requests.dispatcher_mut().set_rules(rules);
         self
+    }
+
+    // ---- inputs and outputs ----
+
+    /// Begins an operation, which ends with exactly one [`Completion`].
+    ///
+    /// After an error, nothing was sent and no completion follows. Errors: the request is invalid, too large
+    /// or cannot be encoded; an immediate update has no fence ([`ClientError::NoFence`]); the session has
+    /// [`OPERATIONS_MAX`] operations; a keyed update meets another operation.
+    pub fn submit(
+        &mut self,
+        now: Duration,
+        operation: Operation<S>,
+    ) -> Result<OperationId, ClientError> {
+        if self.requests.count() + self.subscription.waiter_count() >= OPERATIONS_MAX {
+            return Err(ClientError::QueueFull);
+        }
+        let id = OperationId(self.next_operation);
+        self.next_operation += 1;
+        let (requests, subscription, mut cx) = self.split(now);
+        match operation {
+            Operation::Update(op) => requests.submit_request(&cx, id, Request::Update(op))?,
+            Operation::Independent(op) => {
+                requests.submit_request(&cx, id, Request::Independent(op))?
+            }
+            Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
+            Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
+            Operation::Keyed { key, client, op } => {
+                let of_key = key.identifier::<S>(&requests.dispatcher().state().ts);
+                requests.submit_keyed(
+                    &mut cx,
+                    id,
+                    RequestId { front_end: client, ..of_key },
+                    op,
+                )?;
+            }
+            Operation::CatchUp(order) => requests.submit_catch_up(&cx, id, order)?,
+            Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
+            Operation::Flush => requests.submit_flush(&cx, id)?,
+            Operation::Status { replicas, wait } => {
+                requests.submit_status(id, replicas, now.saturating_add(wait))?;
+            }
+            Operation::AwaitNotification => subscription.add_waiter(id),
+        }
+        self.advance(now);
+        Ok(id)
+    }
+
+    /// Ends an operation at once, with the result that its timeout would have. Does nothing if it has ended.
+    pub fn cancel(&mut self, now: Duration, id: OperationId) {
+        let (requests, subscription, mut cx) = self.split(now);
+        subscription.cancel(id);
+        requests.give_up(&mut cx, id);
+        self.advance(now);
+    }
+
+    /// Stops repeating an update with an unknown outcome, because no copy of it has left this process.
+    pub fn retract(&mut self, now: Duration, id: RequestId) {
+        let (requests, _, mut cx) = self.split(now);
+        requests.dispatcher_mut().retract(&mut cx, id);
+        self.advance(now);
+    }
+
+    /// Handles a datagram. Datagrams for other receivers are dropped.
+    pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
+        match self.setup.codec.decode::<S>(bytes) {
+            Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
+            Err(_) => self.on_unreadable(bytes),
+        }
+        self.advance(now);
+    }
+
+    /// Gives up the operations whose time is over, repeats late requests, and measures response times.
+    pub fn handle_timeout(&mut self, now: Duration) {
+        let (requests, _, mut cx) = self.split(now);
+        // Deadlines come first, because a further copy of an update can make its outcome unknown.
+        requests.advance(&mut cx);
+        requests.dispatcher_mut().on_timeout(&mut cx);
+        if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
+            self.replicas.probe(now);
+        }
+        self.advance(now);
+    }
+
+    /// Returns the next datagram to send.
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.outbox.pop()
+    }
+
+    /// Returns the next operation that has ended.
+    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.requests.poll_completion().or_else(|| self.subscription.poll_completion())
+    }
+
+    /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let deadlines = [
+            self.requests.deadline(),
+            self.subscription.deadline(),
+            self.outbox.deadline(),
+            self.probe_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Returns whether datagrams may have arrived since the last operation ended. Their age is unknown, so a
+    /// caller that does not read its socket all the time has to handle them before it submits a request.
+    pub fn expects_datagrams(&self) -> bool {
+        !self.trust.is_verified() || self.replicas.awaits_probe()
+    }
+
+    // ---- tokens ----
+
+    /// Returns the timestamp of all updates that the session has seen.
+    pub fn seen(&self) -> &Timestamp {
+        &self.state().ts
+    }
+
+    /// Returns the protocol's state of the session: all that it has seen, and the requests without a reply.
+    pub fn state(&self) -> &FrontEndState<S> {
+        self.requests.dispatcher().state()
     }
 
     /// Returns a token of all that the session has seen. Another session continues from it.
     pub fn token(&self) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, &self.state.ts)
+        self.trust.token(self.setup.codec.cluster, self.seen())
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
@@ -236,138 +287,303 @@ impl<S: Service> Session<S> {
     /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
     /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
-        let claims = token.claims(self.setup.codec, &self.setup.earlier)?;
-        self.trust.admit(&claims, &self.state.ts)?;
-        let seen = Claim::merged(&claims, self.state.ts.len());
-        self.front_end.on_tell(&mut self.state, seen, Vec::new(), &mut Effects::default());
-        Ok(())
+        self.requests.merge_token(&self.setup, &mut self.trust, token)
     }
 
     /// Checks that the replies so far have confirmed all tokens of this session.
     pub fn check_tokens(&self) -> Result<(), SessionError> {
-        if self.trust.is_refuted() {
-            return Err(SessionError::NotIssued);
-        }
-        if self.trust.is_verified() { Ok(()) } else { Err(SessionError::Unverified) }
+        self.trust.check()
     }
 
-    /// Returns the encoding of requests, which name the cluster of their dependencies.
-    pub(crate) fn request_codec(&self) -> Codec {
-        Codec { identity: self.trust.identity(&self.state.ts), ..self.setup.codec }
+    /// Returns the context in which another session can send the next request of this one. `None` while a
+    /// token is not verified, because the other session believes the context.
+    pub fn delegate(&mut self) -> Option<CausalContext> {
+        if !self.trust.is_verified() {
+            return None;
+        }
+        let context = self.requests.context(&self.replicas, &self.trust);
+        self.replicas.set_first_choice(None);
+        Some(context)
     }
 
-    /// Checks that the replicas can process an operation.
-    pub(crate) fn check_op(&self, op: &S::Op) -> Result<(), ClientError> {
-        validate::<S>(op).map_err(ClientError::Invalid)?;
-        // Without a fence, one absent replica would block all later updates.
-        if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
-            return Err(ClientError::NoFence);
-        }
-        check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
-        // The largest possible numbers give a size limit that never changes.
-        let membership = self.setup.codec.membership;
-        let prev = std::iter::repeat_n(COUNT_MAX, membership.writable.into()).collect();
-        let id = self.id(COUNT_MAX);
-        let acknowledged = self.serial(COUNT_MAX);
-        let update = Update::<S> { id, acknowledged, prev, op: op.clone() };
-        self.setup.codec.admit(&update).map_err(ClientError::TooLarge)
-    }
-
-    /// Repeats late requests, and measures response times when it is time for it.
-    pub fn handle_time(&mut self, now: Duration) {
-        self.continue_transfers(now);
-        for number in due(self.timers.iter().map(|(number, at)| (*number, *at)), now) {
-            self.timers.remove(&number);
-            self.penalise(number);
-            self.step(now, Input::Timer(Timer::Retry { number }));
-        }
-        for attempts in self.attempts.values_mut().filter(|attempts| attempts.is_room_late(now)) {
-            attempts.room_by = None;
-            attempts.no_room = true;
-        }
-        let hedges = self.attempts.iter().filter_map(|(n, a)| Some((*n, a.hedge_at?)));
-        for number in due(hedges, now) {
-            self.hedge(now, number);
-        }
-        let looks = self.attempts.iter().map(|(number, a)| (*number, a.look_at));
-        for number in due(looks, now) {
-            self.look(now, number);
-        }
-        if self.probe_at().is_some_and(|at| at <= now) {
-            self.probe(now);
+    /// Catches up without a round trip. Ignores the context of a session with another cluster.
+    pub fn adopt(&mut self, context: &CausalContext) {
+        let dispatcher = self.requests.dispatcher_mut();
+        if context.secret.is_none_or(|secret| self.trust.on_reply(secret, &dispatcher.state().ts)) {
+            dispatcher.observe(&context.seen);
+            self.replicas.set_first_choice(context.replica.or(self.replicas.first_choice()));
         }
     }
 
-    /// When to call [`Session::handle_time`] at the latest. `None` while the session waits for nothing.
-    pub fn wake_at(&self) -> Option<Duration> {
-        let attempts = self.attempts.values();
-        let of_attempts =
-            attempts.flat_map(|a| a.hedge_at.into_iter().chain(a.room_by).chain([a.look_at]));
-        let others = self.probe_at().into_iter().chain(self.transfers.wake_at());
-        self.timers.values().copied().chain(of_attempts).chain(others).min()
+    /// Cancels all operations, and begins a session that has seen nothing. It keeps the knowledge of the
+    /// replicas, so that one client can serve many sessions, one after the other.
+    ///
+    /// The session is a new incarnation, so it ignores every reply to an earlier one. An update without a
+    /// reply may or may not take effect.
+    pub fn restart(&mut self, now: Duration, client: ClientId) {
+        let (requests, subscription, mut cx) = self.split(now);
+        requests.restart(&mut cx, client);
+        subscription.stop();
+        self.replicas.set_first_choice(None);
+        self.trust = Trust::of(self.trust.secret());
+        self.advance(now);
     }
 
-    pub(crate) fn step(&mut self, now: Duration, input: Input<S>) {
-        let mut fx = Effects::default();
-        self.front_end.handle(&mut self.state, input, &mut fx);
-        let mut burst = Vec::new();
-        for (to, message) in fx.sends {
-            self.send(now, to, &message, &mut burst);
+    // ---- the subscription ----
+
+    /// Replaces the subscription. [`Operation::AwaitNotification`] contacts the replicas.
+    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+        let query = encoding::encode_checked::<S, _>(query).map_err(SubscribeError::Encoding)?;
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(SubscribeError::QueryTooLarge);
         }
-        for timer in fx.start_timers {
-            if let Timer::Retry { number } = timer {
-                self.start_timer(now, number, &burst);
+        if let Since::Session(token) = &since {
+            self.merge_token(token).map_err(SubscribeError::Token)?;
+        }
+        let id = self.requests.dispatcher().id(0);
+        let types = ServiceTypes { version: S::version(), fingerprint: self.setup.codec.types };
+        let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
+        if let Since::Position(position) = since {
+            let opened = position.open(self.setup.codec, &self.setup.earlier);
+            let (place, proof) = opened.map_err(SubscribeError::Token)?;
+            // Without a certain secret, the replica decides.
+            let secret = self.trust.certain_secret(self.seen());
+            if secret.is_some() && !place.is_issued_with(secret, proof) {
+                return Err(SubscribeError::Token(SessionError::NotIssued));
+            }
+            poll = Poll { ts: place.ts, answer: Some(place.answer), proof, ..poll };
+        }
+        self.subscription.start(poll);
+        Ok(())
+    }
+
+    /// Returns whether the session has a subscription.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscription.is_active()
+    }
+
+    /// Returns the notification that has arrived during an [`Operation::AwaitNotification`].
+    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+        self.subscription.take_notification()
+    }
+
+    // ---- settings and addresses ----
+
+    /// Selects the replicas for all further requests, and for repetitions.
+    pub fn set_route(&mut self, route: Route) {
+        self.replicas.set_route(route);
+    }
+
+    /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
+    pub fn prefer(&mut self, replica: ReplicaId) {
+        self.replicas.prefer(replica);
+    }
+
+    /// Sets the total time after which the session gives up each further operation.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.setup.give_up_after = timeout;
+    }
+
+    /// Sets whether the first update of a session that has seen nothing catches up first. A new session does
+    /// not.
+    ///
+    /// With `true`, the first update replaces all values that a reader sees, which costs one round trip. With
+    /// `false`, a `put` leaves existing values beside the new one.
+    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
+        self.requests.build_on_latest(builds_on_latest);
+    }
+
+    /// Returns whether a replica is silent, so that the caller should look the names of replicas up again.
+    pub fn needs_lookup(&self) -> bool {
+        self.replicas.needs_lookup()
+    }
+
+    /// Handles the result of the lookup of a replica's name. Requests in flight go to a new address at once.
+    pub fn handle_lookup(
+        &mut self,
+        now: Duration,
+        replica: ReplicaId,
+        name: String,
+        address: Option<SocketAddr>,
+    ) {
+        let (requests, _, mut cx) = self.split(now);
+        match address {
+            None => cx.replicas.set_unresolved(replica, name),
+            Some(address) => {
+                if cx.replicas.set_address(replica, address) {
+                    requests.dispatcher_mut().on_new_address(&mut cx, replica);
+                }
             }
         }
-        for timer in fx.cancel_timers {
-            if let Timer::Retry { number } = timer {
-                self.timers.remove(&number);
-                self.attempts.remove(&number);
-                self.continue_transfers(now);
+        self.advance(now);
+    }
+
+    // ---- for `client/`, whose background sender and tools have messages of their own ----
+
+    /// Returns the settings, with the present client identifier and addresses.
+    pub(crate) fn setup(&self) -> ClientSetup {
+        let places = self.setup.codec.membership.places();
+        let replicas = places.map(|replica| self.replicas.address(replica)).collect();
+        let front_end = self.requests.dispatcher().client_id();
+        ClientSetup { front_end, replicas, ..self.setup.clone() }
+    }
+
+    pub(crate) fn route(&self) -> Route {
+        self.replicas.route()
+    }
+
+    pub(crate) fn preferred(&self) -> Option<ReplicaId> {
+        self.replicas.preferred()
+    }
+
+    /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
+    pub(crate) fn check_update(&self, op: &S::Op) -> Result<bool, ClientError> {
+        self.requests.check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
+    }
+
+    pub(crate) fn last_refusal(&self) -> Option<Refusal> {
+        self.requests.dispatcher().last_refusal()
+    }
+
+    // ---- arriving packets ----
+
+    fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>, bytes: &[u8]) {
+        // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
+        let may_be_refusal =
+            matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. });
+        if !self.verify(now, sender, bytes) && !may_be_refusal {
+            return;
+        }
+        let (requests, subscription, mut cx) = self.split(now);
+        let dispatcher = requests.dispatcher_mut();
+        match (sender, packet) {
+            (_, Packet::Message(message)) => dispatcher.on_message(&mut cx, sender, message),
+            (_, Packet::Declined { id, ts, reason }) => {
+                dispatcher.on_declined(&mut cx, sender, (id, ts), reason);
+            }
+            (_, Packet::AnswerTooLarge { id, bytes }) => dispatcher.on_oversized_reply(id, bytes),
+            (Sender::Replica(replica), Packet::PollReply { id, result }) => {
+                subscription.on_reply(replica, id, result);
+            }
+            (Sender::Replica(replica), Packet::Status(round, status)) => {
+                self.on_status(now, replica, round, status);
+            }
+            (_, Packet::Transfer(Direction::ToClient, transfer)) => {
+                self.on_transfer(now, sender, transfer)
+            }
+            // All other packets are for replicas or for tools.
+            _ => {}
+        }
+    }
+
+    /// Verifies the session with the secret in a reply. Returns whether the session may use the reply.
+    fn verify(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> bool {
+        let secret = self.setup.codec.evidence_in(reply).secret;
+        let (Some(secret), Sender::Replica(replica)) = (secret, sender) else { return true };
+        let (requests, _, mut cx) = self.split(now);
+        let dispatcher = requests.dispatcher_mut();
+        let was_verified = cx.trust.is_verified();
+        let is_other_cluster = cx.trust.secret().is_some_and(|known| known != secret);
+        let fits = cx.trust.on_reply(secret, &dispatcher.state().ts);
+        if fits && is_other_cluster {
+            cx.replicas.forget_statuses();
+        }
+        if !was_verified {
+            dispatcher.on_secret(&mut cx, replica);
+        }
+        fits
+    }
+
+    fn on_status(&mut self, now: Duration, replica: ReplicaId, round: u32, status: Status) {
+        let (requests, _, mut cx) = self.split(now);
+        let dispatcher = requests.dispatcher_mut();
+        let is_writable = cx.replicas.membership().is_writable(replica);
+        if is_writable && status.readiness() == Readiness::Ready {
+            dispatcher.on_replica_ready(&mut cx, replica);
+        }
+        cx.replicas.on_status(dispatcher.is_awaited().then_some(now), replica, round, status);
+    }
+
+    fn on_transfer(&mut self, now: Duration, sender: Sender, transfer: Transfer) {
+        let (requests, subscription, cx) = self.split(now);
+        match cx.outbox.on_transfer(now, sender, transfer) {
+            Progress::Advanced(Topic::Request(number)) => {
+                requests.dispatcher_mut().on_transfer(&cx, number)
+            }
+            Progress::Advanced(Topic::Poll(_)) => subscription.on_transfer(&cx),
+            Progress::Complete(bytes) => match self.setup.codec.decode_long(&bytes) {
+                Ok((author, packet)) if author == sender => {
+                    self.on_packet(now, sender, packet, &bytes)
+                }
+                _ => self.on_unreadable(&bytes),
+            },
+            Progress::Advanced(_) | Progress::NoRoom | Progress::None => {}
+        }
+    }
+
+    /// Ends the wait for a request whose reply does not fit the types of this program.
+    fn on_unreadable(&mut self, bytes: &[u8]) {
+        if let Some(Unreadable { sender: Sender::Replica(_), request: Some(id), problem }) =
+            self.setup.codec.unreadable::<S>(bytes)
+        {
+            self.requests.dispatcher_mut().on_unreadable_reply(id, problem);
+        }
+    }
+
+    // ---- after each input ----
+
+    /// Lets every part do what it can do now, and encodes the packets that the parts ask for.
+    fn advance(&mut self, now: Duration) {
+        let (requests, subscription, mut cx) = self.split(now);
+        requests.advance(&mut cx);
+        let poll = subscription
+            .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
+        if let Some((address, poll)) = poll {
+            let codec = self.trust.request_codec(self.setup.codec, self.seen());
+            self.send(codec, address, &Packet::Poll(poll));
+        }
+        for (address, round) in self.replicas.take_status_requests() {
+            self.trust.on_question();
+            self.send(self.setup.codec, address, &Packet::StatusRequest { round });
+        }
+        self.advance_transfers(now);
+        self.requests.end_keyed();
+    }
+
+    /// Sends the pieces that are due, and abandons the transfers of requests that have ended.
+    fn advance_transfers(&mut self, now: Duration) {
+        let due = self.outbox.poll_transfers(now, &|topic| match topic {
+            Topic::Request(number) => self.requests.dispatcher().is_in_flight(number),
+            Topic::Poll(number) => self.subscription.is_current_poll(number),
+            Topic::Gossip | Topic::Vote => false,
+            Topic::Other => true,
+        });
+        for (to, transfer) in due {
+            if let Sender::Replica(replica) = to
+                && let Some(address) = self.replicas.address(replica)
+            {
+                self.send(
+                    self.setup.codec,
+                    address,
+                    &Packet::Transfer(Direction::ToReplica, transfer),
+                );
             }
         }
-        self.events.append(&mut fx.events);
     }
 
-    fn start_timer(&mut self, now: Duration, number: u64, sent_to: &[ReplicaId]) {
-        let Some(attempts) = self.attempts.get_mut(&number) else { return };
-        attempts.rounds += 1;
-        let factor = 1u32.checked_shl(attempts.rounds - 1).unwrap_or(BACK_OFF_MAX);
-        self.timers.insert(number, now + self.setup.retry_after * factor.min(BACK_OFF_MAX));
-        if attempts.rounds == 1 {
-            self.plan_hedge(now, number, sent_to);
+    fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet<S>) {
+        let me = Sender::FrontEnd(self.requests.dispatcher().client_id());
+        if let Ok(bytes) = codec.encode(me, packet) {
+            self.outbox.send(to, bytes);
         }
     }
 
-    /// Returns the datagrams to send. A datagram that cannot be sent counts as lost, because timers repeat
-    /// it.
-    pub fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
-        std::mem::take(&mut self.outgoing)
+    fn probe_deadline(&self) -> Option<Duration> {
+        self.replicas.probe_deadline().filter(|_| self.requests.dispatcher().needs_probes())
     }
 
-    pub(crate) fn is_query(&self, number: u64) -> bool {
-        let in_flight = self.state.in_flight.get(&number);
-        in_flight.is_some_and(|in_flight| matches!(in_flight.request, Request::Query(_)))
+    fn split(&mut self, now: Duration) -> (&mut Requests<S>, &mut Subscription<S>, Context<'_>) {
+        let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
+        (requests, subscription, Context { now, setup, replicas, trust, outbox })
     }
-
-    pub(crate) fn me(&self) -> crate::protocol::Sender {
-        crate::protocol::Sender::FrontEnd(self.front_end.id)
-    }
-
-    fn serial(&self, number: u64) -> Serial {
-        Serial { incarnation: self.front_end.incarnation, number }
-    }
-
-    pub(crate) fn id(&self, number: u64) -> RequestId {
-        RequestId { front_end: self.front_end.id, serial: self.serial(number) }
-    }
-}
-
-fn due(all: impl Iterator<Item = (u64, Duration)>, now: Duration) -> Vec<u64> {
-    all.filter(|(_, at)| *at <= now).map(|(number, _)| number).collect()
-}
-
-/// Returns the fence of the service. A causal operation cannot serve as one.
-pub(crate) fn ordered_fence<S: Service>() -> Option<S::Op> {
-    S::fence().filter(|fence| S::order(fence) != Order::Causal)
 }

@@ -1,20 +1,20 @@
-//! Decides whether the tokens of a session were issued by the cluster that answers it. `session.rs` has the
-//! format of tokens, and `sending.rs` holds requests back until their dependencies are verified.
+//! Decides whether the tokens of a session were issued by the cluster that answers it. `wire/token.rs` has
+//! the format of tokens, and `requests/` holds requests back until their dependencies are verified.
 //!
 //! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
 //! Otherwise it keeps the token until the first reply.
 
 use crate::{
     protocol::{ClusterSecret, Timestamp},
-    wire::{Claim, ClusterId, SessionError, SessionToken},
+    wire::{Claim, ClusterId, Codec, SessionError, SessionToken},
 };
 
 /// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
-pub(crate) const UNVERIFIED_TOKENS_MAX: usize = 1_024;
+const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 
 /// The knowledge of a session about the cluster whose updates it has seen.
 #[derive(Debug, Default)]
-pub(crate) struct Trust {
+pub(super) struct Trust {
     secret: Option<ClusterSecret>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
     unverified: Vec<Claim>,
@@ -70,9 +70,27 @@ impl Trust {
     }
 
     /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
-    pub fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
+    fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
         let known = self.secret.filter(|_| seen.weight() > 0).map(|secret| secret.identity);
         self.unverified.first().map(Claim::identity).or(known)
+    }
+
+    /// Returns the encoding of requests, which name the cluster of their dependencies.
+    pub fn request_codec(&self, codec: Codec, seen: &Timestamp) -> Codec {
+        Codec { identity: self.identity(seen), ..codec }
+    }
+
+    /// Checks that the replies so far have confirmed all tokens.
+    pub fn check(&self) -> Result<(), SessionError> {
+        if self.is_refuted {
+            return Err(SessionError::NotIssued);
+        }
+        if self.is_verified() { Ok(()) } else { Err(SessionError::Unverified) }
+    }
+
+    /// Returns the secret, unless it can be outdated because the session has seen no verified update.
+    pub fn certain_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
+        self.secret.filter(|_| self.is_verified() && seen.weight() > 0)
     }
 
     pub fn secret(&self) -> Option<ClusterSecret> {
@@ -97,5 +115,36 @@ impl Trust {
             claims.push(Claim::new(None, seen));
         }
         SessionToken::of(cluster, &claims)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::{Membership, ReplicaId};
+
+    #[test]
+    fn token_contains_the_seen_ordered_updates() {
+        let codec = Codec::new(ClusterId(7), Membership::of(2));
+        for ordered in [0, 3] {
+            let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
+            let token: SessionToken = SessionToken::of(codec.cluster, &[Claim::new(None, &ts)])
+                .to_string()
+                .parse()
+                .unwrap();
+            assert_eq!(token.claims(codec, &[]).unwrap(), [Claim::new(None, &ts)]);
+        }
+    }
+
+    #[test]
+    fn every_claim_of_a_token_is_verified() {
+        let secret = ClusterSecret::new([1; 24]);
+        let forged = ClusterSecret { key: [2; 16], ..secret };
+        let seen = Timestamp::from_iter([1]);
+        let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
+
+        let admitted = Trust::of(Some(secret)).admit(&claims, &seen);
+
+        assert!(matches!(admitted, Err(SessionError::NotIssued)));
     }
 }

@@ -174,8 +174,8 @@ impl<S: Service> Observer<S> for Recorder {
                 TraceInput::Message { from: *from, message: message.clone() }
             }
             StepInput::Handled(Input::Timer(timer)) => TraceInput::Timer(*timer),
-            // Only clients get this input.
-            StepInput::Handled(Input::Request(_)) => return,
+            // Only clients get these inputs.
+            StepInput::Handled(Input::Request(_) | Input::Cancel(_)) => return,
             StepInput::Refused(from, message, reason) => {
                 TraceInput::Refused { from, message: message.clone(), reason }
             }

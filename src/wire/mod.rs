@@ -29,7 +29,7 @@ pub(crate) use position::{Place, digest};
 pub use readiness::Readiness;
 pub(crate) use signature::Signature;
 pub(crate) use token::Claim;
-pub use token::{SessionError, SessionFile, SessionToken};
+pub use token::{SessionError, SessionToken};
 pub(crate) use transfers::{Progress, Transfers};
 
 pub(crate) mod chunks;

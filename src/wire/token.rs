@@ -1,25 +1,13 @@
-//! The state of a session outside a process.
+//! Session tokens: the updates that a session has seen, signed by its cluster.
 //!
-//! A [`SessionToken`] contains only the updates that a session has seen. It can be copied, and another
-//! session can continue after it. A [`SessionFile`] keeps a token for one process at a time. It has no client
-//! identifier, because a copy of the file would then use the identifiers of requests again.
+//! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
 
 use crate::{
     protocol::{ClusterSecret, Timestamp},
-    storage::{
-        Locked,
-        disk::{private_file, replace_file},
-    },
     wire::{ClusterId, Codec, Reader, Signature, Writer, signature::sign},
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    fmt,
-    fs::{self, TryLockError},
-    io,
-    path::{Path, PathBuf},
-    str::FromStr,
-};
+use std::{fmt, str::FromStr};
 
 /// Identifies a cluster and the updates that a client has seen there. Opaque; prints, parses and is
 /// serialised as one word.
@@ -167,128 +155,42 @@ impl FromStr for SessionToken {
 }
 
 /// Why a session cannot be continued. Nothing was sent.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SessionError {
     /// The text is not a token.
+    #[error("not a session token")]
     NotAToken,
     /// The text is not the position of a subscription.
+    #[error("not the position of a subscription")]
     NotAPosition,
-    /// The token, or file, is damaged.
+    /// The token is damaged.
+    #[error("the session token is damaged: {0}")]
     Malformed(crate::wire::DecodeError),
     /// The session belongs to another cluster.
+    #[error(
+        "this session belongs to another cluster, perhaps one that was deleted. To start a new session, \
+         delete its file or name another one"
+    )]
     Foreign,
     /// The token or position was edited, or belongs to another cluster with the same name.
+    #[error(
+        "this cluster has not issued the token or position: it was edited, or its cluster was deleted. Start \
+         again without it"
+    )]
     NotIssued,
     /// The token or position contains updates that the cluster lost when it was restored from a backup.
+    #[error(
+        "the token or position has updates that are lost, because the cluster was restored from an older \
+         backup. Start again without it"
+    )]
     Lost,
     /// The token or position cannot be verified yet, because no replica that knows the secret has answered.
+    #[error(
+        "the token or position cannot be verified, because replicas are starting or do not answer. Try again"
+    )]
     Unverified,
     /// The session has got too many tokens before its first contact with a replica.
+    #[error("the session has too many tokens that no replica has verified. Make a request first")]
     TooMany,
-    /// Another process is using the session file.
-    InUse,
-    /// The file cannot be read or written.
-    Io(io::Error),
-    /// The file is not a session.
-    NotASession(String),
-}
-
-impl fmt::Display for SessionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotAToken => f.write_str("not a session token"),
-            Self::NotAPosition => f.write_str("not the position of a subscription"),
-            Self::Malformed(error) => write!(f, "the session token is damaged: {error}"),
-            Self::Foreign => f.write_str(
-                "this session belongs to another cluster, perhaps one that was deleted. To start a new \
-                 session, delete its file or name another one",
-            ),
-            Self::NotIssued => f.write_str(
-                "this cluster has not issued the token or position: it was edited, or its cluster was \
-                 deleted. Start again without it",
-            ),
-            Self::Lost => f.write_str(
-                "the token or position has updates that are lost, because the cluster was restored from an \
-                 older backup. Start again without it",
-            ),
-            Self::Unverified => f.write_str(
-                "the token or position cannot be verified, because replicas are starting or do not answer. \
-                 Try again",
-            ),
-            Self::TooMany => f.write_str(
-                "the session has too many tokens that no replica has verified. Make a request first",
-            ),
-            Self::InUse => f.write_str("another process is using this session"),
-            Self::Io(error) => error.fmt(f),
-            Self::NotASession(why) => {
-                write!(f, "not a session file: {why}. To start a new session, name another file")
-            }
-        }
-    }
-}
-
-impl std::error::Error for SessionError {}
-
-/// The content of the file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Content {
-    token: String,
-}
-
-/// A session in a file. Held locked by the process that continues it.
-#[derive(Debug)]
-pub struct SessionFile {
-    path: PathBuf,
-    _lock: Locked,
-}
-
-impl SessionFile {
-    /// Opens the session, or starts one if there is no such file.
-    ///
-    /// Returns the session's token, for `merge_token`. `earlier` are the encodings before each replacement,
-    /// whose sessions stay valid.
-    pub fn open(
-        path: &Path,
-        codec: Codec,
-        earlier: &[Codec],
-    ) -> Result<(Self, SessionToken), SessionError> {
-        let mut beside = path.as_os_str().to_os_string();
-        beside.push(".lock");
-        let lock = lock(Path::new(&beside))?;
-        let token = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                SessionToken::of(codec.cluster, &[Claim::new(None, &codec.membership.zero())])
-            }
-            Err(error) => return Err(SessionError::Io(error)),
-            Ok(text) => read(&text, codec, earlier)?,
-        };
-        let session = Self { path: path.into(), _lock: lock };
-        session.save(&token)?;
-        Ok((session, token))
-    }
-
-    /// Saves the updates that the session has seen.
-    pub fn save(&self, token: &SessionToken) -> Result<(), SessionError> {
-        let text =
-            toml::to_string(&Content { token: token.to_string() }).expect("it has only text");
-        replace_file(&self.path, text.as_bytes()).map_err(SessionError::Io)
-    }
-}
-
-fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<SessionToken, SessionError> {
-    let bad = |why: String| SessionError::NotASession(why.trim().into());
-    let content: Content = crate::encoding::toml_reader::from_toml(text).map_err(bad)?;
-    let token: SessionToken = content.token.parse()?;
-    token.claims(codec, earlier)?;
-    Ok(token)
-}
-
-fn lock(path: &Path) -> Result<Locked, SessionError> {
-    let file = private_file().open(path).map_err(SessionError::Io)?;
-    match file.try_lock() {
-        Ok(()) => Ok(Locked(file)),
-        Err(TryLockError::WouldBlock) => Err(SessionError::InUse),
-        Err(TryLockError::Error(error)) => Err(SessionError::Io(error)),
-    }
 }

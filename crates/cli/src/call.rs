@@ -2,14 +2,14 @@
 
 use crate::services::ErasedSyntax;
 use crate::{CliError, config_with, output::program_name, services, stop_flag};
-use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    ClientError, Config, NotificationKind, Order, ReplicaId, Route, SessionError, SessionToken,
+    Acknowledged, ClientError, Config, NotificationKind, Order, ReplicaId, Route, SessionToken,
     Since,
-    client::{self, Acknowledged, UdpClient},
+    client::{SessionFile, SessionFileError},
     protocol::Refusal,
-    wire::{MESSAGE_BYTES_MAX, SessionFile},
+    wire::MESSAGE_BYTES_MAX,
 };
+use chinwag::{Client, encoding::erased::ErasedService};
 use chinwag::{
     Position, Service,
     encoding::erased::{ErasedOp, ErasedQuery},
@@ -165,7 +165,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
 }
 
 fn save_session(
-    client: &mut UdpClient<ErasedService>,
+    client: &mut Client<ErasedService>,
     session: Option<SessionFile>,
 ) -> Result<(), CliError> {
     // A false token of `--token` must not enter the file.
@@ -198,7 +198,7 @@ fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, CliErro
 
 fn send_update(
     service: &ErasedSyntax,
-    client: &mut UdpClient<ErasedService>,
+    client: &mut Client<ErasedService>,
     op: ErasedOp,
     as_json: bool,
 ) -> Result<(), CliError> {
@@ -226,7 +226,7 @@ fn send_update(
 
 fn print_answer(
     service: &ErasedSyntax,
-    client: &mut UdpClient<ErasedService>,
+    client: &mut Client<ErasedService>,
     query: ErasedQuery,
     as_json: bool,
 ) -> Result<(), CliError> {
@@ -256,7 +256,7 @@ fn print_answer(
 /// Prints each notification until the process is asked to stop.
 fn print_changes(
     service: &ErasedSyntax,
-    client: &mut UdpClient<ErasedService>,
+    client: &mut Client<ErasedService>,
     query: &ErasedQuery,
     since: Since,
     as_json: bool,
@@ -300,8 +300,7 @@ fn failed(error: &ClientError) -> CliError {
 fn session(
     args: &CallArgs,
     config: &Config,
-) -> Result<(UdpClient<ErasedService>, Option<SessionFile>), CliError> {
-    let fresh = client::random_client_id().map_err(|error| CliError::new(1, error))?;
+) -> Result<(Client<ErasedService>, Option<SessionFile>), CliError> {
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
@@ -311,8 +310,7 @@ fn session(
         }
     };
     let give_up = Duration::from_millis(args.timeout_ms);
-    let mut client = client::connect(config, (fresh, 0), config.membership().zero(), give_up)
-        .map_err(CliError::usage)?;
+    let mut client = Client::builder(config).timeout(give_up).connect().map_err(CliError::usage)?;
     if let Some(seen) = &seen {
         client.merge_token(seen).map_err(|error| CliError::usage(format!("--session: {error}")))?;
     }
@@ -339,9 +337,11 @@ fn open_session(
     let start = Instant::now();
     loop {
         match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {
-            Err(SessionError::InUse) if start.elapsed() < patience => thread::sleep(SESSION_POLL),
+            Err(SessionFileError::InUse) if start.elapsed() < patience => {
+                thread::sleep(SESSION_POLL)
+            }
             Err(error) => {
-                let code = if matches!(error, SessionError::InUse) { 1 } else { 2 };
+                let code = if matches!(error, SessionFileError::InUse) { 1 } else { 2 };
                 return Err(CliError::new(code, format!("{}: {error}", path.display())));
             }
             Ok(opened) => return Ok(opened),

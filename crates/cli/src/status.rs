@@ -1,13 +1,8 @@
 //! `chinwag status`: prints the status that each replica reports.
 
 use crate::{CliError, config_with};
-use chinwag::encoding::erased::ErasedService;
-use chinwag::{
-    Config, Service,
-    client::{self, UdpClient},
-    services::Counter,
-    wire::Status,
-};
+use chinwag::{Client, encoding::erased::ErasedService};
+use chinwag::{Config, Service, services::Counter, wire::Status};
 use clap::Args;
 use std::{path::PathBuf, time::Duration};
 
@@ -86,7 +81,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
 }
 
 /// A client that asks for nothing but the status, which is the same for every service.
-pub type StatusClient = UdpClient<ErasedService>;
+pub type StatusClient = Client<ErasedService>;
 
 /// Returns a client for the status of replicas with any service.
 pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, CliError> {
@@ -96,10 +91,8 @@ pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, CliError>
 }
 
 /// Returns a client with a new session, for the selected service.
-pub fn data_client(config: &Config, wait: Duration) -> Result<UdpClient<ErasedService>, CliError> {
-    let fresh = client::random_client_id().map_err(|error| CliError::new(1, error))?;
-    client::connect(config, (fresh, 0), config.membership().zero(), wait)
-        .map_err(|error| CliError::new(1, error))
+pub fn data_client(config: &Config, wait: Duration) -> Result<Client<ErasedService>, CliError> {
+    Client::builder(config).timeout(wait).connect().map_err(|error| CliError::new(1, error))
 }
 
 /// Describes the durability of acknowledged updates in a few words.

@@ -2,7 +2,7 @@
 
 use crate::common::processes::{self, chinwag, wait_until};
 use chinwag::{
-    AppliedUpdate, MigrateFrom, ReplicaId, Route, Server, Service, Timestamp, client, net,
+    AppliedUpdate, Client, Config, MigrateFrom, ReplicaId, Route, Server, Service, Timestamp, net,
     protocol::Migrations, services::Store,
 };
 use serde::{Deserialize, Serialize};
@@ -180,7 +180,8 @@ impl Site {
 
     /// Waits until all replicas have all updates, and until `doctor` has compared them.
     fn verdict_of_all(&self) -> Value {
-        let mut client = client::session::<Stock<1>>(self.config(0)).unwrap();
+        let mut client =
+            Client::<Stock<1>>::connect(&Config::read(self.config(0)).unwrap()).unwrap();
         wait_until("all replicas have the same updates", || {
             let statuses = client.statuses(Duration::from_secs(1));
             let applied: Vec<_> = statuses.into_iter().flatten().map(|s| s.value_ts).collect();

@@ -2,9 +2,7 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag::{
-    AppliedUpdate, ClientError, Order, ReplicaId, Route, Server, Service,
-    client::{self, UdpClient},
-    net,
+    AppliedUpdate, Client, ClientError, Config, Order, ReplicaId, Route, Server, Service, net,
     services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
 };
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
@@ -49,7 +47,7 @@ impl SequentialSpec for Number {
 
 struct Load<S: Service> {
     cluster: Cluster,
-    clients: [UdpClient<S>; CLIENTS],
+    clients: [Client<S>; CLIENTS],
     expected: Number,
     granted: u64,
 }
@@ -62,14 +60,10 @@ impl<S: Service> Load<S> {
 
     /// Kills the leader while all clients send the updates of `next`. Each update must get a reply, and the
     /// history must be linearizable.
-    fn round(
-        &mut self,
-        round: usize,
-        next: impl Fn(usize, &mut UdpClient<S>) -> (Op, S::Op) + Sync,
-    ) {
+    fn round(&mut self, round: usize, next: impl Fn(usize, &mut Client<S>) -> (Op, S::Op) + Sync) {
         let history = Mutex::new(LinearizabilityTester::new(self.expected));
         let cluster = Mutex::new(&mut self.cluster);
-        let work = |number: usize, client: &mut UdpClient<S>| {
+        let work = |number: usize, client: &mut Client<S>| {
             for turn in 0..TURNS {
                 if (number, turn) == (round % CLIENTS, 1 + round % 4) {
                     kill_leader(&mut cluster.lock().unwrap(), round);
@@ -142,7 +136,7 @@ fn withdrawals_are_linearizable_while_leaders_are_killed() {
 fn causal_history_is_consistent_while_leaders_are_killed() {
     let mut load = Load::<Store>::on(Cluster::start::<Store>(3, 0));
     let history = Mutex::new(Recorder::new());
-    let get = |client: &mut UdpClient<Store>, key: &str| {
+    let get = |client: &mut Client<Store>, key: &str| {
         let answer = client.query(StoreQuery::Get(key.into())).unwrap();
         answer.texts().first().map(|text| text.to_string())
     };
@@ -274,7 +268,7 @@ fn fresh_reads_and_immediate_updates_need_a_fence() {
     let server = Server::<Unfenced>::create(&path).unwrap();
     let stop = server.stop_flag();
     let serving = thread::spawn(|| server.run());
-    let mut client = client::session::<Unfenced>(&path).unwrap();
+    let mut client = Client::<Unfenced>::connect(&Config::read(&path).unwrap()).unwrap();
     client.synchronize().expect("no ordered update exists");
 
     client.update(1).unwrap();

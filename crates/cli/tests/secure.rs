@@ -1,10 +1,9 @@
 //! Replica processes with keys: they reject other processes that have wrong keys or none.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, wait_until};
-use chinwag::AsyncClient;
+use chinwag::{AsyncClient, Client};
 use chinwag::{
     Config, ReplicaId,
-    client::{self, UdpClient},
     net::{self, KeyRing, KeyUse},
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
     wire::Status,
@@ -25,11 +24,7 @@ fn keys(cluster: &Cluster, words: &[&str], more: &[&str]) -> Output {
     chinwag().args(words).arg(cluster.file("ring")).args(more).output().unwrap()
 }
 
-fn client_with(
-    cluster: &Cluster,
-    key_file: Option<PathBuf>,
-    timeout: Duration,
-) -> UdpClient<Counter> {
+fn client_with(cluster: &Cluster, key_file: Option<PathBuf>, timeout: Duration) -> Client<Counter> {
     connect(&Config { key_file, ..cluster.config.clone() }, timeout)
 }
 
@@ -234,14 +229,14 @@ fn session_moves_between_blocking_and_async_clients() {
     let config = &cluster.config;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let awaited = |config: &Config, timeout| {
-        let name = (client::random_client_id().unwrap(), 0);
-        let zero = config.membership().zero();
-        runtime.block_on(AsyncClient::<Counter>::connect(config, name, zero, timeout)).unwrap()
+        runtime
+            .block_on(AsyncClient::<Counter>::builder(config).timeout(timeout).connect())
+            .unwrap()
     };
 
     let mut blocks = cluster.client::<Counter>(TIMEOUT);
     blocks.update(1).unwrap();
-    let mut client = awaited(config, TIMEOUT);
+    let client = awaited(config, TIMEOUT);
     client.merge_token(&blocks.token()).unwrap();
     runtime.block_on(client.update(2)).unwrap();
     assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
@@ -250,7 +245,7 @@ fn session_moves_between_blocking_and_async_clients() {
     assert_eq!(later.query(()).unwrap(), 3);
 
     let in_the_open = Config { key_file: None, ..config.clone() };
-    let mut stranger = awaited(&in_the_open, Duration::from_millis(300));
+    let stranger = awaited(&in_the_open, Duration::from_millis(300));
     runtime.block_on(stranger.update(100)).unwrap_err();
     assert_eq!(later.query(()).unwrap(), 3);
 }

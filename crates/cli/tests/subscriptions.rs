@@ -6,8 +6,7 @@ mod remote;
 
 use crate::common::processes::{Cluster, TIMEOUT};
 use chinwag::{
-    Notification, NotificationKind, Server, Service, Since,
-    client::{self, UdpClient},
+    Client, Config, Notification, NotificationKind, Server, Service, Since,
     host::{Subscription, Subscriptions},
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
 };
@@ -48,8 +47,8 @@ impl Site {
         subscriptions
     }
 
-    fn client<S: Service>(&self) -> UdpClient<S> {
-        client::session(self.path(0)).unwrap()
+    fn client<S: Service>(&self) -> Client<S> {
+        Client::connect(&Config::read(self.path(0)).unwrap()).unwrap()
     }
 
     fn stop(&mut self) {

@@ -2,12 +2,10 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag::{
-    ReplicaId, Route, Service,
-    client::UdpClient,
+    Client, ReplicaId, Route, Service,
     host::{Observer, Step, StepInput},
     protocol::{Message, Sender, Timer},
-    services::READY_MADE,
-    services::{Counter, OrSet, OrSetOp},
+    services::{Counter, OrSet, OrSetOp, READY_MADE},
     telemetry::{Recorder, TraceHeader, TraceInput, TraceStep, trace_file_name},
     wire::ClusterId,
 };
@@ -355,7 +353,7 @@ fn cost_of_recording() {
         let mut cluster = start::<Counter>(20, records);
         let clients: Vec<_> = (0..8).map(|_| cluster.client::<Counter>(TIMEOUT)).collect();
         let begin = Instant::now();
-        let count = |mut client: UdpClient<Counter>| {
+        let count = |mut client: Client<Counter>| {
             let mut done = 0;
             while begin.elapsed() < Duration::from_secs(3) {
                 client.update(1).unwrap();

@@ -2,13 +2,13 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
 use chinwag::{
-    ClientError, ReplicaId, Route, Service, SessionError,
-    client::UdpClient,
+    Client, ClientError, ReplicaId, Route, Service, SessionError,
+    client::{SessionFile, SessionFileError},
     net,
     protocol::Membership,
     services::{Counter, OrSet, OrSetOp, Store},
     storage::DurabilityConfig,
-    wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionFile},
+    wire::{ClusterId, Codec, Conflict, DurabilityLevel},
 };
 use std::{
     fs,
@@ -66,7 +66,7 @@ fn add_and_roam(
 
 /// Checks the answers of all replicas. While the only replica with the client's last update is down, no other
 /// replica can answer.
-fn reads_its_own_writes(client: &mut UdpClient<OrSet>, own: &[String]) -> bool {
+fn reads_its_own_writes(client: &mut Client<OrSet>, own: &[String]) -> bool {
     client.set_timeout(Duration::from_millis(100));
     let answered = match client.query(()) {
         Ok(answer) => {
@@ -202,7 +202,7 @@ fn session_file_is_exclusive() {
     };
 
     let (first, _) = open().unwrap();
-    assert!(matches!(open(), Err(SessionError::InUse)));
+    assert!(matches!(open(), Err(SessionFileError::InUse)));
     drop(first);
     open_again();
 
@@ -211,7 +211,9 @@ fn session_file_is_exclusive() {
 
     let other = Codec::new(ClusterId::of("other", "kv", membership), membership);
     let foreign = || SessionFile::open(&path, other, &[]);
-    wait_until("a foreign session is refused", || matches!(foreign(), Err(SessionError::Foreign)));
+    wait_until("a foreign session is refused", || {
+        matches!(foreign(), Err(SessionFileError::Token(SessionError::Foreign)))
+    });
 }
 
 #[test]

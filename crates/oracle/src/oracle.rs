@@ -217,7 +217,8 @@ impl Oracle {
             }
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. } | Timer::Order)
-            | Input::Request(_) => {
+            | Input::Request(_)
+            | Input::Cancel(_) => {
                 return None;
             }
         };

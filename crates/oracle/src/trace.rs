@@ -263,7 +263,8 @@ impl<'a, S: Hashable> Checker<'a, S> {
             }
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. } | Timer::Order)
-            | Input::Request(_) => {
+            | Input::Request(_)
+            | Input::Cancel(_) => {
                 return None;
             }
         })

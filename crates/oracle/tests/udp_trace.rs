@@ -4,8 +4,7 @@
 use super::alterations;
 use alterations::ALTERATIONS;
 use chinwag::{
-    Config, ReplicaId, Route,
-    client::{self, UdpClient},
+    Client, Config, ReplicaId, Route,
     config::{ClientConfig, ReplicaConfig},
     net::{self, SystemClock, UdpTransport},
     protocol::{Change, Input, Message, ReplicaManager, Sender},
@@ -106,12 +105,11 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
     assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
 }
 
-fn client(config: &Config) -> UdpClient<Store> {
-    let name = (client::random_client_id().expect("there is randomness"), 0);
-    client::connect(config, name, config.membership().zero(), TIMEOUT).expect("it has a socket")
+fn client(config: &Config) -> Client<Store> {
+    Client::builder(config).timeout(TIMEOUT).connect().expect("it has a socket")
 }
 
-fn put(clients: &mut [UdpClient<Store>], number: usize) {
+fn put(clients: &mut [Client<Store>], number: usize) {
     let client = &mut clients[number % 2];
     let key = format!("k{}", number % 5);
     let op = StoreOp::Put { key: key.clone(), value: number.to_string() };

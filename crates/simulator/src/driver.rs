@@ -1,33 +1,71 @@
-//! The deployed session of a simulated client, and the messages of this client to other clients.
+//! The program of a simulated client: it submits requests to the deployed session, cancels some of them, and
+//! relies on the guarantees of their errors.
+//!
+//! After an error without effect, the program submits the request again. If the first update took effect
+//! nevertheless, the checkers see it applied twice. After an unknown outcome, the program submits nothing,
+//! because the session repeats the update and lets later requests wait for it. So the checkers expect all
+//! session guarantees, whatever fails in between.
 
-use crate::{mutations::Mutation, node::ClusterConfig};
+use crate::{mutations::Mutation, node::ClusterConfig, random::Random};
 use chinwag::{
-    Route, Service, Timestamp,
-    protocol::{ClientId, Event, FrontEndState, Message, Request},
-    session::{ClientSetup, Session},
+    ClientError, Route, Service, Timestamp,
+    protocol::{ClientId, Event, FrontEndState, Limits, Message, Request},
+    session::{ClientSetup, Completion, Operation, OperationId, Output, Session},
+    wire::{Codec, Packet},
 };
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
 
-/// A session that waits for its results before it sends its timestamp to another client.
+/// Maximum number of requests in the session. It exceeds the protocol's limit, so that runs reach this one.
+const OPEN_MAX: usize = Limits::STANDARD.in_flight + 16;
+
+/// The share of requests that the program cancels if they take too long, in thousandths.
+const CANCELLED_PERMILLE: u64 = 100;
+
+/// The program cancels such a request after a random time below one of these, in microseconds.
+const CANCEL_AFTER_MICROS: [u64; 3] = [2_000, 30_000, 500_000];
+
+/// How long the program waits after an error, so that refused requests do not circulate without a pause.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// A session and its program.
 ///
-/// The deployed session does not know the addresses of other clients, because programs exchange its token
-/// themselves.
+/// The program waits for its results before it sends its timestamp to another client. The deployed session
+/// does not know the addresses of other clients, because programs exchange its token themselves.
 pub struct Driver<S: Service> {
     session: Session<S>,
-    /// A message to another client that waits for earlier results, and the requests after it.
+    codec: Codec,
+    /// The requests that are not submitted yet, or must be submitted again, in the order of the program.
     waiting: VecDeque<Request<S>>,
+    /// The submitted requests without a result, and when to cancel each.
+    open: BTreeMap<OperationId, (Request<S>, Option<Duration>)>,
+    /// The end of the pause after an error.
+    resume_at: Option<Duration>,
+    events: Vec<Event<S>>,
     told: Vec<(ClientId, Message<S>)>,
     /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
     was_told: bool,
+    random: Random,
 }
 
 impl<S: Service> Driver<S> {
     /// Creates a session that has seen nothing.
     pub fn new(setup: ClientSetup, config: &ClusterConfig) -> Self {
         let zero = setup.codec.membership.zero();
-        let waiting = VecDeque::new();
-        let told = Vec::new();
-        Self { session: open(setup, zero, config), waiting, told, was_told: false }
+        Self {
+            codec: setup.codec.of_service::<S>(),
+            random: Random::of(&[setup.front_end.0, 0xca9ce1]),
+            session: open(setup, zero, config),
+            waiting: VecDeque::new(),
+            open: BTreeMap::new(),
+            resume_at: None,
+            events: Vec::new(),
+            told: Vec::new(),
+            was_told: false,
+        }
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
@@ -35,8 +73,11 @@ impl<S: Service> Driver<S> {
         let FrontEndState { in_flight, outbox, .. } = self.session.state();
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
+        self.open.clear();
+        self.resume_at = None;
+        self.codec = setup.codec.of_service::<S>();
         let token = self.session.token();
-        let seen = self.session.state().ts.widened(setup.codec.membership.writable.into());
+        let seen = self.session.seen().widened(setup.codec.membership.writable.into());
         if self.was_told {
             self.session = open(setup, seen, config);
         } else {
@@ -49,41 +90,50 @@ impl<S: Service> Driver<S> {
     /// Starts a request.
     pub fn request(&mut self, now: Duration, request: Request<S>) {
         self.waiting.push_back(request);
-        self.send_waiting(now);
-    }
-
-    fn send_waiting(&mut self, now: Duration) {
-        while let Some(request) = self.waiting.pop_front() {
-            let is_idle = self.session.state().in_flight.is_empty();
-            let begun = match request {
-                Request::Update(op) => self.session.update(now, op),
-                Request::Independent(op) => self.session.update_independently(now, op),
-                Request::Query(query) => self.session.query(now, query),
-                Request::Tell { to, body } if is_idle => {
-                    let ts = self.session.state().ts.clone();
-                    self.told.push((to, Message::Tell { ts, body }));
-                    continue;
-                }
-                request => return self.waiting.push_front(request),
-            };
-            begun.expect("every request of a run can be sent");
-        }
+        self.submit_waiting(now);
     }
 
     /// Handles an arriving datagram.
     pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
-        self.session.handle_datagram(now, bytes);
-        self.send_waiting(now);
+        let mut awaited_reply = None;
+        match self.codec.decode::<S>(bytes) {
+            Ok((_, Packet::Message(Message::Tell { body, .. }))) => {
+                self.was_told = true;
+                self.events.push(Event::Told { body });
+            }
+            Ok((_, Packet::Message(Message::UpdateReply { id, ts, decided }))) => {
+                let is_awaited = self.state().in_flight.contains_key(&id.serial.number);
+                awaited_reply = is_awaited.then_some((id, ts, decided));
+            }
+            _ => {}
+        }
+        let earlier_events = self.events.len();
+        self.step(now, |session| session.handle_datagram(now, bytes));
+        // The session reports no acknowledgement of a declined update, and none after an unknown outcome.
+        if let Some((id, ts, decided)) = awaited_reply
+            && !self.state().in_flight.contains_key(&id.serial.number)
+            && self.events.len() == earlier_events
+        {
+            self.events.push(Event::Acknowledged { id, ts, decided });
+        }
+        self.submit_waiting(now);
     }
 
-    /// Checks the timers.
+    /// Checks the timers of the session and of the program.
     pub fn handle_time(&mut self, now: Duration) {
-        self.session.handle_time(now);
+        let due = self.open.iter().filter(|(_, (_, at))| at.is_some_and(|at| at <= now));
+        for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.step(now, |session| session.cancel(now, id));
+        }
+        self.step(now, |session| session.handle_timeout(now));
+        self.resume_at.take_if(|at| *at <= now);
+        self.submit_waiting(now);
     }
 
     /// Returns the time of the next timer.
     pub fn wake_at(&self) -> Option<Duration> {
-        self.session.wake_at()
+        let cancellations = self.open.values().filter_map(|(_, at)| *at);
+        cancellations.chain(self.resume_at).chain(self.session.next_deadline()).min()
     }
 
     /// Selects the replicas for further requests.
@@ -104,19 +154,105 @@ impl<S: Service> Driver<S> {
 
     /// Returns the results since the last call.
     pub fn take_events(&mut self) -> Vec<Event<S>> {
-        let events = self.session.take_events();
-        self.was_told |= events.iter().any(|event| matches!(event, Event::Told { .. }));
-        events
+        std::mem::take(&mut self.events)
     }
 
     /// Returns the datagrams to replicas.
     pub fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
-        self.session.take_datagrams()
+        let transmits = std::iter::from_fn(|| self.session.poll_transmit());
+        transmits.map(|transmit| (transmit.to, transmit.bytes)).collect()
     }
 
     /// Returns the messages to other clients.
     pub fn take_told(&mut self) -> Vec<(ClientId, Message<S>)> {
         std::mem::take(&mut self.told)
+    }
+
+    fn submit_waiting(&mut self, now: Duration) {
+        while self.resume_at.is_none()
+            && self.open.len() < OPEN_MAX
+            && let Some(request) = self.waiting.pop_front()
+        {
+            let operation = match request.clone() {
+                Request::Update(op) => Operation::Update(op),
+                Request::Independent(op) => Operation::Independent(op),
+                Request::Query(query) => Operation::Query(query),
+                Request::Tell { to, body } if self.state().in_flight.is_empty() => {
+                    self.told.push((to, Message::Tell { ts: self.session.seen().clone(), body }));
+                    continue;
+                }
+                Request::Tell { .. } => return self.waiting.push_front(request),
+            };
+            let cancel_at = self.random.chance(CANCELLED_PERMILLE).then(|| {
+                let limit = self.random.pick(&CANCEL_AFTER_MICROS);
+                now + Duration::from_micros(self.random.below(limit))
+            });
+            let first_new = self.state().next;
+            let id =
+                self.session.submit(now, operation).expect("every request of a run can be sent");
+            self.open.insert(id, (request, cancel_at));
+            self.handle_completions(now, first_new);
+        }
+    }
+
+    fn step(&mut self, now: Duration, input: impl FnOnce(&mut Session<S>)) {
+        let first_new = self.state().next;
+        input(&mut self.session);
+        self.handle_completions(now, first_new);
+    }
+
+    /// Handles the results of an input. The requests from the number `first_new` were sent during this input.
+    fn handle_completions(&mut self, now: Duration, first_new: u64) {
+        let mut failed = BTreeMap::new();
+        while let Some(Completion { id, result, .. }) = self.session.poll_completion() {
+            let (request, _) = self.open.remove(&id).expect("an operation ends once");
+            match result {
+                Ok(Output::Acknowledged(done)) => {
+                    self.events.push(Event::Acknowledged {
+                        id: done.id,
+                        ts: done.ts,
+                        decided: None,
+                    });
+                }
+                Ok(Output::Answer { id, answer, ts }) => {
+                    self.events.push(Event::Answered { id, answer, ts })
+                }
+                Ok(output) => unreachable!("a request ends with {output:?}"),
+                Err(ClientError::Declined(_) | ClientError::OutcomeUnknown { .. }) => {}
+                Err(_) => {
+                    failed.insert(id, request);
+                }
+            }
+        }
+        if failed.is_empty() {
+            return;
+        }
+        failed.append(&mut self.take_back(now, first_new));
+        for request in failed.into_values().rev() {
+            self.waiting.push_front(request);
+        }
+        self.resume_at = Some(now + PAUSE);
+    }
+
+    /// Cancels and returns the requests that have not left the process, because they would overtake a failed
+    /// one.
+    fn take_back(&mut self, now: Duration, first_new: u64) -> BTreeMap<OperationId, Request<S>> {
+        let has_unsent = |state: &FrontEndState<S>| {
+            !state.outbox.is_empty() || state.in_flight.range(first_new..).next().is_some()
+        };
+        let mut unsent = BTreeMap::new();
+        while has_unsent(self.state())
+            && let Some((id, (request, _))) = self.open.pop_last()
+        {
+            self.session.cancel(now, id);
+            let completion = self.session.poll_completion().expect("a cancelled operation ends");
+            if let Err(ClientError::OutcomeUnknown { id, .. }) = completion.result {
+                self.take_datagrams();
+                self.session.retract(now, id);
+            }
+            unsent.insert(id, request);
+        }
+        unsent
     }
 }
 

@@ -3,12 +3,12 @@
 use crate::support::blocking::Shared;
 use chinwag::{
     ClientError, ReplicaId, Route, Service, SessionError, SessionToken,
-    config::MissingDependencies,
+    config::{Hedge, MissingDependencies, RequestPolicy},
     host::SILENT_AFTER,
     net::Clock,
     protocol::Refusal,
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, Hedge, MissingUpdates, PROBE_INTERVAL, RequestPolicy},
+    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL},
 };
 use chinwag_simulator::cluster::clients::RETRY_AFTER;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag::{
-    AppliedUpdate, ClientError, Order, ReplicaId, Route, Service, session::RequestPolicy,
+    AppliedUpdate, ClientError, Order, ReplicaId, Route, Service, config::RequestPolicy,
     wire::VALUE_BYTES_DEFAULT,
 };
 use serde::{Deserialize, Serialize};

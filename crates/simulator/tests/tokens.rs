@@ -2,8 +2,8 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag::{
-    ClientError, Position, SessionToken, Since, protocol::Refusal, services::Counter,
-    session::RequestPolicy,
+    ClientError, Position, SessionToken, Since, config::RequestPolicy, protocol::Refusal,
+    services::Counter,
 };
 use std::{str::FromStr, time::Duration};
 

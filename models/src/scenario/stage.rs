@@ -245,6 +245,7 @@ impl<F: SystemUnderTest> Stage<F> {
             }
             Input::Timer(timer) => explain::does(&NodeEvent::Timer(*timer)),
             Input::Request(_) => "asks".to_owned(),
+            Input::Cancel(_) => "gives up a request".to_owned(),
         };
         let (local, sends) = self.parties[node].step(&self.locals[node], input.clone());
         if let (NodeState::Replica(manager), Sender::Replica(id)) = (&local, self.sender(node)) {

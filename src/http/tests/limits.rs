@@ -5,7 +5,6 @@ use super::{
     credentials::{Files, bearer},
 };
 use crate::{
-    client,
     http::{
         budget::{Budget, Client, stranger},
         connections::Connections,
@@ -159,10 +158,8 @@ fn requests_without_a_majority_leave_room_for_others() {
     let put = || cluster.ask(0, "PUT kv/a", &[("Authorization", &token)], "1").status;
     // A new replica takes updates only after its peers have answered.
     let config = &cluster.configs[0];
-    let name = (client::random_client_id().unwrap(), 0);
     let patience = Duration::from_secs(60);
-    let mut client =
-        client::connect::<Store>(config, name, config.membership().zero(), patience).unwrap();
+    let mut client = crate::Client::<Store>::builder(config).timeout(patience).connect().unwrap();
     while client.status(ReplicaId(0), patience).unwrap().recovering {}
     cluster.stop(1);
     let lock = json!({ "compare_and_set": { "key": "lock", "value": "me" } }).to_string();

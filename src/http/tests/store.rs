@@ -2,7 +2,7 @@
 
 use super::common::{Cluster, open_to_all};
 use crate::{
-    client,
+    Client,
     protocol::ReplicaId,
     services::{Store, StoreOp},
     session::Route,
@@ -98,10 +98,8 @@ fn value_can_have_a_megabyte() {
 fn replica_records_the_updates_of_its_own_api() {
     let cluster = Cluster::start::<Store>(3, &open_to_all());
     let config = &cluster.configs[0];
-    let name = (client::random_client_id().unwrap(), 0);
-    let nothing = config.membership().zero();
     let patience = Duration::from_secs(60);
-    let mut client = client::connect::<Store>(config, name, nothing, patience).unwrap();
+    let mut client = Client::<Store>::builder(config).timeout(patience).connect().unwrap();
     for at in 0..3 {
         client.set_route(Route::Only(ReplicaId(at)));
         client.update(StoreOp::Delete("door".into())).unwrap();

@@ -2,13 +2,14 @@
 
 use chinwag::{
     ReplicaId,
-    client::{self, UdpClient},
+    client::{self, UdpConnection},
+    config::RequestPolicy,
     encoding::erased::ErasedService,
     host::{Counters, Host, HostConfig},
     net::{self, Channel, SystemClock, Transport, UdpTransport},
     protocol::{Membership, ReplicaManager},
     server,
-    session::{ClientSetup, RequestPolicy},
+    session::ClientSetup,
     storage::{FileStorage, Identity},
     wire::{ClusterId, Codec},
 };
@@ -127,7 +128,7 @@ impl Cluster {
     }
 
     /// A client that has seen nothing.
-    pub fn client(&self) -> io::Result<UdpClient<ErasedService>> {
+    pub fn client(&self) -> io::Result<UdpConnection<ErasedService>> {
         let setup = ClientSetup {
             front_end: client::random_client_id()?,
             incarnation: 0,
@@ -139,7 +140,7 @@ impl Cluster {
             sending: RequestPolicy::default(),
         };
         let transport = net::client_transport(&self.addresses)?;
-        Ok(UdpClient::new(setup, Channel::new(transport, None), SystemClock::default()))
+        Ok(UdpConnection::new(setup, Channel::new(transport, None), SystemClock::default()))
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty.

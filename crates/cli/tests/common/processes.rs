@@ -1,12 +1,8 @@
 //! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
 use chinwag::{
-    Config, ReplicaId, Route, Service,
-    client::{self, UdpClient},
-    config::ReplicaConfig,
-    net,
-    storage::DurabilityConfig,
-    wire::Status,
+    Client, Config, ReplicaId, Route, Service, config::ReplicaConfig, net,
+    storage::DurabilityConfig, wire::Status,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -213,7 +209,7 @@ impl Cluster {
         wait_until("a replica is ready", || self.status::<S>(id).is_some_and(|s| !s.recovering));
     }
 
-    pub fn client<S: Service>(&self, timeout: Duration) -> UdpClient<S> {
+    pub fn client<S: Service>(&self, timeout: Duration) -> Client<S> {
         connect(&self.config, timeout)
     }
 
@@ -279,9 +275,8 @@ pub fn config<S: Service>(addresses: &[SocketAddr]) -> Config {
 }
 
 /// Starts a new session.
-pub fn connect<S: Service>(config: &Config, timeout: Duration) -> UdpClient<S> {
-    let name = (client::random_client_id().unwrap(), 0);
-    client::connect(config, name, config.membership().zero(), timeout).unwrap()
+pub fn connect<S: Service>(config: &Config, timeout: Duration) -> Client<S> {
+    Client::builder(config).timeout(timeout).connect().unwrap()
 }
 
 pub fn toml_of(config: &Config) -> String {

@@ -5,8 +5,10 @@ use crate::common::processes::{
     PROGRAM, Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until,
 };
 use chinwag::{
-    Config, ReplicaId, Route, Service, Timestamp, client::UdpClient, config::ReplicaConfig,
-    services::OrSet, services::READY_MADE, wire::Status,
+    Client, Config, ReplicaId, Route, Service, Timestamp,
+    config::ReplicaConfig,
+    services::{OrSet, READY_MADE},
+    wire::Status,
 };
 use chinwag_models::trace::{self, Conformance, Summary};
 use rustix::process::Signal;
@@ -181,7 +183,7 @@ impl<S: Service> Cluster<S> {
     }
 
     /// Returns a client that bypasses the network and its faults.
-    pub fn client(&self) -> UdpClient<S> {
+    pub fn client(&self) -> Client<S> {
         connect(&self.direct, TIMEOUT)
     }
 
@@ -269,7 +271,7 @@ pub fn accepted(trace: &Path) -> Summary {
 }
 
 /// Returns the answer of a replica. Panics after the time limit.
-pub fn read_at(client: &mut UdpClient<OrSet>, id: u16) -> BTreeSet<String> {
+pub fn read_at(client: &mut Client<OrSet>, id: u16) -> BTreeSet<String> {
     client.set_route(Route::Only(ReplicaId(id)));
     client.query(()).expect("undisturbed replicas answer")
 }

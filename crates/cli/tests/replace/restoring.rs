@@ -2,8 +2,7 @@
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag::{
-    ClientError, Config, ReplicaId, Route, SessionToken,
-    client::UdpClient,
+    Client, ClientError, Config, ReplicaId, Route, SessionToken,
     protocol::Refusal,
     services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery},
 };
@@ -66,12 +65,12 @@ fn start_again(cluster: &mut Cluster) {
     }
 }
 
-fn write(client: &mut UdpClient<Store>, key: usize, value: &str) {
+fn write(client: &mut Client<Store>, key: usize, value: &str) {
     let op = StoreOp::Put { key: format!("k{key}"), value: value.into() };
     client.update(op).unwrap();
 }
 
-fn read(client: &mut UdpClient<Store>, key: usize) -> Option<String> {
+fn read(client: &mut Client<Store>, key: usize) -> Option<String> {
     let answer = client.query(StoreQuery::Get(format!("k{key}"))).unwrap();
     let values = answer.texts();
     assert!(values.len() <= 1, "{values:?}: each key has one writer");
@@ -79,7 +78,7 @@ fn read(client: &mut UdpClient<Store>, key: usize) -> Option<String> {
 }
 
 /// Writes the client's own key and reads the others alternately, until `stop` is set.
-fn work(mut client: UdpClient<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &AtomicBool) {
+fn work(mut client: Client<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &AtomicBool) {
     client.set_route(Route::Only(ReplicaId(0)));
     for n in 0.. {
         let begun = Instant::now();

@@ -3,8 +3,7 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag::{
-    ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
-    client::UdpClient,
+    Client, ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
     services::{Counter, Store, StoreOp, StoreQuery},
 };
 use serde_json::json;
@@ -16,11 +15,11 @@ use std::{
     time::Duration,
 };
 
-fn next<S: Service>(client: &mut UdpClient<S>) -> Notification<S> {
+fn next<S: Service>(client: &mut Client<S>) -> Notification<S> {
     client.next_notification(TIMEOUT).unwrap().expect("a notification")
 }
 
-fn subscribed<S: Service>(mut client: UdpClient<S>, query: &S::Query) -> UdpClient<S> {
+fn subscribed<S: Service>(mut client: Client<S>, query: &S::Query) -> Client<S> {
     client.subscribe(query, Since::Now).unwrap();
     assert_eq!(next(&mut client).kind, NotificationKind::Started);
     client
@@ -140,7 +139,7 @@ fn watch_command_resumes_after_a_position() {
 
 #[test]
 fn named_key_carries_long_updates_and_notifications() {
-    use chinwag::{AsyncClient, Config, client, net::KeyRing};
+    use chinwag::{AsyncClient, Config, net::KeyRing};
     let mut cluster = Cluster::start_sealed::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();
@@ -153,9 +152,8 @@ fn named_key_carries_long_updates_and_notifications() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let news = runtime.block_on(async {
-        let name = (client::random_client_id().unwrap(), 0);
-        let zero = config.membership().zero();
-        let mut client = AsyncClient::<Store>::connect(&config, name, zero, TIMEOUT).await.unwrap();
+        let client =
+            AsyncClient::<Store>::builder(&config).timeout(TIMEOUT).connect().await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.restart();

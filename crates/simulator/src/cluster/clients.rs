@@ -4,7 +4,8 @@ use super::*;
 use crate::mutations::ClientMutation;
 use chinwag::{
     Route,
-    session::{ClientSetup, Hedge, RequestPolicy},
+    config::{Hedge, RequestPolicy},
+    session::ClientSetup,
 };
 
 /// How long a client waits for an answer before it asks another replica.

@@ -1,11 +1,12 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
 use chinwag::{
-    Client, ReplicaId, Route, Service,
-    config::MissingDependencies,
+    ReplicaId, Route, Service,
+    client::Connection,
+    config::{MissingDependencies, RequestPolicy},
     net::{Clock, Transport},
     protocol::{Message, Sender, Update},
-    session::{ClientSetup, RequestPolicy},
+    session::ClientSetup,
     wire::{DurabilityLevel, Packet, Transfer},
 };
 use chinwag_models::model::ServiceKind;
@@ -39,7 +40,7 @@ struct World<S: Service> {
 /// The socket of a client.
 pub struct Socket<S: Service>(Shared<S>, SocketAddr);
 
-pub type TestClient<S> = Client<S, Socket<S>, Shared<S>>;
+pub type TestClient<S> = Connection<S, Socket<S>, Shared<S>>;
 
 impl<S: Service> Clone for Shared<S> {
     fn clone(&self) -> Self {
@@ -166,7 +167,7 @@ impl<S: Service> Shared<S> {
         cluster.external_clients.insert(process.address, Default::default());
         let setup = process.setup(&cluster.plan, &cluster.config);
         let setup = ClientSetup { give_up_after, sending, ..setup };
-        Client::new(setup, Socket(self.clone(), process.address), self.clone())
+        Connection::new(setup, Socket(self.clone(), process.address), self.clone())
     }
 
     /// Sends an update to a replica once, without the checks of a client. Each client has its own address.

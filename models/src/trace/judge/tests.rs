@@ -131,7 +131,7 @@ impl Run {
                 TraceInput::Message { from: *from, message: message.clone() }
             }
             Input::Timer(timer) => TraceInput::Timer(*timer),
-            Input::Request(_) => unreachable!("clients are not replicas"),
+            Input::Request(_) | Input::Cancel(_) => unreachable!("clients are not replicas"),
         };
         let mut fx = Effects::default();
         let player = &mut self.players[node];

@@ -3,25 +3,20 @@
 use super::{Client, Reply, Request};
 use crate::common::processes::TIMEOUT;
 use crate::failures::seeds::TestRng;
-use chinwag::{
-    AsyncClient, ClientError, Config,
-    client::{self, UdpClient},
-    protocol::Refusal,
-    services::Store,
-};
+use chinwag::{AsyncClient, ClientError, Config, protocol::Refusal, services::Store};
 use rand::RngExt;
 use std::{path::Path, time::Duration};
 use tokio::runtime::{Builder, Runtime};
 
 /// A blocking client, which sends some updates with `post` and `flush`.
 pub struct Blocking {
-    client: UdpClient<Store>,
+    client: chinwag::Client<Store>,
     rng: TestRng,
 }
 
 impl Blocking {
     pub fn new(config: &Path, rng: TestRng) -> Self {
-        Self { client: client::session(config).unwrap(), rng }
+        Self { client: chinwag::Client::connect(&Config::read(config).unwrap()).unwrap(), rng }
     }
 
     fn call(&mut self, request: Request) -> Result<Reply, ClientError> {
@@ -62,8 +57,7 @@ impl Async {
         let mut config = Config::read(config).unwrap();
         config.client.update_copies = 2;
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let name = (client::random_client_id().unwrap(), 0);
-        let connecting = AsyncClient::connect(&config, name, config.membership().zero(), TIMEOUT);
+        let connecting = AsyncClient::builder(&config).timeout(TIMEOUT).connect();
         Self { client: runtime.block_on(connecting).unwrap(), runtime, rng }
     }
 }

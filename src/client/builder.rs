@@ -1,0 +1,200 @@
+//! Connects a client to the cluster that a configuration describes.
+
+use super::{Client, Connection};
+use crate::{
+    config::{self, Config},
+    net::{
+        self, Channel, Clock, Found, KeyFile, LOOKUP_POLL, Lookups, Role, SystemClock, Transport,
+    },
+    protocol::{ClientId, Service, Timestamp},
+    session::{ClientSetup, Session},
+    wire::{SessionError, SessionToken},
+};
+use std::{io, marker::PhantomData, net::SocketAddr, thread, time::Duration};
+
+/// How long a client waits for the result of a request, unless its builder sets another time.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a client could not be created. Nothing was sent.
+///
+/// Connecting contacts no replica, so a cluster that is down shows only in the errors of requests.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The configuration has no key ring, and a replica with this address is on another machine.
+    #[error(
+        "{0} is not on loopback, and there is no key ring: anyone on the way could answer. Name one by \
+         `key_file` in the configuration, or by --keys"
+    )]
+    Unencrypted(SocketAddr),
+    /// The key ring cannot be used.
+    #[error(transparent)]
+    Keys(io::Error),
+    /// The token of [`ClientBuilder::token`] cannot be used in this cluster.
+    #[error(transparent)]
+    Token(SessionError),
+    /// The operating system provides no socket, or no random numbers.
+    #[error("cannot create a client: {0}. Check the limit of open files (`ulimit -n`)")]
+    System(io::Error),
+}
+
+/// The options of a new [`Client`] or `AsyncClient`. `C` is the type of the client.
+///
+/// ```no_run
+/// use chinwag::{Client, Config, services::Counter};
+/// use std::time::Duration;
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let token = "".parse()?;
+/// let config = Config::read("cluster.toml")?;
+/// let client = Client::<Counter>::builder(&config).token(token).timeout(Duration::from_secs(2)).connect()?;
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a builder does nothing before `connect`"]
+pub struct ClientBuilder<C> {
+    config: Config,
+    timeout: Duration,
+    token: Option<SessionToken>,
+    /// `None` stands for a random identifier.
+    client_id: Option<ClientId>,
+    seen: Timestamp,
+    /// `None` stands for the key ring of the configuration.
+    keys: Option<KeyFile>,
+    client: PhantomData<fn() -> C>,
+}
+
+/// The lookups of a new client, and their results so far.
+pub(super) struct Addresses {
+    clock: SystemClock,
+    lookups: Lookups,
+    found: Vec<Found>,
+}
+
+impl<C> ClientBuilder<C> {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            config: config.clone(),
+            timeout: REQUEST_TIMEOUT,
+            token: None,
+            client_id: None,
+            seen: config.membership().zero(),
+            keys: None,
+            client: PhantomData,
+        }
+    }
+
+    /// Continues after another session: the client sees all updates that this token names.
+    pub fn token(self, token: SessionToken) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    /// Sets the total time after which the client gives up a request. The default is 10 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Uses an identifier that no other client has ever had, in the place of a random one.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn client_id(self, client_id: ClientId) -> Self {
+        Self { client_id: Some(client_id), ..self }
+    }
+
+    /// Claims that the session has seen these updates, without a token.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn seen(self, seen: Timestamp) -> Self {
+        Self { seen, ..self }
+    }
+
+    /// Uses keys that [`KeyFile::reload`] can change while the client runs.
+    #[cfg(feature = "http")]
+    pub(crate) fn keys(self, keys: Option<KeyFile>) -> Self {
+        Self { keys, ..self }
+    }
+
+    /// Begins to look up the names of the replicas.
+    pub(super) fn look_up(&self) -> Addresses {
+        let (lookups, found) = self.config.lookups();
+        Addresses { clock: SystemClock::default(), lookups, found }
+    }
+
+    /// Creates the session on this socket. Also returns its identifier as the transport knows it: see
+    /// [`Channel::begin_session`].
+    pub(super) fn open<S: Service, T: Transport>(
+        self,
+        addresses: Addresses,
+        socket: T,
+    ) -> Result<(Connection<S, Channel<T>, SystemClock>, ClientId), ConnectError> {
+        let Self { config, timeout, token, client_id, seen, mut keys, .. } = self;
+        let remote = addresses.known().find(|address| !address.ip().is_loopback());
+        if let (Some(address), None) = (remote, &config.key_file) {
+            return Err(ConnectError::Unencrypted(*address));
+        }
+        if keys.is_none() {
+            keys = config::key_file(&config, Role::Client).map_err(ConnectError::Keys)?;
+        }
+        let mut channel = config::sealed_with(&config, keys, Role::Client, socket)
+            .map_err(ConnectError::System)?;
+        let seed = client_id.map_or_else(random_client_id, Ok).map_err(ConnectError::System)?;
+        let setup = ClientSetup {
+            front_end: channel.begin_session(seed),
+            incarnation: 0,
+            codec: config.codec(),
+            earlier: config.earlier_codecs(),
+            replicas: vec![None; config.replicas.len()],
+            retry_after: config.retry_after(),
+            give_up_after: timeout,
+            sending: config.client.sending(),
+        };
+        let mut session = Session::new(setup, seen);
+        session.build_on_latest(true);
+        if let Some(token) = token {
+            session.merge_token(&token).map_err(ConnectError::Token)?;
+        }
+        let is_ipv6 = addresses.needs_ipv6();
+        let Addresses { clock, mut lookups, found } = addresses;
+        lookups.is_ipv6 = is_ipv6;
+        let mut connection = Connection::of(session, channel, clock);
+        connection.continue_lookups(lookups, found);
+        connection.allow_background(config);
+        Ok((connection, seed))
+    }
+}
+
+impl<S: Service> ClientBuilder<Client<S>> {
+    /// Looks up the names of the replicas, and opens a socket.
+    pub fn connect(self) -> Result<Client<S>, ConnectError> {
+        let mut addresses = self.look_up();
+        while addresses.must_wait() {
+            thread::sleep(LOOKUP_POLL);
+        }
+        let socket = net::client_transport(addresses.known()).map_err(ConnectError::System)?;
+        let (connection, _) = self.open(addresses, socket)?;
+        Ok(Client { connection })
+    }
+}
+
+impl Addresses {
+    /// Takes the finished lookups, and returns whether the client has to wait for further ones.
+    pub fn must_wait(&mut self) -> bool {
+        self.found.extend(self.lookups.take());
+        self.lookups.must_wait(&self.found, self.clock.now())
+    }
+
+    pub fn needs_ipv6(&self) -> bool {
+        self.known().any(SocketAddr::is_ipv6)
+    }
+
+    fn known(&self) -> impl Iterator<Item = &SocketAddr> {
+        self.found.iter().filter_map(|found| found.address.as_ref())
+    }
+}
+
+/// Returns a random client identifier.
+///
+/// The number comes from the operating system, because the child of a `fork` has a copy of every generator.
+pub fn random_client_id() -> io::Result<ClientId> {
+    getrandom::u64().map(ClientId).map_err(io::Error::other)
+}

@@ -1,0 +1,193 @@
+//! The operations that a caller submits to a session, and their results.
+
+use crate::{
+    protocol::{ClientId, ClusterSecret, Order, ReplicaId, RequestId, Service, Timestamp},
+    session::ClientError,
+    wire::Status,
+};
+use sha2::{Digest, Sha256};
+use std::{net::SocketAddr, time::Duration};
+
+/// Identifies an operation within its session. Later operations have higher identifiers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OperationId(pub(super) u64);
+
+/// The work that a caller asks of a session.
+///
+/// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`]. The
+/// session's timeout counts from the submission.
+#[derive(Debug)]
+pub enum Operation<S: Service> {
+    /// Sends an update after all earlier requests have ended. Ends with [`Output::Acknowledged`].
+    Update(S::Op),
+    /// Sends an update without waiting for earlier updates. Replicas may apply these updates in any order.
+    Independent(S::Op),
+    /// Sends an update without a timeout. It ends only when the session stops repeating it.
+    Persistent(S::Op),
+    /// Sends an update that any client can repeat. The session does not repeat it after an error.
+    ///
+    /// The session uses another identifier meanwhile, so it must have no other operation.
+    Keyed {
+        /// The key, from which the session derives the identifier of the update.
+        key: IdempotencyKey,
+        /// [`IdempotencyKey::client_id`], or the identifier that an encrypted channel derives from it.
+        client: ClientId,
+        /// The operation of the service.
+        op: S::Op,
+    },
+    /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
+    Query(S::Query),
+    /// Makes the session see all updates that the reachable replicas hold, and selects the replica for an
+    /// update of this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
+    CatchUp(Option<Order>),
+    /// Catches up, and then sends the fence of the service with a timeout of its own. Ends with
+    /// [`Output::Done`].
+    Synchronize,
+    /// Waits for the updates that the session repeats after an unknown outcome. Ends with [`Output::Done`].
+    Flush,
+    /// Asks replicas for their status. Ends with [`Output::Statuses`].
+    Status {
+        /// The replicas to ask.
+        replicas: Vec<ReplicaId>,
+        /// How long to wait for them.
+        wait: Duration,
+    },
+    /// Waits until [`Session::take_notification`](super::Session::take_notification) has a notification, or
+    /// the session has no subscription. Ends with [`Output::Done`], also after a cancellation.
+    AwaitNotification,
+}
+
+/// The result of a successful [`Operation`].
+#[derive(Debug)]
+pub enum Output<S: Service> {
+    /// A replica has stored the update.
+    Acknowledged(Acknowledged),
+    /// A replica has answered the query.
+    Answer {
+        /// The identifier of the query.
+        id: RequestId,
+        /// The answer.
+        answer: S::Answer,
+        /// The timestamp of the answer.
+        ts: Timestamp,
+    },
+    /// The session has caught up.
+    CaughtUp(CausalContext),
+    /// The status of each replica, or `None` for those that have not answered.
+    Statuses(Vec<Option<Status>>),
+    /// The operation has no further result.
+    Done,
+}
+
+/// The end of an operation. Each submitted operation has exactly one.
+#[derive(Debug)]
+pub struct Completion<S: Service> {
+    /// The operation.
+    pub id: OperationId,
+    /// The result of the operation.
+    pub result: Result<Output<S>, ClientError>,
+    /// After a timeout: the addresses that got the request. If the transport has delivered nothing to them,
+    /// [`Session::retract`](super::Session::retract) turns an unknown outcome into one without effect.
+    pub sent_to: Vec<SocketAddr>,
+}
+
+impl<S: Service> Completion<S> {
+    pub(super) fn new(id: OperationId, result: Result<Output<S>, ClientError>) -> Self {
+        Self { id, result, sent_to: Vec::new() }
+    }
+}
+
+/// The confirmation that a replica has stored an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acknowledged {
+    /// The identifier of the update, which the service gets as
+    /// [`AppliedUpdate::id`](crate::AppliedUpdate::id).
+    pub id: RequestId,
+    /// The timestamp of the update.
+    pub ts: Timestamp,
+}
+
+/// The updates that a session has seen, for another session in the same process. Unlike a token, it needs no
+/// verification.
+#[derive(Clone, Debug)]
+pub struct CausalContext {
+    pub(super) seen: Timestamp,
+    /// A replica that has applied these updates, if one is known.
+    pub(super) replica: Option<ReplicaId>,
+    pub(super) secret: Option<ClusterSecret>,
+}
+
+/// The name under which any client of the cluster can repeat an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    /// The name, which must also distinguish users that do not trust each other.
+    pub name: String,
+    /// Counts the updates with this name, up to [`RequestId::KEY_NUMBER_MAX`]. Replicas forget and ignore the
+    /// updates with lower numbers.
+    pub number: u64,
+    /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
+    /// operations have the same one.
+    pub operation: [u8; 32],
+}
+
+impl IdempotencyKey {
+    /// Returns the client identifier that all updates with this name share.
+    pub fn client_id(&self) -> ClientId {
+        let name = Sha256::digest(&self.name);
+        ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
+    }
+
+    /// Returns the identifier of the update with these dependencies.
+    ///
+    /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
+    /// `Service::apply` can see, including the version that gives the operation its meaning.
+    pub fn identifier<S: Service>(&self, prev: &Timestamp) -> RequestId {
+        let name = Sha256::digest(&self.name);
+        let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
+        digest.update(self.number.to_be_bytes());
+        digest.update(S::version().to_be_bytes());
+        // The replacement of a replica adds a zero, which must not change the identifier.
+        for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
+            digest.update(origin.0.to_be_bytes());
+            digest.update(count.to_be_bytes());
+        }
+        RequestId::of_key(self.client_id(), self.number, digest.finalize().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::Counter;
+
+    #[test]
+    fn identifier_keeps_158_bits_of_a_digest() {
+        let id = |number, digest| RequestId::of_key(ClientId(1), number, digest);
+        let with_bit =
+            |bit: usize| id(5, std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8)));
+
+        let all: std::collections::BTreeSet<_> = (0..256).map(with_bit).collect();
+
+        assert_eq!(all.len(), 1 + 158);
+        let same_key = id(5, [255; 32]).same_key().unwrap();
+        assert!(id(4, [255; 32]) < *same_key.start() && *same_key.end() < id(6, [0; 32]));
+        for id in all {
+            assert!(same_key.contains(&id));
+            assert_eq!(id.to_string().parse(), Ok(id));
+            assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&id).unwrap()), Ok(id));
+        }
+        assert_eq!(size_of::<RequestId>(), 32);
+    }
+
+    #[test]
+    fn identifier_of_a_key_tells_origins_apart() {
+        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let ordered = Timestamp::zero(2).with(ReplicaId::SEQUENCER, 1);
+        let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
+
+        let ids: std::collections::BTreeSet<_> =
+            all.iter().map(|prev| key.identifier::<Counter>(prev)).collect();
+
+        assert_eq!(ids.len(), 3);
+    }
+}

@@ -1,0 +1,173 @@
+//! The operations that ask replicas for their status: a catch-up, and a plain round of status requests.
+//!
+//! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
+//! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks all
+//! replicas for their timestamps. This costs one round trip, and only for the first update.
+
+use crate::{
+    protocol::{Order, Refusal, ReplicaId, Timestamp},
+    session::{ClientError, Context, Replicas, Route},
+    wire::{PanicReport, Status},
+};
+use std::time::Duration;
+
+/// How often a session asks again while no replica has applied all updates that the cluster has logged.
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The search for a replica that has applied all updates of the reachable replicas.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    /// The order of the update that follows, or `None` for a query.
+    order: Option<Order>,
+    /// After this time, the session does not wait for silent or lagging replicas.
+    late_at: Duration,
+    ask_at: Duration,
+    /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
+    target: Option<Timestamp>,
+}
+
+impl CatchUp {
+    pub fn begin(cx: &mut Context<'_>, order: Option<Order>) -> Self {
+        cx.replicas.forget_statuses();
+        Self { order, late_at: cx.now + cx.setup.retry_after, ask_at: cx.now, target: None }
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
+    }
+
+    /// Returns the replica for the next request and the updates that it has applied, or asks again.
+    ///
+    /// Errors: the cluster does not know the session.
+    pub fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<(ReplicaId, Timestamp)>, ClientError> {
+        let replicas = &mut *cx.replicas;
+        let membership = replicas.membership();
+        let is_late = cx.now >= self.late_at;
+        let all_answered = !membership.members().any(|replica| is_awaited(replicas, replica));
+        if self.target.is_none() && (all_answered || is_late) {
+            for (_, status) in replicas.statuses() {
+                self.target.get_or_insert_with(|| membership.zero()).merge(&status.replica_ts);
+            }
+        }
+        if let Some(found) = self.most_recent(replicas, is_late) {
+            return Ok(Some(found));
+        }
+        if is_late {
+            if cx.trust.is_refuted() && self.target.is_none() {
+                return Err(ClientError::Refused(Refusal::UnknownSession));
+            }
+            replicas.request_lookup();
+        }
+        if cx.now >= self.ask_at {
+            let has_target = self.target.is_some();
+            self.ask_at =
+                cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
+            for replica in membership.members() {
+                if has_target || is_awaited(replicas, replica) {
+                    replicas.request_status(replica);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the replica to which the request goes, and the updates that it has applied.
+    ///
+    /// The replica must have applied all of `target`, so that it can serve the request at once. If that
+    /// takes too long, the replica that has applied most is enough: an update in `target` may wait for one
+    /// that is lost, and everything that builds on it would wait as well.
+    fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(ReplicaId, Timestamp)> {
+        let target = self.target.as_ref()?;
+        let is_update = self.order.is_some();
+        let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
+        let rank = |(replica, status): (ReplicaId, &Status)| {
+            let may_serve = match replicas.route() {
+                Route::Only(only) => replica == only,
+                Route::Fastest => !is_update || replicas.membership().is_writable(replica),
+            };
+            // A replica that is recovering drops updates.
+            let is_able = may_serve && !(is_update && status.recovering);
+            // After a panic of its service, a replica never applies all that it has received.
+            let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
+            let reached = if is_blocked { &status.replica_ts } else { &status.value_ts };
+            // Any other replica would forward an ordered update to the leader.
+            let is_direct = is_ordered && status.leads;
+            let weight = if is_late { status.value_ts.weight() } else { 0 };
+            let rank = (!status.full, status.value_ts.covers(target), weight, is_direct);
+            (is_able && (is_late || reached.covers(target))).then_some((replica, rank))
+        };
+        let ranked: Vec<_> = replicas.statuses().filter_map(rank).collect();
+        let best = ranked.iter().map(|(_, rank)| *rank).max()?;
+        let equals = ranked.iter().filter(|(_, rank)| *rank == best).map(|(replica, _)| *replica);
+        let replica = replicas.fastest(equals)?;
+        Some((replica, replicas.status(replica)?.value_ts.clone()))
+    }
+}
+
+/// Returns whether a replica has not answered yet, and no other one reports that it has lost contact to it.
+fn is_awaited(replicas: &Replicas, replica: ReplicaId) -> bool {
+    let reports_lost = |status: &Status| status.lost.iter().any(|lost| lost.peer == replica);
+    replicas.address(replica).is_some()
+        && replicas.status(replica).is_none()
+        && !replicas.statuses().any(|(_, status)| reports_lost(status))
+}
+
+/// Status requests to some replicas, repeated until each has answered.
+#[derive(Debug)]
+pub(super) struct StatusRound {
+    replicas: Vec<ReplicaId>,
+    /// `None` before the first requests.
+    repeat_at: Option<Duration>,
+}
+
+impl StatusRound {
+    pub fn new(replicas: Vec<ReplicaId>) -> Self {
+        Self { replicas, repeat_at: None }
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.repeat_at
+    }
+
+    /// Returns whether all replicas have answered. Otherwise asks the silent ones, when it is time for it.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.repeat_at.is_none() {
+            cx.replicas.forget_statuses();
+        }
+        let silent = self.silent(cx.replicas);
+        if silent.is_empty() {
+            return true;
+        }
+        if self.repeat_at.is_none_or(|at| at <= cx.now) {
+            if self.repeat_at.is_some() {
+                cx.replicas.request_lookup();
+            }
+            self.repeat_at = Some(cx.now + cx.setup.retry_after);
+            for replica in silent {
+                cx.replicas.request_status(replica);
+            }
+        }
+        false
+    }
+
+    /// Returns the status of each replica that has answered in this round.
+    pub fn finish(&self, replicas: &mut Replicas) -> Vec<Option<Status>> {
+        if !self.silent(replicas).is_empty() {
+            replicas.request_lookup();
+        }
+        let has_begun = self.repeat_at.is_some();
+        let status = |replica| replicas.status(replica).filter(|_| has_begun).cloned();
+        replicas.membership().places().map(status).collect()
+    }
+
+    fn silent(&self, replicas: &Replicas) -> Vec<ReplicaId> {
+        self.replicas
+            .iter()
+            .copied()
+            .filter(|replica| replicas.status(*replica).is_none())
+            .collect()
+    }
+}

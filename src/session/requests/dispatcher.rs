@@ -1,0 +1,549 @@
+//! Runs the protocol's client: sends its requests to replicas, repeats and hedges them, and handles replies.
+//!
+//! Only the handlers of [`FrontEnd`] change the protocol's state. Deadlines belong to `requests/mod.rs`.
+
+use super::attempts::Attempts;
+use crate::{
+    config::{COPIES_MAX, Hedge},
+    encoding::DataError,
+    protocol::{
+        Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Membership,
+        Message, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
+        Timestamp, reason_to_decline,
+    },
+    session::{
+        Acknowledged, ClientError, ClientSetup, Completion, Context, MissingUpdates, OperationId,
+        Output, Replicas, Route, UnavailableDependencies,
+    },
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// At most one request in this number is sent to a second replica because its answer is late.
+pub const HEDGE_ONE_IN: u32 = 10;
+
+/// Maximum number of such requests in a row.
+pub const HEDGES_AT_ONCE: u32 = 10;
+
+pub(in crate::session) struct Dispatcher<S: Service> {
+    front_end: FrontEnd,
+    state: FrontEndState<S>,
+    /// The operation of each request in `state.outbox`, in the same order.
+    unsent: VecDeque<OperationId>,
+    /// The operation that waits for a request in flight, by the request's number. An update without one was
+    /// abandoned with an unknown outcome, and is still repeated.
+    owners: BTreeMap<u64, OperationId>,
+    attempts: BTreeMap<u64, Attempts>,
+    /// Budget for additional copies of late requests. Each request adds one.
+    hedge_budget: u32,
+    /// The number of requests so far.
+    submitted: u64,
+    completions: VecDeque<Completion<S>>,
+}
+
+impl<S: Service> Dispatcher<S> {
+    pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
+        let membership = setup.codec.membership;
+        let mut front_end =
+            FrontEnd::new(setup.front_end, setup.incarnation.into(), membership, Routing::Any);
+        front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
+        Self {
+            state: front_end.start(seen),
+            front_end,
+            unsent: VecDeque::new(),
+            owners: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            hedge_budget: HEDGES_AT_ONCE * HEDGE_ONE_IN,
+            submitted: 0,
+            completions: VecDeque::new(),
+        }
+    }
+
+    #[cfg(feature = "mutants")]
+    pub fn set_rules(&mut self, rules: &'static crate::protocol::Rules) {
+        self.front_end = self.front_end.clone().with_rules(rules);
+    }
+
+    pub fn state(&self) -> &FrontEndState<S> {
+        &self.state
+    }
+
+    pub fn client_id(&self) -> ClientId {
+        self.front_end.id
+    }
+
+    /// Returns the identifier of the request with this number.
+    pub fn id(&self, number: u64) -> RequestId {
+        let serial = Serial { incarnation: self.front_end.incarnation, number };
+        RequestId { front_end: self.front_end.id, serial }
+    }
+
+    /// Returns whether no request is queued or in flight.
+    pub fn is_empty(&self) -> bool {
+        self.state.in_flight.is_empty() && self.state.outbox.is_empty()
+    }
+
+    /// Returns whether an update is queued or in flight.
+    pub(super) fn has_update(&self) -> bool {
+        let in_flight = self.state.in_flight.values().map(|sent| &sent.request);
+        in_flight.chain(&self.state.outbox).any(|request| !matches!(request, Request::Query(_)))
+    }
+
+    pub fn is_in_flight(&self, number: u64) -> bool {
+        self.attempts.contains_key(&number)
+    }
+
+    /// Returns whether a caller waits for a request. Otherwise nobody reads the socket, so it is unknown how
+    /// long a datagram has waited there.
+    pub fn is_awaited(&self) -> bool {
+        !self.owners.is_empty() || !self.unsent.is_empty()
+    }
+
+    /// Returns whether the session is busy enough to measure the response times of other replicas.
+    pub fn needs_probes(&self) -> bool {
+        self.submitted > 1 && !self.state.in_flight.is_empty()
+    }
+
+    /// Returns the last refusal of the oldest refused request in flight.
+    pub fn last_refusal(&self) -> Option<Refusal> {
+        self.attempts.values().find_map(Attempts::last_refusal)
+    }
+
+    /// Returns the addresses to which the request of an operation was sent.
+    pub(super) fn destinations(&self, id: OperationId) -> Vec<SocketAddr> {
+        self.number_of(id).map(|number| self.attempts[&number].addresses()).unwrap_or_default()
+    }
+
+    /// Makes all later requests depend on these updates.
+    pub fn observe(&mut self, seen: &Timestamp) {
+        self.front_end.on_seen(&mut self.state, seen);
+    }
+
+    /// Forgets all requests, and continues with this identifier and these dependencies.
+    pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
+        assert!(!self.is_awaited(), "an operation would never end");
+        self.front_end.id = next.front_end;
+        self.front_end.incarnation = next.serial.incarnation;
+        self.state = self.front_end.resume(seen, next.serial.number);
+        self.attempts.clear();
+    }
+
+    // ---- operations ----
+
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request<S>) {
+        if !self.is_awaited() {
+            // An error must not rest on statuses from before the request.
+            cx.replicas.forget_statuses();
+        }
+        self.submitted += 1;
+        self.unsent.push_back(id);
+        self.step(cx, Input::Request(request));
+    }
+
+    pub(super) fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.completions.pop_front()
+    }
+
+    /// Lets an operation wait for the oldest abandoned update. Returns false if there is none.
+    pub(super) fn await_abandoned(&mut self, id: OperationId) -> bool {
+        let mut numbers = self.state.in_flight.keys();
+        let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
+        let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
+        self.owners.insert(number, id);
+        true
+    }
+
+    /// Returns the operations for which waiting is useless.
+    pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
+        let has_no_alternative = cx.replicas.route() != Route::Fastest;
+        let is_hopeless = move |attempts: &Attempts| {
+            attempts.is_hopeless(cx.now, self.membership())
+                || has_no_alternative && attempts.refusals() > 0
+        };
+        let owners = self.owners.iter();
+        owners.filter(move |(number, _)| is_hopeless(&self.attempts[number])).map(|(_, id)| *id)
+    }
+
+    /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
+    pub(super) fn must_repeat(&self, id: OperationId) -> bool {
+        self.number_of(id).is_some_and(|number| {
+            !self.is_query(number) && self.attempts[&number].must_repeat(self.membership())
+        })
+    }
+
+    /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
+    ///
+    /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
+    /// request is cancelled.
+    pub(super) fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) -> Option<ClientError> {
+        if let Ok(index) = self.unsent.binary_search(&id) {
+            self.unsent.remove(index);
+            self.step(cx, Input::Cancel(Cancel::Queued { index }));
+            if cx.trust.is_refuted() {
+                return Some(ClientError::Refused(Refusal::UnknownSession));
+            }
+            return Some(ClientError::EarlierUpdatePending);
+        }
+        let number = self.number_of(id)?;
+        let missing = missing_dependencies(&self.state.in_flight[&number].prev, cx.replicas);
+        let error = if self.is_query(number) {
+            self.attempts[&number].query_error(missing)
+        } else {
+            self.attempts[&number].update_error(self.id(number), self.membership(), missing)
+        };
+        let must_repeat = self.must_repeat(id);
+        self.owners.remove(&number);
+        if must_repeat {
+            self.attempts.entry(number).and_modify(Attempts::abandon);
+        } else {
+            self.step(cx, Input::Cancel(Cancel::InFlight { number }));
+        }
+        Some(error)
+    }
+
+    /// Cancels an abandoned update.
+    pub fn retract(&mut self, cx: &mut Context<'_>, id: RequestId) {
+        if let Some(number) = self.number(id).filter(|number| !self.owners.contains_key(number)) {
+            self.step(cx, Input::Cancel(Cancel::InFlight { number }));
+        }
+    }
+
+    // ---- time ----
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.attempts.values().map(Attempts::deadline).min()
+    }
+
+    /// Repeats and hedges late requests, and looks for the dependencies of slow ones.
+    pub fn on_timeout(&mut self, cx: &mut Context<'_>) {
+        let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
+        let due: Vec<_> = due.map(|(number, _)| *number).collect();
+        for number in due {
+            let Some(attempts) = self.attempts.get_mut(&number) else { continue };
+            attempts.expire_space_search(cx.now);
+            let is_late = attempts.poll_hedge(cx.now);
+            let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
+            if let Some(silent) = attempts.poll_retry(cx.now) {
+                cx.replicas.request_lookup();
+                for replica in silent {
+                    cx.replicas.penalise(replica);
+                }
+                self.step(cx, Input::Timer(Timer::Retry { number }));
+            }
+            if is_late {
+                self.hedge(cx, number);
+            }
+            let in_flight = self.state.in_flight.get(&number);
+            if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
+                cx.replicas.request_all_statuses();
+            }
+        }
+    }
+
+    // ---- replies ----
+
+    pub fn on_message(&mut self, cx: &mut Context<'_>, sender: Sender, message: Message<S>) {
+        match (sender, &message) {
+            (
+                Sender::Replica(replica),
+                Message::UpdateReply { id, .. } | Message::QueryReply { id, .. },
+            ) => {
+                let number = self.number(*id).filter(|_| self.is_awaited());
+                if let Some(attempts) = number.and_then(|number| self.attempts.get(&number)) {
+                    attempts.on_answer(cx.now, replica, cx.replicas);
+                }
+            }
+            (Sender::Replica(replica), &Message::Refused { id, reason }) => {
+                if !self.on_refusal(cx, replica, id, reason) {
+                    return;
+                }
+            }
+            _ => {}
+        }
+        self.step(cx, Input::Message(sender, message));
+    }
+
+    /// Handles the reply of a replica with a later version of the service, which has declined an update.
+    pub fn on_declined(
+        &mut self,
+        cx: &mut Context<'_>,
+        sender: Sender,
+        (id, ts): (RequestId, Timestamp),
+        reason: String,
+    ) {
+        let earlier = self.completions.len();
+        self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
+        if let Some(completion) = self.completions.get_mut(earlier) {
+            completion.result = Err(ClientError::Declined(reason));
+        }
+    }
+
+    /// Records a refusal. Returns whether the protocol may send the request to the next replica at once.
+    fn on_refusal(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: ReplicaId,
+        id: RequestId,
+        reason: Refusal,
+    ) -> bool {
+        let membership = self.membership();
+        let is_abandoned = !self.owners.contains_key(&id.serial.number);
+        let Some(attempts) = self.attempts_mut(id) else { return false };
+        attempts.on_refusal(replica, reason);
+        if !reason.is_of_service() {
+            cx.replicas.penalise(replica);
+        }
+        if is_abandoned && attempts.is_refused_for_good() {
+            self.retract(cx, id);
+            return false;
+        }
+        // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
+        // request instead.
+        if attempts.refusals() > u32::from(membership.replicas)
+            || cx.replicas.route() != Route::Fastest
+        {
+            return false;
+        }
+        // The logs of other replicas are probably full too, and the absent replica must not get a copy,
+        // because then the outcome would be unknown. So the session first asks who accepts updates.
+        if reason == Refusal::LogFull && !attempts.may_be_recorded(membership) {
+            attempts.begin_space_search(cx.now, cx.setup.retry_after);
+            cx.replicas.request_all_statuses();
+            return false;
+        }
+        true
+    }
+
+    pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_unreadable_reply(problem);
+        }
+    }
+
+    pub fn on_oversized_reply(&mut self, id: RequestId, bytes: u64) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_oversized_reply(bytes);
+        }
+    }
+
+    /// Handles progress in the transfer of a long request, or of its reply.
+    pub fn on_transfer(&mut self, cx: &Context<'_>, number: u64) {
+        if let Some(attempts) = self.attempts.get_mut(&number) {
+            attempts.on_transfer(cx.now, cx.setup.retry_after);
+        }
+    }
+
+    /// Sends the updates that a full log has refused to this replica, which accepts updates.
+    pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: ReplicaId) {
+        for (number, attempts) in &mut self.attempts {
+            if attempts.on_space(replica) {
+                send_copy(cx, *number, attempts, replica);
+            }
+        }
+    }
+
+    /// Sends all requests in flight to a replica as well, because it has another address.
+    pub fn on_new_address(&mut self, cx: &mut Context<'_>, replica: ReplicaId) {
+        if !cx.replicas.is_on_route(replica) {
+            return;
+        }
+        let is_writable = self.membership().is_writable(replica);
+        for (number, attempts) in &mut self.attempts {
+            if is_writable || is_query(&self.state, *number) {
+                send_copy(cx, *number, attempts, replica);
+            }
+        }
+    }
+
+    /// Sends or refuses the requests that have waited for the secret, which `fastest` has sent.
+    pub fn on_secret(&mut self, cx: &mut Context<'_>, fastest: ReplicaId) {
+        let may_switch = cx.replicas.route() == Route::Fastest
+            && cx.replicas.preferred().is_none()
+            && self.membership().is_writable(fastest);
+        for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
+        {
+            held.set_refuted(cx.trust.is_refuted());
+            if !cx.trust.is_verified() {
+                continue;
+            }
+            let mut selected = held.release(cx.now + cx.setup.retry_after);
+            if may_switch && !selected.contains(&fastest) {
+                selected.pop();
+                selected.push(fastest);
+            }
+            for replica in selected {
+                send_copy(cx, *number, held, replica);
+            }
+        }
+    }
+
+    // ---- the protocol's effects ----
+
+    fn step(&mut self, cx: &mut Context<'_>, input: Input<S>) {
+        let mut fx = Effects::default();
+        self.front_end.handle(&mut self.state, input, &mut fx);
+        let mut receivers = Vec::new();
+        for (to, message) in fx.sends {
+            self.send(cx, to, &message, &mut receivers);
+        }
+        for timer in fx.start_timers {
+            if let Timer::Retry { number } = timer {
+                self.start_timer(cx, number, &receivers);
+            }
+        }
+        for timer in fx.cancel_timers {
+            if let Timer::Retry { number } = timer {
+                self.attempts.remove(&number);
+            }
+        }
+        for event in fx.events {
+            self.complete(event);
+        }
+    }
+
+    /// Sends a message to the destination that the protocol names, or to the fastest replica. `receivers`
+    /// lists the replicas that got a copy in this step, each with the number of the request.
+    fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: Destination,
+        message: &Message<S>,
+        receivers: &mut Vec<(u64, ReplicaId)>,
+    ) {
+        let (number, copies) = match message {
+            Message::Update(update) => (update.id.serial.number, 1),
+            Message::Query { id, .. } => (id.serial.number, cx.setup.sending.query_copies),
+            _ => return,
+        };
+        let attempts = self.attempts.entry(number).or_insert_with(|| {
+            if self.unsent.len() > self.state.outbox.len() {
+                self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
+            }
+            let codec = cx.trust.request_codec(cx.setup.codec, &self.state.ts);
+            let datagrams = codec.datagrams(Sender::FrontEnd(self.front_end.id), message);
+            let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
+            // The submission has checked the encoding. If it fails now, the request counts as lost.
+            Attempts::new(datagrams.unwrap_or_default(), cx.now, cx.now + check_after)
+        });
+        for _ in 0..copies.clamp(1, COPIES_MAX) {
+            let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
+                return;
+            };
+            receivers.push((number, replica));
+            send_copy(cx, number, attempts, replica);
+        }
+    }
+
+    /// Starts the timer for the next repetition, and after the first copy also that for a hedge.
+    fn start_timer(&mut self, cx: &Context<'_>, number: u64, receivers: &[(u64, ReplicaId)]) {
+        let may_hedge = match cx.setup.sending.hedge {
+            Hedge::Off => false,
+            Hedge::Queries => self.is_query(number),
+            Hedge::All => true,
+        };
+        let Some(attempts) = self.attempts.get_mut(&number) else { return };
+        if !attempts.start_round(cx.now, cx.setup.retry_after) {
+            return;
+        }
+        self.hedge_budget = (self.hedge_budget + 1).min(HEDGES_AT_ONCE * HEDGE_ONE_IN);
+        if may_hedge
+            && cx.replicas.route() == Route::Fastest
+            && let [replica] = receivers_of(number, receivers)[..]
+            && let Some(late_after) = cx.replicas.late_after(replica)
+            && late_after < cx.setup.retry_after
+        {
+            attempts.schedule_hedge(cx.now + late_after);
+        }
+    }
+
+    /// Sends a late request to one more replica. To the protocol, this is an early retry. The first replica
+    /// can still answer.
+    fn hedge(&mut self, cx: &mut Context<'_>, number: u64) {
+        let to =
+            if self.is_query(number) { Destination::AnyReplica } else { Destination::AnyWritable };
+        if self.hedge_budget >= HEDGE_ONE_IN
+            && cx.replicas.route() == Route::Fastest
+            && let Some(attempts) = self.attempts.get_mut(&number)
+            && let Some(replica) = cx.replicas.select(to, &attempts.receivers())
+        {
+            self.hedge_budget -= HEDGE_ONE_IN;
+            send_copy(cx, number, attempts, replica);
+        }
+    }
+
+    fn complete(&mut self, event: Event<S>) {
+        let (request, result) = match event {
+            Event::Acknowledged { id, ts, decided } => {
+                match decided.and_then(|op| reason_to_decline::<S>(&op)) {
+                    Some(reason) => (id, Err(ClientError::Declined(reason))),
+                    None => (id, Ok(Output::Acknowledged(Acknowledged { id, ts }))),
+                }
+            }
+            Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
+        };
+        if let Some(id) = self.owners.remove(&request.serial.number) {
+            self.completions.push_back(Completion::new(id, result));
+        }
+    }
+
+    fn membership(&self) -> Membership {
+        self.front_end.membership
+    }
+
+    /// Returns the number of a request of this incarnation. An earlier one can have used the same number.
+    fn number(&self, id: RequestId) -> Option<u64> {
+        Some(id.serial.number).filter(|number| self.id(*number) == id)
+    }
+
+    fn number_of(&self, id: OperationId) -> Option<u64> {
+        self.owners.iter().find(|(_, owner)| **owner == id).map(|(number, _)| *number)
+    }
+
+    fn attempts_mut(&mut self, id: RequestId) -> Option<&mut Attempts> {
+        self.attempts.get_mut(&self.number(id)?)
+    }
+
+    fn is_query(&self, number: u64) -> bool {
+        is_query(&self.state, number)
+    }
+}
+
+/// Sends a request to a replica, or holds it back until its dependencies are verified.
+fn send_copy(cx: &mut Context<'_>, number: u64, attempts: &mut Attempts, replica: ReplicaId) {
+    let Some(address) = cx.replicas.address(replica) else { return };
+    if !cx.trust.is_verified() && attempts.is_unsent() {
+        attempts.hold_for(replica);
+        // Each status has the secret that verifies tokens.
+        return cx.replicas.request_all_statuses();
+    }
+    for bytes in attempts.send(cx.now, replica, address) {
+        cx.outbox.send_request(cx.now, (replica, address), number, bytes.clone());
+    }
+}
+
+fn receivers_of(number: u64, receivers: &[(u64, ReplicaId)]) -> Vec<ReplicaId> {
+    receivers.iter().filter(|(of, _)| *of == number).map(|(_, replica)| *replica).collect()
+}
+
+fn is_query<S: Service>(state: &FrontEndState<S>, number: u64) -> bool {
+    state.in_flight.get(&number).is_some_and(|sent| matches!(sent.request, Request::Query(_)))
+}
+
+/// Returns the updates in `prev` that no answering replica has.
+///
+/// A replica can acknowledge an update and fail permanently before it sends the update to a peer. Requests
+/// that depend on this update are then blocked at all other replicas. So a session asks all replicas for
+/// their status when a request takes long, and reports the missing updates when it gives up.
+fn missing_dependencies(prev: &Timestamp, replicas: &Replicas) -> Option<UnavailableDependencies> {
+    let missing_of = |(origin, to): (ReplicaId, u64)| {
+        let held = replicas.statuses().map(|(_, status)| status.replica_ts.get(origin)).max()?;
+        (held < to).then_some(MissingUpdates { origin, from: held + 1, to })
+    };
+    let missing: Vec<_> = prev.entries().filter_map(missing_of).collect();
+    let answered = replicas.statuses().map(|(replica, _)| replica).collect();
+    (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
+}

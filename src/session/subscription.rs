@@ -1,0 +1,238 @@
+//! The subscription of a session: polls for one notification after the other, and changes the replica when a
+//! reply is missing. `wire/poll.rs` has the messages.
+
+use crate::{
+    encoding,
+    protocol::{Refusal, ReplicaId, RequestId, Service},
+    session::{ClientError, Completion, Context, OperationId, Output, Route},
+    wire::{
+        Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_EVERY_MIN, Poll, PollError,
+        PollResult, SessionError, SessionToken,
+    },
+};
+use derive_where::derive_where;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// The time for a reply after [`POLL_HELD_FOR`] is at least this, because replicas release polls in batches.
+const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// Polls are sent only while an operation waits, so a slow reader causes no backlog.
+#[derive_where(Default)]
+pub(super) struct Subscription<S: Service> {
+    state: Option<State>,
+    /// The notification that the caller has not taken yet. It belongs to no operation, so a cancellation
+    /// cannot lose it.
+    notification: Option<Notification<S>>,
+    /// The operations that wait for a notification.
+    waiting: BTreeSet<OperationId>,
+    completions: VecDeque<Completion<S>>,
+    /// The number of the last poll, in all subscriptions of this session.
+    polls: u64,
+}
+
+struct State {
+    /// The request for the next notification. Its identifier changes with its position, so that only one
+    /// reply for each position counts.
+    poll: Poll,
+    /// The replica that got the poll last, if any has an address, and the deadline for its reply.
+    sent: Option<(Option<ReplicaId>, Duration)>,
+    /// The encoded reply, until an operation waits for it.
+    reply: Option<(ReplicaId, Vec<u8>)>,
+    /// The number of polls without a notification since the last notification or error.
+    failures: u32,
+    refusal: Option<Refusal>,
+    /// The number of updates in the last position that the caller got.
+    reported: u128,
+}
+
+impl<S: Service> Subscription<S> {
+    /// Replaces the subscription by one that begins with this poll. The poll gets a new number.
+    pub fn start(&mut self, mut poll: Poll) {
+        self.polls += 1;
+        poll.id.serial.number = self.polls;
+        let reported = poll.ts.weight();
+        self.notification = None;
+        self.state =
+            Some(State { poll, sent: None, reply: None, failures: 0, refusal: None, reported });
+    }
+
+    pub fn stop(&mut self) {
+        self.state = None;
+        self.notification = None;
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub fn is_current_poll(&self, number: u64) -> bool {
+        self.is_active() && number == self.polls
+    }
+
+    pub fn waiter_count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn add_waiter(&mut self, id: OperationId) {
+        self.waiting.insert(id);
+    }
+
+    pub fn cancel(&mut self, id: OperationId) {
+        if self.waiting.remove(&id) {
+            self.completions.push_back(Completion::new(id, Ok(Output::Done)));
+        }
+    }
+
+    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.completions.pop_front()
+    }
+
+    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+        self.notification.take()
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        let (_, deadline) = self.state.as_ref()?.sent?;
+        (!self.waiting.is_empty()).then_some(deadline)
+    }
+
+    /// Restarts the timeout for the replica, because a long reply is arriving.
+    pub fn on_transfer(&mut self, cx: &Context<'_>) {
+        if let Some(State { sent: Some((_, deadline)), .. }) = &mut self.state {
+            *deadline = cx.now + poll_timeout(cx);
+        }
+    }
+
+    pub fn on_reply(&mut self, replica: ReplicaId, id: RequestId, reply: Vec<u8>) {
+        if let Some(state) = self.state.as_mut().filter(|state| state.poll.id == id) {
+            state.reply = Some((replica, reply));
+        }
+    }
+
+    /// Ends the waiting operations if a notification has arrived, or returns the poll that is due and its
+    /// receiver. `merge_token` makes the session see a notification.
+    pub fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+    ) -> Option<(SocketAddr, Poll)> {
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let mut result = Ok(());
+        if self.is_active() && self.notification.is_none() {
+            result = match self.read_reply(cx, merge_token) {
+                Ok(None) => match self.next_poll(cx) {
+                    Ok(poll) => return poll,
+                    Err(error) => Err(error),
+                },
+                read => read.map(|notification| self.notification = notification),
+            };
+        }
+        for id in std::mem::take(&mut self.waiting) {
+            self.completions.push_back(Completion::new(id, result.clone().map(|()| Output::Done)));
+        }
+        None
+    }
+
+    fn read_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+    ) -> Result<Option<Notification<S>>, ClientError> {
+        let Some(state) = &mut self.state else { return Ok(None) };
+        let Some((replica, bytes)) = state.reply.take() else { return Ok(None) };
+        let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
+            return Ok(None);
+        };
+        let notification: Notification<S> = match result {
+            Ok(()) => encoding::decode::<S, _>(rest).map_err(ClientError::UnreadableAnswer)?,
+            Err(PollError::AnswerTooLarge { bytes }) => {
+                return Err(ClientError::AnswerTooLarge { bytes });
+            }
+            Err(PollError::Refused(reason)) => {
+                if reason.ends_session()
+                    || matches!(reason, Refusal::Encoding | Refusal::ServiceFailed)
+                {
+                    return Err(ClientError::Refused(reason));
+                }
+                state.refusal = Some(reason);
+                return Ok(None);
+            }
+        };
+        let Ok((place, proof)) = notification.position.open(cx.setup.codec, &[]) else {
+            return Ok(None);
+        };
+        merge_token(cx, notification.position.session())
+            .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
+        cx.replicas.on_answer(replica, None);
+        self.polls += 1;
+        state.poll.id.serial.number = self.polls;
+        state.poll.ts = place.ts;
+        state.poll.answer = Some(place.answer);
+        state.poll.proof = proof;
+        state.sent = None;
+        state.failures = 0;
+        state.refusal = None;
+        let updates = state.poll.ts.weight();
+        let is_near = updates < state.reported + u128::from(PROGRESS_EVERY_MIN);
+        if notification.kind == NotificationKind::Progress && is_near {
+            return Ok(None);
+        }
+        state.reported = updates;
+        Ok(Some(notification))
+    }
+
+    /// Returns the poll to send now and its receiver, unless a replica still has time to reply.
+    ///
+    /// Errors: no replica has served the subscription within the session's timeout.
+    fn next_poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
+        let Some(state) = &mut self.state else { return Ok(None) };
+        if cx.trust.is_refuted() && !cx.trust.is_verified() {
+            return Err(ClientError::Refused(Refusal::UnknownSession));
+        }
+        let timeout = poll_timeout(cx);
+        if let Some((replica, deadline)) = state.sent {
+            if cx.now < deadline {
+                return Ok(None);
+            }
+            if let Some(replica) = replica {
+                cx.replicas.penalise(replica);
+            }
+            cx.replicas.request_lookup();
+            // The first failure does not count, because the caller may not have waited for the reply.
+            if timeout * state.failures > cx.setup.give_up_after {
+                state.sent = None;
+                state.failures = 0;
+                let error = state.refusal.take().map(ClientError::Refused);
+                return Err(error.or(cx.replicas.address_error()).unwrap_or(ClientError::TimedOut));
+            }
+            state.failures += 1;
+        }
+        // A poll has no effect, so it need not wait for the verification of its dependencies.
+        if !cx.trust.is_verified() {
+            cx.replicas.request_all_statuses();
+        }
+        let address = |replica: ReplicaId| cx.replicas.address(replica);
+        let replica = match cx.replicas.route() {
+            Route::Only(only) => Some(only),
+            Route::Fastest => {
+                let members = cx.replicas.membership().members();
+                cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
+            }
+        };
+        state.sent = Some((replica, cx.now + timeout));
+        Ok(replica.and_then(address).map(|address| (address, state.poll.clone())))
+    }
+}
+
+fn poll_timeout(cx: &Context<'_>) -> Duration {
+    POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN)
+}
