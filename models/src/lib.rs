@@ -17,7 +17,6 @@ mod dead_messages;
 pub mod explain;
 pub mod reachability;
 pub mod scenario;
-pub mod search;
 pub mod shard;
 pub mod system;
 pub mod trace;

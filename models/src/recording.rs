@@ -1,13 +1,14 @@
-//! A run that was recorded step by step. It can be viewed, but not continued.
+//! A run that was recorded step by step, and its builder. It can be viewed, but not continued.
 //!
-//! For scenarios and for traces of real replicas. It contains only data for pages, and no types of the
-//! protocol.
+//! Paths of models, scenarios and traces of real replicas all use [`RunBuilder`]. They supply the texts,
+//! because this module knows no types of the protocol.
 
 use crate::{
     explain,
-    render::{Ending, Lane, Run, RunStep},
+    render::{Ending, Lane, MessageRef, Run, RunStep, SentMessage, StepKind},
 };
 use serde_json::Value;
+use std::{collections::HashMap, hash::Hash};
 
 /// Maximum number of steps to keep. A longer run is truncated, with a note.
 pub const STEPS_MAX: usize = 5_000;
@@ -98,22 +99,6 @@ pub struct Flying {
 }
 
 impl Recording {
-    /// Adds a party. Its lane begins with the run, even if it comes later.
-    pub fn join(&mut self, lane: Lane, portrait: Value) {
-        self.run.lanes.push(lane);
-        self.starts.push(portrait);
-    }
-
-    /// Adds a step. Steps beyond [`STEPS_MAX`] are left out.
-    pub fn push(&mut self, step: RunStep, moment: Moment) {
-        if self.moments.len() < STEPS_MAX {
-            self.run.steps.push(step);
-            self.moments.push(moment);
-        } else if !self.is_cut() {
-            self.notes.push(cut());
-        }
-    }
-
     /// Returns whether steps were left out.
     pub fn is_cut(&self) -> bool {
         self.notes.contains(&cut())
@@ -159,6 +144,80 @@ impl Recording {
     }
 }
 
+/// Builds a [`Recording`], and connects each received message with the step that sent it. A key of type `K`
+/// identifies a message.
+#[derive(Debug)]
+pub(crate) struct RunBuilder<K> {
+    recording: Recording,
+    /// Whether steps beyond [`STEPS_MAX`] are left out.
+    truncates: bool,
+    /// The identifier of the latest sent message with each key.
+    ids: HashMap<K, u64>,
+    last_id: u64,
+}
+
+impl<K: Eq + Hash> RunBuilder<K> {
+    /// Creates a builder that keeps the first [`STEPS_MAX`] steps.
+    pub fn truncating() -> Self {
+        Self { truncates: true, ..Self::complete() }
+    }
+
+    /// Creates a builder that keeps every step.
+    pub fn complete() -> Self {
+        Self { recording: Recording::default(), truncates: false, ids: HashMap::new(), last_id: 0 }
+    }
+
+    /// Adds a node with its initial state. Its lane begins with the run, even if the node starts later.
+    pub fn add_lane(&mut self, lane: Lane, portrait: Value) {
+        self.recording.run.lanes.push(lane);
+        self.recording.starts.push(portrait);
+    }
+
+    /// Describes a message for the step that sends it. `to` is the receiver's lane, if only one is possible.
+    pub fn send(&mut self, key: K, to: Option<usize>, label: String) -> SentMessage {
+        self.last_id += 1;
+        self.ids.insert(key, self.last_id);
+        SentMessage { id: self.last_id, to, label }
+    }
+
+    /// Describes a message for the step that receives it. If no step has sent it, it is drawn as coming
+    /// from the lane `from`.
+    pub fn receive(&mut self, key: &K, from: usize, label: String) -> MessageRef {
+        let id = self.ids.get(key).copied().unwrap_or_else(|| {
+            self.last_id += 1;
+            self.last_id
+        });
+        MessageRef { id, label, from: Some(from) }
+    }
+
+    /// Describes the step in which the network loses a message on its way between these lanes.
+    pub fn lose(&mut self, key: &K, from: usize, to: usize, label: String) -> RunStep {
+        let action = format!("The network loses {label}");
+        let received = Some(self.receive(key, from, label));
+        RunStep { lane: to, action, kind: StepKind::Loss, received, ..RunStep::default() }
+    }
+
+    /// Adds a step.
+    pub fn push(&mut self, step: RunStep, moment: Moment) {
+        if !self.truncates || self.recording.moments.len() < STEPS_MAX {
+            self.recording.run.steps.push(step);
+            self.recording.moments.push(moment);
+        } else if !self.recording.is_cut() {
+            self.recording.notes.push(cut());
+        }
+    }
+
+    /// Returns the run so far.
+    pub fn recording(&self) -> &Recording {
+        &self.recording
+    }
+
+    /// Returns the run, still without a verdict.
+    pub fn finish(self) -> Recording {
+        self.recording
+    }
+}
+
 fn cut() -> String {
     format!("It has more steps than the {STEPS_MAX} that are shown.")
 }
@@ -169,24 +228,25 @@ mod tests {
     use serde_json::json;
 
     /// One of two parties counts its steps.
-    fn counting(steps: usize) -> Recording {
-        let mut recording = Recording::default();
+    fn counting(steps: usize) -> RunBuilder<&'static str> {
+        let mut builder = RunBuilder::truncating();
         for name in ["a", "b"] {
             let name = name.to_owned();
             let kind = crate::render::LaneKind::Manager;
-            recording.join(Lane { name, kind, start: Value::Null }, json!(0));
+            builder.add_lane(Lane { name, kind, start: Value::Null }, json!(0));
         }
         for count in 1..=steps {
             let step = RunStep { lane: 1, ..RunStep::default() };
-            recording.push(step, Moment { portrait: json!(count), ..Moment::default() });
+            builder.push(step, Moment { portrait: json!(count), ..Moment::default() });
         }
-        recording
+        builder
     }
 
     #[test]
     fn lanes_show_the_state_after_their_last_step() {
-        let mut recording = counting(3);
-        recording.push(RunStep::default(), Moment::default());
+        let mut builder = counting(3);
+        builder.push(RunStep::default(), Moment::default());
+        let mut recording = builder.finish();
         assert_eq!(recording.parties(0), [&json!(0), &json!(0)]);
         assert_eq!(recording.parties(2), [&json!(0), &json!(2)]);
         assert_eq!(recording.parties(usize::MAX), [&json!(0), &json!(3)]);
@@ -198,7 +258,7 @@ mod tests {
 
     #[test]
     fn long_run_is_truncated_with_a_notice() {
-        let mut recording = counting(STEPS_MAX + 2);
+        let mut recording = counting(STEPS_MAX + 2).finish();
         assert_eq!(recording.moments.len(), STEPS_MAX);
         assert_eq!(recording.notes, ["It has more steps than the 5000 that are shown."]);
         assert_eq!(recording.part(STEPS_MAX).steps.len(), DRAWN_MAX);

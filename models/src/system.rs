@@ -3,7 +3,10 @@
 use crate::{
     application::Application,
     dead_messages::{is_settled, is_spent, is_stale},
-    engine::{self, Evaluation, Expectation, PropertyInfo, Receivers, Transition},
+    engine::{
+        self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
+        Tables, Target, Trace, Transition,
+    },
     model::{Model, NetworkModel},
     node::{
         ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState, Outgoing,
@@ -385,6 +388,28 @@ impl System {
             .map(|to| NodeEvent::Timer(Timer::Gossip { to }))
             .collect()
     }
+}
+
+/// Searches all states of a model: see [`engine::search`].
+///
+/// This function is not generic, so the search is compiled once, with the optimisation of this package.
+#[inline(never)]
+pub fn search(
+    tables: &Tables<System>,
+    options: &Options,
+    progress: &mut dyn FnMut(&Progress),
+) -> Report {
+    engine::search(tables, options, progress)
+}
+
+/// Finds a shortest path to a target: see [`engine::shortest`].
+#[inline(never)]
+pub fn shortest(
+    tables: &Tables<System>,
+    target: Target,
+    options: &Options,
+) -> Result<Option<Trace<System>>, End> {
+    engine::shortest(tables, target, options)
 }
 
 /// Further views after the last fault. The limit ends the continuation if a bug makes leaders change forever.

@@ -58,7 +58,7 @@ pub struct Config {
     pub replaced: Vec<u16>,
     /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
     /// and only loopback addresses are allowed.
-    #[serde(alias = "keys", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
     /// The size of the largest value, in bytes: in [`VALUE_BYTES_RANGE`]. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,7 +90,7 @@ pub struct ReplicaConfig {
     pub gossip_batch: u32,
     /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
     /// default.
-    #[serde(alias = "http", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub http_listen: Option<String>,
     /// The address for the HTTP API: a loopback port, or a literal address with a port. Off by default.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -45,7 +45,7 @@ pub struct Cli {
     ])]
     pub list: bool,
     /// Verify this model only; may be repeated
-    #[arg(long = "model", alias = "only", value_name = "MODEL")]
+    #[arg(long = "model", value_name = "MODEL")]
     pub only: Vec<String>,
     /// Verify the large models too: minutes and gigabytes
     #[arg(long)]
@@ -148,7 +148,7 @@ pub enum Command {
         files: Vec<PathBuf>,
     },
     /// Walk through a model at random and judge each state
-    #[command(allow_negative_numbers = true, alias = "walk")]
+    #[command(allow_negative_numbers = true)]
     Random(WalkArgs),
     /// Click through the states of a model or a run in a browser
     #[command(allow_negative_numbers = true)]

@@ -5,9 +5,9 @@ use crate::{
     cli::Common,
     console::{self, is_standard_output},
     lab::Lab,
-    studied::Studied,
+    mutants::Studied,
     summary, vacuity,
-    verified::Verified,
+    verify::Verified,
 };
 use chinwag_models::{
     engine::{End, Expectation, Finding, Report},

@@ -10,8 +10,7 @@ use chinwag_models::{
     model::Model,
     mutants::Mutant,
     node::DriverMutation,
-    search::{search, shortest},
-    system::System,
+    system::{System, search, shortest},
 };
 use std::{
     panic::{self, AssertUnwindSafe},

@@ -21,13 +21,11 @@ mod report;
 mod scenario;
 mod show;
 mod steps;
-mod studied;
 mod subject;
 mod summary;
 mod table;
 mod trace;
 mod vacuity;
-mod verified;
 mod verify;
 mod walk;
 
@@ -54,7 +52,8 @@ pub enum Exit {
 }
 
 /// Why a command could not begin: said on stderr, exit code 2.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Complaint(pub String);
 
 /// How a command ended, or why it could not begin.

@@ -4,7 +4,7 @@ use crate::{
     Exit,
     console::{Console, Ink, count, plural, seconds},
     lab::Lab,
-    studied::Studied,
+    mutants::Studied,
     summary::Conclusion,
 };
 use chinwag_models::properties;

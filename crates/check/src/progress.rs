@@ -3,15 +3,18 @@
 use crate::console::{bytes, count};
 use chinwag_models::engine::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
+use signal_hook::{consts::SIGINT, iterator::Signals};
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
     time::{Duration, Instant},
 };
 
 /// The exit code of a process that was interrupted, by the convention of shells.
 const INTERRUPTED: i32 = 130;
 
-/// Two interrupts within this time count as one.
+/// Two interrupts within this time count as one, because some programs send the same interrupt to the process
+/// and to its group.
 const ECHO_MAX: Duration = Duration::from_millis(300);
 
 /// Set on an interrupt. Searches stop soon afterwards.
@@ -63,20 +66,21 @@ impl Drop for Line {
 
 /// The first interrupt stops the search and prints its results. The second one exits at once.
 pub fn mind_interrupts() {
-    let mut first: Option<Instant> = None;
-    let stop = move || {
-        if STOP.swap(true, Relaxed) {
-            // Some programs send the same interrupt to the process and to its group.
-            if first.is_none_or(|first| first.elapsed() >= ECHO_MAX) {
+    // Without the handler, an interrupt ends the process at once.
+    let Ok(mut signals) = Signals::new([SIGINT]) else { return };
+    thread::spawn(move || {
+        let mut first: Option<Instant> = None;
+        for _ in signals.forever() {
+            if !STOP.swap(true, Relaxed) {
+                first = Some(Instant::now());
+                eprintln!(
+                    "\ninterrupted: stopping, partial results follow (Ctrl-C again ends at once)"
+                );
+            } else if first.is_none_or(|first| first.elapsed() >= ECHO_MAX) {
                 std::process::exit(INTERRUPTED);
             }
-            return;
         }
-        first = Some(Instant::now());
-        eprintln!("\ninterrupted: stopping, partial results follow (Ctrl-C again ends at once)");
-    };
-    // An error means that a handler is already installed.
-    let _ = ctrlc::set_handler(stop);
+    });
 }
 
 /// Makes the first interrupt exit at once, because there are no partial results to print.

@@ -8,7 +8,7 @@ use crate::{
     progress,
     subject::subject,
     vacuity,
-    verified::Verified,
+    verify::Verified,
 };
 use chinwag_models::{
     engine::{Expectation, Report},

@@ -5,7 +5,7 @@ use crate::{
     console::{Console, Ink, count, plural, seconds},
     progress,
     subject::subject,
-    verified::Verified,
+    verify::Verified,
 };
 use chinwag_models::{
     engine::{End, Report},

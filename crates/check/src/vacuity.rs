@@ -1,6 +1,6 @@
 //! Finds steps that a model allows and that never occurred. They were not checked.
 
-use crate::verified::Verified;
+use crate::verify::Verified;
 use chinwag_models::{
     engine::Report,
     model::{Model, NetworkModel},

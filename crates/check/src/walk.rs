@@ -18,6 +18,7 @@ use chinwag_models::{
     mutants::Mutant,
     system::System,
 };
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use stateright::Model as _;
 use std::{sync::Arc, time::SystemTime};
 
@@ -42,7 +43,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
             console.say(&console.ink(Ink::Warn, &cut));
             return Ok(Exit::CutOff);
         }
-        let mut random = Random(seed.wrapping_add(number));
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed.wrapping_add(number));
         let one = one_walk(&tables, &mut random, args.steps);
         let walked = one.unwrap_or_else(|Panicked(text)| panic!("walk {number}: {text}"));
         steps += walked.actions.len() as u64;
@@ -112,7 +113,7 @@ struct Walked {
 
 fn one_walk(
     tables: &Arc<Tables<System>>,
-    random: &mut Random,
+    random: &mut Xoshiro256PlusPlus,
     steps: usize,
 ) -> Result<Walked, Panicked> {
     lab::caught(|| {
@@ -125,7 +126,7 @@ fn one_walk(
             if moves.is_empty() {
                 break;
             }
-            let chosen = moves.swap_remove(random.below(moves.len()));
+            let chosen = moves.swap_remove(random.random_range(0..moves.len()));
             let action = chosen.action();
             if !steps::is_eager(tables.system(), &state.snapshot(), &action) {
                 walked.actions.push(action);
@@ -138,18 +139,4 @@ fn one_walk(
         }
         walked
     })
-}
-
-/// SplitMix64.
-pub struct Random(pub u64);
-
-impl Random {
-    /// A number below the bound.
-    pub fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
 }

@@ -428,7 +428,7 @@ fn dropped_datagrams_are_counted_by_reason() {
         ring.add(used_by).unwrap();
     }
     ring.write(&path).unwrap();
-    let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkeys = 'x'";
+    let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkey_file = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();
     config.key_file = Some(path);
     let transport = UdpTransport::bind("127.0.0.1:0").unwrap();

@@ -6,7 +6,6 @@ use super::{
     system::{Envelope, Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
 };
-use std::fmt;
 use std::sync::Arc;
 
 /// The goal of a trace: a property, as its bit.
@@ -132,23 +131,12 @@ impl<S: System> Trace<S> {
 }
 
 /// An action that cannot be replayed.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("action {index} is not possible in the state that the actions before it lead to")]
 pub struct ReplayError {
     /// The index in the list of actions, from 0.
     pub index: usize,
 }
-
-impl fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "action {} is not possible in the state that the actions before it lead to",
-            self.index
-        )
-    }
-}
-
-impl std::error::Error for ReplayError {}
 
 /// A state as people read it.
 pub(super) fn snapshot<S: System>(tables: &Tables<S>, state: &Flat) -> Snapshot<S> {

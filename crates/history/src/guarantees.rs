@@ -18,8 +18,8 @@
 use super::{
     causal::Conflicts,
     explain::{Derived, Explainer, Stale},
+    judge::ConsistencyModel,
     order::Order,
-    question::ConsistencyModel,
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},

@@ -22,7 +22,7 @@
 //! cycle can take longer than to find any cycle. Beyond [`WALK_STEPS_MAX`], the shortest cycle so far is
 //! shown.
 //!
-//! `models/src/tests/history/small.rs` compares with the definitions on all small histories.
+//! `crates/history/tests/small.rs` compares with the definitions on all small histories.
 
 mod causal;
 mod explain;
@@ -33,20 +33,16 @@ mod judge;
 mod memory;
 mod names;
 mod order;
-mod question;
 mod reads;
 mod record;
-mod tester;
 mod violation;
 mod walk;
 
 pub use causal::MUSTS_MAX;
 pub use guarantees::GUARANTEE_STEPS_MAX;
-pub use judge::{Report, Verdict, check};
+pub use judge::{ConsistencyModel, Report, Verdict, check};
 pub use memory::{MEMORY_STEPS_MAX, MEMORY_TRANSACTIONS_MAX};
 pub use order::CLOCK_BYTES_MAX;
-pub use question::ConsistencyModel;
 pub use record::{History, HistoryError, OPERATIONS_MAX, Outcome, Recorder};
-pub use tester::{Access, HistoryTester, Store};
 pub use violation::{Link, Operation, Pattern, Reason, Violation, Why, letter};
 pub use walk::WALK_STEPS_MAX;

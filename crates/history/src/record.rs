@@ -3,7 +3,7 @@
 
 use super::names::Names;
 use hashbrown::HashMap;
-use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 /// Maximum number of operations in a history. Their numbers must fit into 32 bits.
 pub const OPERATIONS_MAX: usize = 16_000_000;
@@ -29,24 +29,14 @@ pub enum Outcome {
 }
 
 /// The reason why a history, or a file that should contain one, cannot be judged.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}{what}", if *line == 0 { String::new() } else { format!("line {line}: ") })]
 pub struct HistoryError {
     /// The line of the file, counted from 1; 0 if there is no file, or no line to name.
     pub line: usize,
     /// The reason, with the remedy.
     pub what: String,
 }
-
-impl fmt::Display for HistoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.line {
-            0 => write!(f, "{}", self.what),
-            line => write!(f, "line {line}: {}", self.what),
-        }
-    }
-}
-
-impl std::error::Error for HistoryError {}
 
 /// A history while it is written down, one transaction after the other.
 ///

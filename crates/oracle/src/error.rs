@@ -1,13 +1,16 @@
 //! Errors of the oracle, and differences that it finds.
 
-use std::fmt;
-
 /// The reason why a proved function could not be evaluated.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The file is not JSON, or too large.
+    #[error("the extracted functions cannot be read: {0}")]
     File(String),
     /// The file is JSON, but not a program that this evaluator knows how to run.
+    #[error(
+        "the extracted functions, in `{declaration}`: {what}; \
+         if proofs/coq has changed, crates/oracle/src must follow"
+    )]
     Program {
         /// The name of the declaration.
         declaration: String,
@@ -15,6 +18,7 @@ pub enum Error {
         what: String,
     },
     /// The evaluation reached a limit, because it is too long or too deep.
+    #[error("the evaluation has more than {max} {what}")]
     Limit {
         /// The limited quantity, such as steps.
         what: &'static str,
@@ -22,6 +26,7 @@ pub enum Error {
         max: u64,
     },
     /// A value does not have the expected shape.
+    #[error("expected {expected}, found {found}")]
     Shape {
         /// The expected term.
         expected: &'static str,
@@ -30,28 +35,11 @@ pub enum Error {
     },
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::File(what) => write!(f, "the extracted functions cannot be read: {what}"),
-            Error::Program { declaration, what } => {
-                write!(f, "the extracted functions, in `{declaration}`: {what}; ")?;
-                f.write_str("if proofs/coq has changed, oracle/src must follow")
-            }
-            Error::Limit { what, max } => write!(f, "the evaluation has more than {max} {what}"),
-            Error::Shape { expected, found } => {
-                write!(f, "expected {expected}, found {found}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Error {}
-
 /// The reason why a comparison failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
     /// The two handlers do different things.
+    #[error("{part}:\n  Rust:   {rust}\n  proved: {proved}")]
     Differs {
         /// The part that differs: a field of the state, or the messages.
         part: &'static str,
@@ -61,24 +49,6 @@ pub enum Mismatch {
         proved: String,
     },
     /// The proved function could not be evaluated.
-    Failed(Error),
+    #[error(transparent)]
+    Failed(#[from] Error),
 }
-
-impl From<Error> for Mismatch {
-    fn from(error: Error) -> Self {
-        Mismatch::Failed(error)
-    }
-}
-
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Mismatch::Differs { part, rust, proved } => {
-                write!(f, "{part}:\n  Rust:   {rust}\n  proved: {proved}")
-            }
-            Mismatch::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Mismatch {}

@@ -19,7 +19,7 @@ use chinwag::{
         Update,
     },
 };
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 /// An event of one replica.
 #[derive(Debug)]
@@ -44,12 +44,14 @@ pub enum TraceEventKind<S: Hashable> {
 }
 
 /// The reason why a trace is not a run of the proved system.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// No replica could continue. Lists the replicas with remaining events, each with the number of its next
     /// event.
+    #[error("no replica's next event can have happened:{}", list_events(.0))]
     Stuck(Vec<(u16, usize)>),
     /// An answer differs from the answer that the proved value gives.
+    #[error("event {event} of rm{manager}: the answer is not that of the value")]
     Answer {
         /// The replica.
         manager: u16,
@@ -57,36 +59,16 @@ pub enum Refused {
         event: usize,
     },
     /// The replica with this number cannot have the event with this number.
+    #[error("event {1} of rm{0} is none of a replica")]
     Impossible(u16, usize),
     /// The proved checker could not be evaluated.
-    Failed(Error),
+    #[error(transparent)]
+    Failed(#[from] Error),
 }
 
-impl From<Error> for Refused {
-    fn from(error: Error) -> Self {
-        Refused::Failed(error)
-    }
+fn list_events(events: &[(u16, usize)]) -> String {
+    events.iter().map(|(replica, event)| format!(" event {event} of rm{replica};")).collect()
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refused::Stuck(at) => {
-                f.write_str("no replica's next event can have happened:")?;
-                at.iter().try_for_each(|(m, n)| write!(f, " event {n} of rm{m};"))
-            }
-            Refused::Answer { manager, event } => {
-                write!(f, "event {event} of rm{manager}: the answer is not that of the value")
-            }
-            Refused::Impossible(manager, event) => {
-                write!(f, "event {event} of rm{manager} is none of a replica")
-            }
-            Refused::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Refused {}
 
 impl Oracle {
     /// Checks that this is a run of the proved system. Each replica comes with its events in order. Returns

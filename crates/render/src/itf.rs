@@ -14,7 +14,7 @@ const ACTION_TAKEN: &str = "mbt::actionTaken";
 /// Integers are `{"#bigint": "7"}`; null is the variant `None`; numbers that are not integers are
 /// `#unserializable`. `loop` is present when steps repeat forever.
 pub fn itf(run: &Run) -> Value {
-    let names = words::identifiers(run.lanes.iter().map(|lane| lane.name.as_str()), '_');
+    let names = words::identifiers(run.lanes.iter().map(|lane| lane.name.as_str()));
     let mut lanes: Vec<Value> = run.lanes.iter().map(|lane| encode(&lane.start)).collect();
     let mut states = vec![state(&names, &lanes, "init", json!({ "index": 0 }))];
     for (index, step) in run.steps.iter().enumerate() {

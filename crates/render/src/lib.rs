@@ -1,15 +1,13 @@
 //! Shows one run of a model, or of a deployed cluster, to people and to other tools.
 //!
 //! This module knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
-//! terminal diagram ([`text`]), a picture ([`svg`]), a trace for Apalache and Quint ([`itf`]) or a log for
-//! ShiViz ([`shiviz`]).
+//! terminal diagram ([`text`]), a picture ([`svg`]) or a trace for Apalache and Quint ([`itf`]).
 
 mod canvas;
 mod chart;
 mod diff;
 mod flights;
 mod itf;
-mod shiviz;
 mod svg;
 mod text;
 mod words;
@@ -19,10 +17,9 @@ mod sample;
 #[cfg(test)]
 mod tests;
 
-pub use chart::{Scale, Series, chart};
+pub use chart::{Scale, Series, bar_chart, chart};
 pub use diff::diff;
 pub use itf::itf;
-pub use shiviz::shiviz;
 pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
 pub use text::{TextStyle, text};
 pub use words::{legible, visible};
@@ -253,7 +250,7 @@ impl Run {
     }
 }
 
-/// Writes the run as `STEM.txt`, `STEM.svg`, `STEM.itf.json`, `STEM.shiviz.log` and `STEM.json`.
+/// Writes the run as `STEM.txt`, `STEM.svg`, `STEM.itf.json` and `STEM.json`.
 ///
 /// Creates `dir` when it is missing and overwrites files of the same names. Returns the paths in
 /// that order. `stem` is used as it is: the caller keeps path separators out of it.
@@ -268,7 +265,7 @@ pub fn write_all(dir: &Path, stem: &str, run: &Run) -> io::Result<Vec<PathBuf>> 
 }
 
 /// The formats of [`file`](fn@file), which are also the endings of the files' names.
-pub const FORMATS: [&str; 5] = ["txt", "svg", "itf.json", "shiviz.log", "json"];
+pub const FORMATS: [&str; 4] = ["txt", "svg", "itf.json", "json"];
 
 /// Returns the run as a file in one of the [`FORMATS`], or nothing for another format.
 pub fn file(run: &Run, format: &str) -> Option<String> {
@@ -276,7 +273,6 @@ pub fn file(run: &Run, format: &str) -> Option<String> {
         "txt" => text(run, &TextStyle::plain(100)),
         "svg" => svg(run),
         "itf.json" => format!("{:#}\n", itf(run)),
-        "shiviz.log" => shiviz(run),
         "json" => format!("{:#}\n", serde_json::json!(run)),
         _ => return None,
     })

@@ -1,8 +1,8 @@
 //! One hand-made counterexample with everything that diagrams must show, for the golden files.
 
-use serde_json::{Value, json};
-
 use super::{Ending, Lane, LaneKind, MessageRef, Run, RunStep, SentMessage, StepKind, diff};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+use serde_json::{Value, json};
 
 const FE0: usize = 0;
 const RM0: usize = 1;
@@ -165,12 +165,8 @@ pub fn hostile() -> Run {
 /// A long run of arbitrary messages. It is the same for the same arguments, and the last third repeats
 /// forever.
 pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
-    let mut random = seed;
-    let mut below = |bound: usize| {
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) as usize % bound
-    };
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let mut below = |bound: usize| random.random_range(0..bound);
     let mut run = Run {
         title: "A manager never learns what the others know".to_owned(),
         claim: "In the end every manager has executed every update.".to_owned(),

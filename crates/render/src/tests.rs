@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::{
-    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, shiviz, svg, text, words, write_all,
+    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, svg, text, words, write_all,
 };
 
 fn golden_dir() -> PathBuf {
@@ -59,7 +59,6 @@ fn an_empty_run_says_that_nothing_happened() {
 
     assert_eq!(text(&run, &TextStyle::plain(80)), "This run has no steps.\n\n");
     assert!(svg(&run).contains("This run has no steps."));
-    assert_eq!(shiviz(&run).lines().count(), 2);
     assert_eq!(itf(&run)["states"].as_array().map(Vec::len), Some(1));
 }
 
@@ -76,7 +75,7 @@ fn invalid_indices_are_harmless() {
             }
             assert!(!text(&run, &TextStyle::plain(80)).is_empty());
             assert_eq!(well_formed(&svg(&run)), Ok(()));
-            assert!(!shiviz(&run).is_empty() && itf(&run).is_object());
+            assert!(itf(&run).is_object());
         }
     }
 }
@@ -295,30 +294,13 @@ fn has_bare_number(value: &Value) -> bool {
 }
 
 #[test]
-fn shiviz_log_numbers_events_consecutively_per_host() {
-    for run in all_runs() {
-        let mut counts = serde_json::Map::new();
-        for line in shiviz(&run).lines().skip(2) {
-            // The expected result for the first line.
-            let (host, rest) = line.split_once(" {").expect("a host stands before the clock");
-            let (clock, _) = rest.split_once("} ").expect("an event stands after the clock");
-            let clock: Value =
-                serde_json::from_str(&format!("{{{clock}}}")).expect("a clock is JSON");
-            let count = counts.get(host).and_then(Value::as_u64).unwrap_or(0) + 1;
-            assert_eq!(clock[host], json!(count), "{line}");
-            counts.insert(host.to_owned(), json!(count));
-        }
-    }
-}
-
-#[test]
 fn all_files_are_written() {
     let dir = std::env::temp_dir().join(format!("chinwag-render-{}", std::process::id()));
     let paths =
         write_all(&dir, "run", &sample::stale_read()).expect("the temporary directory is writable");
 
     let names: Vec<_> = paths.iter().filter_map(|path| path.file_name()?.to_str()).collect();
-    assert_eq!(names, ["run.txt", "run.svg", "run.itf.json", "run.shiviz.log", "run.json"]);
+    assert_eq!(names, ["run.txt", "run.svg", "run.itf.json", "run.json"]);
     assert!(paths.iter().all(|path| path.is_file()));
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
 }

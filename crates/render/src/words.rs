@@ -64,21 +64,17 @@ fn is_invisible_format(c: char) -> bool {
         || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }
 
-/// A different word for each name: ASCII letters, digits, `_` and, unless `other` is `_`, `.` and
-/// `-`.
-///
-/// Anything else becomes `other`; with `_` the words are identifiers.
-pub fn identifiers<'a>(names: impl Iterator<Item = &'a str>, other: char) -> Vec<String> {
-    let keep =
-        |c: char| c.is_ascii_alphanumeric() || c == '_' || (other != '_' && ".-".contains(c));
+/// Returns a different identifier for each name, made of ASCII letters, digits and `_`.
+pub fn identifiers<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for name in names {
-        let mut word: String = name.chars().map(|c| if keep(c) { c } else { other }).collect();
+        let mut word: String =
+            name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         if !word.starts_with(|c: char| c.is_ascii_alphabetic()) {
             word.insert_str(0, "lane");
         }
         while words.contains(&word) {
-            word.push(other);
+            word.push('_');
         }
         words.push(word);
     }

@@ -30,7 +30,8 @@ pub enum SessionEvent<U, M = u8> {
 pub type History<U, M = u8> = Vec<Vec<SessionEvent<U, M>>>;
 
 /// A guarantee that a history does not keep.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{guarantee} is broken: event {event} of client {client} {why}")]
 pub struct Violation {
     /// The violated guarantee.
     pub guarantee: &'static str,
@@ -40,13 +41,6 @@ pub struct Violation {
     pub event: usize,
     /// The error in the answer.
     pub why: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { guarantee, client, event, why } = self;
-        write!(f, "{guarantee} is broken: event {event} of client {client} {why}")
-    }
 }
 
 /// An identifier of updates and messages.

@@ -23,12 +23,12 @@ use crate::{
     mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
     properties::{PROPERTIES, Scope},
+    recording::RunBuilder,
     render::{Ending, Lane, LaneKind, Run, RunStep},
     system::{NodeEvent, System},
     view::View,
 };
 use chinwag::protocol::{Limits, Message};
-use steps::Telling;
 
 /// An action of a model.
 pub type Action = engine::Action<Message<crate::application::Application>, NodeEvent>;
@@ -49,26 +49,28 @@ pub struct About<'a> {
 
 /// The trace as a run that the renderers can draw.
 pub fn tell(system: &System, trace: &Trace<System>, about: &About<'_>) -> Run {
-    let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-    let mut telling = Telling::begin(system, &trace.start);
+    let mut builder = RunBuilder::complete();
+    steps::add_start(&mut builder, system, &trace.start);
+    // For each step of the trace, the index of its first step in the run.
+    let mut begins = Vec::new();
     let mut hit = hits(system, about.property, &trace.start).then_some(0);
     for step in &trace.steps {
-        telling.step(step);
+        begins.push(builder.recording().run.steps.len());
+        steps::add_step(&mut builder, system, step);
         if hit.is_none() && hits(system, about.property, &step.after) {
-            hit = Some(telling.steps.len());
+            hit = Some(builder.recording().run.steps.len());
         }
     }
-    let repeats_from = trace.is_endless.then(|| first_of_loop(trace, &telling)).flatten();
+    let repeats_from =
+        if trace.is_endless { first_of_loop(trace).map(|index| begins[index]) } else { None };
     let mut run = Run {
         title: title(system, about),
         model: describe_model(&system.model, about.mutant),
         claim: about.property.map_or_else(String::new, claim),
-        lanes: lanes(&names, &telling.starts),
-        steps: telling.steps,
         repeats_from,
         notation: notation(system.model.writable),
         replay: about.replay.to_owned(),
-        ..Run::default()
+        ..builder.finish().run
     };
     judge(system, trace, about, hit, &mut run);
     run
@@ -151,11 +153,10 @@ fn hits(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool 
     holds == (info.expectation == Expectation::Sometimes)
 }
 
-/// The step of the story with which the loop of an endless trace begins.
-fn first_of_loop(trace: &Trace<System>, telling: &Telling<'_>) -> Option<usize> {
+/// Returns the index of the step with which the loop of an endless trace begins.
+fn first_of_loop(trace: &Trace<System>) -> Option<usize> {
     let last = &trace.steps.last()?.after;
-    let index = trace.steps.iter().position(|step| step.before == *last)?;
-    telling.begins.get(index).copied()
+    trace.steps.iter().position(|step| step.before == *last)
 }
 
 fn title(system: &System, about: &About<'_>) -> String {
@@ -180,16 +181,13 @@ pub(crate) fn capitalised(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-fn lanes(names: &[String], starts: &[&NodeState]) -> Vec<Lane> {
-    let lane = |(name, local): (&String, &&NodeState)| Lane {
-        name: name.clone(),
-        kind: match local {
-            NodeState::Replica(_) => LaneKind::Manager,
-            NodeState::Client(_) => LaneKind::FrontEnd,
-        },
-        start: describe(local),
+/// Returns the lane of a node with this initial state.
+pub(crate) fn lane(name: String, local: &NodeState) -> Lane {
+    let kind = match local {
+        NodeState::Replica(_) => LaneKind::Manager,
+        NodeState::Client(_) => LaneKind::FrontEnd,
     };
-    names.iter().zip(starts).map(lane).collect()
+    Lane { name, kind, start: describe(local) }
 }
 
 /// Returns the legend for the abbreviations in a story.

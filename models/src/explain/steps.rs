@@ -4,120 +4,81 @@
 use super::{
     Action, Snapshot,
     describe::{gossip_label, label, told},
-    describe_script, with_change,
+    describe_script, lane, with_change,
 };
 use crate::{
     application::Application,
-    engine::{self, Envelope, Receivers, Stage, System as _},
-    node::{MembershipEvent, Node, NodeState},
-    render::{MessageRef, RunStep, SentMessage, StepKind},
+    engine::{Envelope, PathStep, Receivers, Stage, System as _},
+    node::{MembershipEvent, Node},
+    recording::{Moment, RunBuilder},
+    render::{RunStep, StepKind},
     system::{NodeEvent, System},
 };
 use chinwag::{
     ReplicaId,
     protocol::{Message, Sequencing, Timer},
 };
-use std::collections::HashMap;
+use serde_json::Value;
 
 type Letter = Envelope<Message<Application>>;
 
-/// A story under construction.
-pub(super) struct Telling<'a> {
-    system: &'a System,
-    /// The first state of every node.
-    pub starts: Vec<&'a NodeState>,
-    /// The steps so far.
-    pub steps: Vec<RunStep>,
-    /// For each step of the trace, with which step of the story it begins.
-    pub begins: Vec<usize>,
-    /// The number of the copy that is in flight.
-    ids: HashMap<Letter, u64>,
-    next_id: u64,
+/// Adds a lane for each node, and the first requests of all clients.
+pub(super) fn add_start(builder: &mut RunBuilder<Letter>, system: &System, start: &Snapshot) {
+    let scripts = system.model.client_scripts();
+    for (node, local) in start.locals.iter().enumerate() {
+        builder.add_lane(lane(system.node_name(node), local), Value::Null);
+        let Node::Client(client) = &system.nodes[node] else { continue };
+        let action = format!("begins: {}", describe_script(&scripts[client.node.id.0 as usize]));
+        let step = RunStep { lane: node, action, kind: StepKind::Start, ..RunStep::default() };
+        add_with_sends(builder, step, system.start(node).sends);
+    }
 }
 
-impl<'a> Telling<'a> {
-    /// Returns the first requests of all clients.
-    pub fn begin(system: &'a System, start: &'a Snapshot) -> Self {
-        let starts = start.locals.iter().collect();
-        let steps = Vec::new();
-        let begins = Vec::new();
-        let ids = HashMap::new();
-        let mut telling = Self { system, starts, steps, begins, ids, next_id: 1 };
-        let scripts = system.model.client_scripts();
-        for node in 0..system.nodes() {
-            let sends = system.start(node).sends;
-            let Node::Client(client) = &system.nodes[node] else { continue };
-            let script = describe_script(&scripts[client.node.id.0 as usize]);
-            let step =
-                RunStep { lane: node, action: format!("begins: {script}"), ..RunStep::default() };
-            let step = RunStep { kind: StepKind::Start, ..step };
-            telling.push(step, node, sends);
+/// Adds one step of a path.
+pub(super) fn add_step(builder: &mut RunBuilder<Letter>, system: &System, step: &PathStep<System>) {
+    let fair = step.stage == Stage::Fair;
+    let (kind, received) = match &step.action {
+        Action::Deliver { envelope, .. } => (
+            StepKind::Action,
+            Some(builder.receive(envelope, envelope.src, label(&envelope.message))),
+        ),
+        Action::Fire { event: NodeEvent::Timer(_), .. } => (StepKind::Action, None),
+        Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
+            (StepKind::Fault, None)
         }
-        telling
-    }
+        // A fair continuation delivers everything once. Messages without an effect are left out.
+        Action::Drop(_) if fair => return,
+        Action::Drop(envelope) => return add_losses(builder, [envelope], fair),
+        Action::LoseAll => return add_losses(builder, &step.before.in_flight, fair),
+    };
+    let (lane, action, sends) = happening(system, &step.action, &step.before);
+    let described = RunStep { lane, action, kind, received, fair, ..RunStep::default() };
+    let described = with_change(described, &step.before.locals[lane], &step.after.locals[lane]);
+    add_with_sends(builder, described, sends);
+}
 
-    /// Describes one step of the trace.
-    pub fn step(&mut self, step: &engine::PathStep<System>) {
-        self.begins.push(self.steps.len());
-        match &step.action {
-            Action::Deliver { .. } | Action::Fire { .. } => self.act(step),
-            // A fair continuation delivers everything once. Messages without an effect are left out.
-            Action::Drop(_) if step.stage == Stage::Fair => {}
-            Action::Drop(letter) => self.lose(letter, step.stage),
-            Action::LoseAll => {
-                for letter in &step.before.in_flight {
-                    self.lose(letter, step.stage);
-                }
-            }
-        }
+fn add_losses<'a>(
+    builder: &mut RunBuilder<Letter>,
+    lost: impl IntoIterator<Item = &'a Letter>,
+    fair: bool,
+) {
+    for envelope in lost {
+        let to = envelope.to.receivers().start;
+        let step = builder.lose(envelope, envelope.src, to, label(&envelope.message));
+        builder.push(RunStep { fair, ..step }, Moment::default());
     }
+}
 
-    fn act(&mut self, step: &engine::PathStep<System>) {
-        let (node, action, sends) = happening(self.system, &step.action, &step.before);
-        let mut told = RunStep { lane: node, action, ..RunStep::default() };
-        told.fair = step.stage == Stage::Fair;
-        match &step.action {
-            Action::Deliver { envelope, .. } => told.received = Some(self.received(envelope)),
-            Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
-                told.kind = StepKind::Fault
-            }
-            Action::Fire { .. } | Action::Drop(_) | Action::LoseAll => {}
-        }
-        let told = with_change(told, &step.before.locals[node], &step.after.locals[node]);
-        self.push(told, node, sends);
+fn add_with_sends(
+    builder: &mut RunBuilder<Letter>,
+    mut step: RunStep,
+    sends: Vec<(Receivers, Message<Application>)>,
+) {
+    for (to, message) in sends {
+        let label = label(&message);
+        step.sent.push(builder.send(Letter { src: step.lane, to, message }, only(to), label));
     }
-
-    fn lose(&mut self, letter: &Letter, stage: Stage) {
-        let received = Some(self.received(letter));
-        self.steps.push(RunStep {
-            lane: letter.to.receivers().start,
-            action: format!("The network loses {}", label(&letter.message)),
-            kind: StepKind::Loss,
-            received,
-            fair: stage == Stage::Fair,
-            ..RunStep::default()
-        });
-    }
-
-    fn received(&mut self, letter: &Letter) -> MessageRef {
-        let id = self.ids.get(letter).copied().unwrap_or(0);
-        MessageRef { id, label: label(&letter.message), from: Some(letter.src) }
-    }
-
-    fn push(
-        &mut self,
-        mut step: RunStep,
-        node: usize,
-        sends: Vec<(Receivers, Message<Application>)>,
-    ) {
-        for (to, message) in sends {
-            let sent = SentMessage { id: self.next_id, to: only(to), label: label(&message) };
-            self.ids.insert(Letter { src: node, to, message }, self.next_id);
-            self.next_id += 1;
-            step.sent.push(sent);
-        }
-        self.steps.push(step);
-    }
+    builder.push(step, Moment::default());
 }
 
 fn only(to: Receivers) -> Option<usize> {

@@ -2,14 +2,14 @@
 
 use super::{
     SystemUnderTest,
-    stage::{Chronicle, Packet, Stage},
+    stage::{Packet, Stage},
 };
 use crate::{
     explain::{self, label},
     model::{Links, Model},
     node::NodeState,
     recording::{Flying, Moment},
-    render::{Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
+    render::{MessageRef, RunStep, StepKind},
     system::NodeEvent,
 };
 
@@ -34,34 +34,32 @@ impl<F: SystemUnderTest> Stage<F> {
 
     /// Records a new party.
     pub(super) fn joined(&mut self, node: usize) {
-        let name = self.node_name(node);
-        let local = &self.locals[node];
-        let (kind, name) = match local {
-            NodeState::Replica(_) => (LaneKind::Manager, name),
-            NodeState::Client(_) => {
-                let front_end = format!("fe{}", node - self.replicas());
-                let name = if name == front_end { name } else { format!("{name} ({front_end})") };
-                (LaneKind::FrontEnd, name)
-            }
-        };
-        let lane = Lane { name, kind, start: explain::describe(local) };
-        if let Some(chronicle) = &mut self.chronicle {
-            chronicle.recording.join(lane, explain::portrait(local));
+        let mut name = self.node_name(node);
+        let front_end = node.checked_sub(self.replicas()).map(|client| format!("fe{client}"));
+        if let Some(front_end) = front_end.filter(|front_end| *front_end != name) {
+            name = format!("{name} ({front_end})");
         }
+        if let Some(builder) = &mut self.builder {
+            let local = &self.locals[node];
+            builder.add_lane(explain::lane(name, local), explain::portrait(local));
+        }
+    }
+
+    /// Describes a message for the step that receives it, if recording is on.
+    pub(super) fn received(&mut self, packet: &Packet) -> Option<MessageRef> {
+        let builder = self.builder.as_mut()?;
+        Some(builder.receive(&packet.id, packet.from, label(&packet.message)))
     }
 
     /// Records a step of a party, with its state before and after.
     pub(super) fn happened(&mut self, step: RunStep, before: &NodeState, sent: &[Packet]) {
-        if self.chronicle.is_none() {
-            return;
-        }
+        let Some(builder) = &mut self.builder else { return };
         let after = &self.locals[step.lane];
         let mut step = explain::with_change(step, before, after);
-        step.sent.extend(sent.iter().map(|packet| SentMessage {
-            id: packet.id,
-            to: (packet.may.len() == 1).then_some(packet.to),
-            label: label(&packet.message),
-        }));
+        for packet in sent {
+            let to = (packet.may.len() == 1).then_some(packet.to);
+            step.sent.push(builder.send(packet.id, to, label(&packet.message)));
+        }
         let portrait =
             if before == after { serde_json::Value::Null } else { explain::portrait(after) };
         self.note(step, portrait);
@@ -69,11 +67,8 @@ impl<F: SystemUnderTest> Stage<F> {
 
     /// Records the loss of a message.
     pub(super) fn lost(&mut self, packet: &Packet) {
-        let action = format!("The network loses {}", label(&packet.message));
-        let lane = packet.to;
-        let kind = StepKind::Loss;
-        let received = Some(arrives(packet));
-        let step = RunStep { lane, action, kind, received, ..RunStep::default() };
+        let Some(builder) = &mut self.builder else { return };
+        let step = builder.lose(&packet.id, packet.from, packet.to, label(&packet.message));
         self.note(step, serde_json::Value::Null);
     }
 
@@ -98,9 +93,9 @@ impl<F: SystemUnderTest> Stage<F> {
                 label(&packet.message)
             ),
         };
-        let flight = self.chronicle.is_some().then(|| self.flight.iter().map(flying).collect());
-        if let Some(Chronicle { recording, line }) = &mut self.chronicle {
-            recording.push(step, Moment { said: line.clone(), portrait, flight });
+        let flight = self.builder.is_some().then(|| self.flight.iter().map(flying).collect());
+        if let Some(builder) = &mut self.builder {
+            builder.push(step, Moment { said: self.line.clone(), portrait, flight });
         }
     }
 }
@@ -108,9 +103,4 @@ impl<F: SystemUnderTest> Stage<F> {
 /// Describes an event of a replica.
 pub(super) fn befalls(node: usize, what: &NodeEvent) -> RunStep {
     RunStep { lane: node, action: explain::does(what), kind: StepKind::Fault, ..RunStep::default() }
-}
-
-/// A message as its receiver sees it.
-pub(super) fn arrives(packet: &Packet) -> MessageRef {
-    MessageRef { id: packet.id, label: label(&packet.message), from: Some(packet.from) }
 }

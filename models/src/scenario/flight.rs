@@ -1,9 +1,7 @@
 //! Messages in flight between the parties of a scenario.
 
 use super::{
-    Kind, Pick, StopReason, SystemUnderTest, Which,
-    chronicle::arrives,
-    show,
+    Kind, Pick, StopReason, SystemUnderTest, Which, show,
     stage::{Packet, Stage},
 };
 use crate::{
@@ -85,7 +83,8 @@ impl<F: SystemUnderTest> Stage<F> {
         let before = self.locals[*to].clone();
         let input = Input::Message(self.sender(*from), message.clone());
         let others = self.flight.len();
-        let stepped = self.step_with(*to, input, Some(arrives(packet)));
+        let received = self.received(packet);
+        let stepped = self.step_with(*to, input, received);
         // Its messages are in flight even if the step violates a property.
         let sent = self.flight[others..].to_vec();
         out.push(show::arrival(self, packet, &before, &sent));

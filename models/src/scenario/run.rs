@@ -2,13 +2,13 @@
 
 use super::{
     Asked, Command, Pick, ProtocolVariant, StopReason, SystemUnderTest, show,
-    stage::{Chronicle, Packet, Stage},
+    stage::{Packet, Stage},
 };
 use crate::{
     application::{Tag, name},
     explain,
     node::{ClientAction, ClientNode, NodeState, Outgoing},
-    recording::Recording,
+    recording::{Recording, RunBuilder},
 };
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -32,22 +32,20 @@ impl<F: SystemUnderTest> Run<F> {
 
     /// Records each further step.
     pub(super) fn recorded(mut self) -> Self {
-        self.stage.chronicle = Some(Chronicle::default());
+        self.stage.builder = Some(RunBuilder::truncating());
         self
     }
 
     /// Sets the line to which the next recorded steps belong.
     pub(super) fn line(&mut self, line: &str) {
-        if let Some(chronicle) = &mut self.stage.chronicle {
-            chronicle.line = line.into();
-        }
+        self.stage.line = line.into();
     }
 
     /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
         let model = self.stage.in_short();
         let writable = self.stage.model.writable;
-        let mut recording = self.stage.chronicle.unwrap_or_default().recording;
+        let mut recording = self.stage.builder.map(RunBuilder::finish).unwrap_or_default();
         recording.run.model = model;
         recording.run.notation = explain::notation(writable);
         recording

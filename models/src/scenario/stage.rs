@@ -8,7 +8,7 @@ use crate::{
     mutants::{MUTANTS, Mutant},
     node::{ClientNode, MemberState, Node, NodeState, Outgoing, ReplicaNodeState, UNLIMITED},
     properties::{Kind as Meant, PROPERTIES, Scope, is_step_property},
-    recording::Recording,
+    recording::RunBuilder,
     render::{MessageRef, RunStep},
     system::NodeEvent,
     view::{Constants, View},
@@ -28,14 +28,6 @@ const FLIGHT_MAX: usize = 1_000;
 
 /// Characters of the key of an update that fills a message: two do not fit one datagram.
 const FILLING: usize = 700;
-
-/// A recording while it is made.
-#[derive(Debug, Default)]
-pub(super) struct Chronicle {
-    pub recording: Recording,
-    /// The line that is carried out.
-    pub line: String,
-}
 
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +64,9 @@ pub(super) struct Stage<F> {
     /// The property that alone is judged.
     claim: Option<&'static str>,
     /// The recorded steps, if recording is on.
-    pub chronicle: Option<Chronicle>,
+    pub builder: Option<RunBuilder<u64>>,
+    /// The line of the scenario that is being executed.
+    pub line: String,
     /// Messages so far.
     pub(super) sent: u64,
     pub(super) by: ProtocolVariant,
@@ -100,7 +94,8 @@ impl<F: SystemUnderTest> Stage<F> {
             asked: Tags::default(),
             bug: None,
             claim: None,
-            chronicle: None,
+            builder: None,
+            line: String::new(),
             sent: 0,
             by,
             follower,

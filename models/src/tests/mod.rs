@@ -10,7 +10,6 @@ mod consistency;
 mod engines;
 mod exported;
 mod histories;
-mod history;
 mod judges;
 mod reductions;
 mod user;

@@ -3,7 +3,7 @@
 use super::{Difference, Refused, Summary, Trace, witnessed::Instrumented};
 use crate::{
     explain,
-    recording::{Beside, Moment, Recording, Verdict},
+    recording::{Beside, Moment, Recording, RunBuilder, Verdict},
     render::{self, Ending, Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
 };
 use chinwag::{
@@ -15,7 +15,7 @@ use chinwag::{
     },
 };
 use serde_json::{Value, json};
-use std::{collections::HashMap, fmt::Debug};
+use std::fmt::Debug;
 
 /// Maximum number of recently applied updates to show.
 const ORDER_MAX: usize = 8;
@@ -23,15 +23,12 @@ const ORDER_MAX: usize = 8;
 /// Characters of a message or of a value that are shown.
 const WORDS_MAX: usize = 160;
 
-/// A recording while it is made.
+/// Describes the steps of a trace for a [`RunBuilder`].
 pub(super) struct Chronicle {
-    pub recording: Recording,
+    /// The key of a message is its sender, its receiver and its content.
+    builder: RunBuilder<(usize, usize, String)>,
     /// The lane that stands for all clients.
     clients: usize,
-    /// The number of each sent message, by its route and content.
-    ids: HashMap<(usize, usize, String), u64>,
-    /// Messages so far.
-    messages: u64,
     /// The state of each replica, as [`in_lines`] returns it.
     lines: Vec<Value>,
     /// The number of omitted steps: timers that send nothing, which are most steps of an idle cluster.
@@ -39,24 +36,15 @@ pub(super) struct Chronicle {
 }
 
 impl Chronicle {
-    /// Creates the chronicle of a new cluster.
+    /// Starts the description of a new cluster.
     pub fn new(membership: Membership) -> Self {
-        let mut recording = Recording::default();
-        recording.run.notation = explain::notation(membership.writable);
-        for id in membership.members() {
-            let name = format!("{id:?}");
-            let kind = LaneKind::Manager;
-            let start = Value::Null;
-            recording.join(Lane { name, kind, start }, Value::Null);
+        let mut builder = RunBuilder::truncating();
+        let replicas = membership.members().map(|id| (format!("{id:?}"), LaneKind::Manager));
+        for (name, kind) in replicas.chain([("clients".to_owned(), LaneKind::Other)]) {
+            builder.add_lane(Lane { name, kind, start: Value::Null }, Value::Null);
         }
-        let name = "clients".to_owned();
-        let kind = LaneKind::Other;
-        let start = Value::Null;
-        recording.join(Lane { name, kind, start }, Value::Null);
         let lines = vec![in_lines(&Value::Null); membership.replicas.into()];
-        let clients = membership.replicas.into();
-        let ids = HashMap::new();
-        Self { recording, clients, ids, messages: 0, lines, idle: 0 }
+        Self { builder, clients: membership.replicas.into(), lines, idle: 0 }
     }
 
     /// Adds a step of a replica and its new state. `said` is the place in the file. `lost` means that a
@@ -69,14 +57,11 @@ impl Chronicle {
         state: &ManagerState<Instrumented<S>>,
         (said, lost, value): (String, bool, String),
     ) {
-        if self.recording.is_cut() {
+        if self.builder.recording().is_cut() {
             return;
         }
         let portrait = portrait(state, &value);
-        let received = match &step.input {
-            TraceInput::Message { from, message } => Some(self.received(*from, node, message)),
-            _ => None,
-        };
+        let received = self.received(node, &step.input);
         let fault = lost || matches!(step.input, TraceInput::Start { .. });
         let kind = if fault { StepKind::Fault } else { StepKind::Action };
         let mut action = action(&step.input);
@@ -95,7 +80,7 @@ impl Chronicle {
         let sent = sends.iter().map(|(to, message)| self.sent(node, *to, message)).collect();
         let told =
             RunStep { lane: node, action, kind, received, sent, changes, ..RunStep::default() };
-        self.recording.push(told, Moment { said, portrait, flight: None });
+        self.builder.push(told, Moment { said, portrait, flight: None });
     }
 
     /// Adds a refused step of a replica, without its effects.
@@ -105,13 +90,10 @@ impl Chronicle {
         step: &TraceStep<Instrumented<S>>,
         said: String,
     ) {
-        let received = match &step.input {
-            TraceInput::Message { from, message } => Some(self.received(*from, node, message)),
-            _ => None,
-        };
+        let received = self.received(node, &step.input);
         let told =
             RunStep { lane: node, action: action(&step.input), received, ..RunStep::default() };
-        self.recording.push(told, Moment { said, ..Moment::default() });
+        self.builder.push(told, Moment { said, ..Moment::default() });
     }
 
     /// Returns the verdict for the complete trace.
@@ -123,14 +105,16 @@ impl Chronicle {
         if let Err(refused) = &ended {
             // A step that violated a property is part of the recording.
             let place = format!("{}:{}", refused.file, refused.line);
-            let is_there = self.recording.moments.last().is_some_and(|last| last.said == place);
+            let is_there =
+                self.builder.recording().moments.last().is_some_and(|last| last.said == place);
             let boot = trace.boots.iter().find(|boot| boot.file == refused.file);
             let step = boot.and_then(|boot| Some((boot, boot.steps.get(refused.line - 2)?)));
             if let (Some((boot, step)), false) = (step, is_there) {
                 self.refused(boot.header.node.into(), step, place);
             }
         }
-        let mut recording = self.recording;
+        let mut recording = self.builder.finish();
+        recording.run.notation = explain::notation(trace.membership().writable);
         if self.idle > 0 {
             let many = self.idle;
             recording.notes.push(format!("Timer steps without an effect are omitted: {many}."));
@@ -144,25 +128,14 @@ impl Chronicle {
         recording
     }
 
-    fn received<S: Service>(
-        &mut self,
-        from: Sender,
-        to: usize,
-        message: &Message<S>,
-    ) -> MessageRef {
+    /// Describes the message of an input, if it has one. No step has sent a fragment or a client's request.
+    fn received<S: Service>(&mut self, to: usize, input: &TraceInput<S>) -> Option<MessageRef> {
+        let TraceInput::Message { from, message } = input else { return None };
         let from = match from {
             Sender::Replica(id) => id.index(),
             Sender::FrontEnd(_) => self.clients,
         };
-        let known = self.ids.get(&(from, to, format!("{message:?}"))).copied();
-        // This is a part of a sent message, or a message of a client. It is drawn as coming from there.
-        let id = known.unwrap_or_else(|| self.next());
-        MessageRef { id, label: words(message), from: Some(from) }
-    }
-
-    fn next(&mut self) -> u64 {
-        self.messages += 1;
-        self.messages
+        Some(self.builder.receive(&(from, to, format!("{message:?}")), from, words(message)))
     }
 
     fn sent<S: Service>(
@@ -171,16 +144,13 @@ impl Chronicle {
         to: Destination,
         message: &Message<S>,
     ) -> SentMessage {
-        let id = self.next();
         let to = match to {
             Destination::Replica(id) => id.index(),
             Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyWritable => {
                 self.clients
             }
         };
-        // Among equal messages, the latest one counts.
-        self.ids.insert((from, to, format!("{message:?}")), id);
-        SentMessage { id, to: Some(to), label: words(message) }
+        self.builder.send((from, to, format!("{message:?}")), Some(to), words(message))
     }
 }
 

@@ -60,7 +60,8 @@ pub enum End {
 }
 
 /// The reason why files are not a valid trace.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{place}: {problem}")]
 pub struct TraceError {
     /// The file or directory, with the line if there is one.
     pub place: String,
@@ -78,14 +79,6 @@ impl TraceError {
         Self { place: format!("{file}:{line}"), problem: problem.to_string() }
     }
 }
-
-impl fmt::Display for TraceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.problem)
-    }
-}
-
-impl std::error::Error for TraceError {}
 
 impl<S: Service> Trace<S> {
     /// Reads every trace file of a directory.

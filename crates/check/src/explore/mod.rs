@@ -12,7 +12,6 @@ mod page;
 mod picture;
 mod place;
 mod recorded;
-mod scenarios;
 mod stateright;
 
 use crate::{

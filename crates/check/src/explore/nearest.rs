@@ -1,12 +1,12 @@
 //! Looks for the nearest violation from a state on, and walks at random from there.
 
 use super::journey::{self, Journey};
-use crate::walk::Random;
 use chinwag_models::{
     engine::{Interned, InternedState},
     explain::Action,
     system::System,
 };
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use stateright::Model as _;
 use std::{
     collections::HashSet,
@@ -79,14 +79,14 @@ pub fn walk(
     seed: u64,
     steps: usize,
 ) -> Vec<usize> {
-    let mut random = Random(seed);
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut numbers = Vec::new();
     while numbers.len() < steps {
         let mut choices = journey::choices(model, &journey.state);
         if choices.is_empty() {
             break;
         }
-        let number = random.below(choices.len());
+        let number = random.random_range(0..choices.len());
         journey.take(choices.swap_remove(number));
         numbers.push(number);
         if model.judge(&journey.state).violated != 0 {

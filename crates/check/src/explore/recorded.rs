@@ -1,7 +1,7 @@
 //! Recorded runs: scenarios, traces, and runs from the command line. The page shows them like the states of
 //! a model, but without possible steps.
 
-use super::scenarios;
+use super::famous;
 use crate::{
     Complaint, names,
     show::{self, SCENARIO},
@@ -75,7 +75,7 @@ pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> 
             &made
         }
         (None, _) => {
-            let (name, text) = scenarios::named(&spot.run)
+            let (name, text) = famous::find_scenario(&spot.run)
                 .ok_or_else(|| Complaint(format!("there is no scenario \"{}\"", spot.run)))?;
             let script = Script::read(text).map_err(Complaint)?;
             made = record(name, &script, bug.map(|bug| bug.by))?;
@@ -197,7 +197,7 @@ fn messages(recording: &Recording, at: usize) -> Value {
 /// The formats that a run can be saved in.
 fn exports(recording: &Recording) -> Vec<&'static str> {
     let scenario = recording.scenario.is_some().then_some(SCENARIO);
-    ["svg", "itf.json", "shiviz.log", "txt"].into_iter().chain(scenario).collect()
+    ["svg", "itf.json", "txt"].into_iter().chain(scenario).collect()
 }
 
 /// The file of the whole run in a format: its name and its text.

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{
     console::{count, plural},
-    verified::Verified,
+    verify::Verified,
 };
-use chinwag_render::{Scale, Series, chart};
+use chinwag_render::{Scale, Series, bar_chart, chart};
 
 /// The largest batch and interval that are drawn.
 const MOST: u32 = 20;
@@ -106,30 +106,21 @@ fn staleness() -> String {
 }
 
 fn lines(x_name: &str, y_name: &str, series: &[Series]) -> String {
-    let svg = chart(x_name, y_name, Scale::Linear, series).unwrap_or_else(|why| escape(&why));
-    // Only a standalone SVG file needs the namespace.
-    svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "")
+    inline(chart(x_name, y_name, Scale::Linear, series))
 }
 
-/// Bars from 0, one for each number, without axes.
+/// Draws one bar for each depth. `label` describes the picture to screen readers.
 fn bars(label: &str, numbers: &[u64]) -> String {
-    let width = 240.0;
-    let height = 70.0;
-    let most = numbers.iter().copied().max().unwrap_or(1).max(1) as f64;
-    let step = width / numbers.len().max(1) as f64;
-    let mut svg = format!(
-        "<svg role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {width} {height}\">",
-        escape(label)
-    );
-    for (depth, number) in numbers.iter().enumerate() {
-        let tall = (*number as f64 / most * height).max(0.5);
-        let x = depth as f64 * step;
-        let y = height - tall;
-        let wide = step * 0.85;
-        svg += &format!(
-            "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{wide:.1}\" height=\"{tall:.1}\">\
-             <title>depth {depth}: {number}</title></rect>"
-        );
-    }
-    svg + "</svg>"
+    inline(bar_chart(numbers)).replacen(
+        "<svg ",
+        &format!("<svg role=\"img\" aria-label=\"{}\" ", escape(label)),
+        1,
+    )
+}
+
+/// Returns a chart, or the reason for its absence, as a part of an HTML page.
+fn inline(chart: Result<String, String>) -> String {
+    let svg = chart.unwrap_or_else(|why| escape(&why));
+    // Only a standalone SVG file needs the namespace.
+    svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "")
 }

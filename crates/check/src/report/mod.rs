@@ -11,10 +11,10 @@ use crate::{
     console::{Ink, bytes, count, seconds},
     lab::Lab,
     matrix,
-    studied::Studied,
+    mutants::Studied,
     summary::{self, Conclusion, Vacuous},
     table, vacuity,
-    verified::Verified,
+    verify::Verified,
 };
 use chinwag_models::{
     explain,

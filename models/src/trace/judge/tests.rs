@@ -17,6 +17,7 @@ use chinwag::{
     telemetry::TraceInput,
     wire::{ClusterId, Codec},
 };
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type S = Instrumented<Counter>;
 
@@ -37,7 +38,7 @@ struct Run {
     asked: [u64; CLIENTS],
     /// Maximum number of requests of each client.
     asks_max: u64,
-    chance: u64,
+    random: Xoshiro256PlusPlus,
 }
 
 impl Run {
@@ -60,7 +61,7 @@ impl Run {
             outstanding: [(); CLIENTS].map(|()| None),
             asked: [0; CLIENTS],
             asks_max: u64::MAX,
-            chance: seed,
+            random: Xoshiro256PlusPlus::seed_from_u64(seed),
         }
     }
 
@@ -75,11 +76,8 @@ impl Run {
         run
     }
 
-    /// Below `end`; the same in every run with one seed (splitmix64).
     fn below(&mut self, end: usize) -> usize {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.chance ^ self.chance >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        ((mixed ^ mixed >> 27) % end as u64) as usize
+        self.random.random_range(0..end)
     }
 
     fn ask(&mut self) {

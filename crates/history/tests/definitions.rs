@@ -1,6 +1,7 @@
 //! All small histories, and literal definitions of the checked guarantees.
 
-use chinwag_history::{Access, ConsistencyModel, History, Outcome, Recorder, Store};
+use crate::spec::{Access, Store};
+use chinwag_history::{ConsistencyModel, History, Outcome, Recorder};
 use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 //! same history.
 
 use chinwag_history::{History, Outcome, Recorder};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 /// How a store settles concurrent writes of one key.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -127,7 +128,7 @@ type Stamp = (u64, usize);
 
 struct World {
     plan: Plan,
-    random: u64,
+    random: Xoshiro256PlusPlus,
     written: u64,
     logs: Vec<Vec<Entry>>,
     /// For each session, the number of arrived entries of each other session, the value of each key, and its
@@ -141,7 +142,7 @@ impl World {
     fn of(plan: &Plan) -> Self {
         Self {
             plan: *plan,
-            random: plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            random: Xoshiro256PlusPlus::seed_from_u64(plan.seed),
             written: 0,
             logs: vec![Vec::new(); plan.sessions],
             arrived: vec![vec![0; plan.sessions]; plan.sessions],
@@ -151,11 +152,7 @@ impl World {
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        // Marsaglia's xorshift.
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        (self.random >> 11) as usize % bound
+        self.random.random_range(0..bound)
     }
 
     /// A session hears of another, and then does one transaction.

@@ -1,17 +1,14 @@
 //! Files of histories: all formats give the same verdict, and an invalid line is reported with its number.
 
 use chinwag_history::{
-    Access, ConsistencyModel, HistoryError, HistoryTester, Outcome, Recorder, Store, Verdict,
-    check,
+    ConsistencyModel, HistoryError, Outcome, Recorder, Verdict, check,
     formats::{self, Format},
 };
 use proptest::prelude::*;
-use stateright::semantics::ConsistencyTester;
 use std::{fs, path::Path};
 
 fn file(name: &str) -> String {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/history/tests/histories").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories").join(name);
     fs::read_to_string(path).expect("the examples are there")
 }
 
@@ -309,24 +306,8 @@ fn deep_nesting_is_refused_without_stack_overflow() {
 }
 
 #[test]
-fn the_tester_judges_transactions_for_stateright() -> Result<(), String> {
-    type Tester = HistoryTester<u8, char, u8>;
-    fn holds(tester: &Tester) -> bool {
-        ConsistencyTester::<u8, Store<char, u8>>::is_consistent(tester)
-    }
-    let mut tester = Tester::new(ConsistencyModel::Causal, None);
-    tester.on_invoke(0, vec![Access::Write('x', 1), Access::Write('y', 1)])?;
-    // The write has not returned, but a read has seen it.
-    tester.on_invret(1, vec![Access::Read('x')], vec![Some(1)])?;
-    assert!(holds(&tester));
-    tester.on_invret(1, vec![Access::Read('y')], vec![None])?;
-    assert!(!holds(&tester));
-    Ok(())
-}
-
-#[test]
 #[should_panic(expected = "x=1 is written twice")]
-fn tester_does_not_guess_between_equal_values() {
+fn recorder_does_not_guess_between_equal_values() {
     let mut recorder = Recorder::new();
     recorder.begin("a", Outcome::Committed, 0).write("x", "1");
     recorder.begin("b", Outcome::Committed, 0).write("x", "1");

@@ -2,8 +2,8 @@
 //! consistency and causal memory, and a literal search of all causal orders and all arbitrations for
 //! causal convergence.
 
-use super::definitions;
-use chinwag_history::{Access, ConsistencyModel, Pattern, Verdict, Violation, check};
+use super::{definitions, spec::Access};
+use chinwag_history::{ConsistencyModel, Pattern, Verdict, Violation, check};
 use chinwag_models::consistency::Level;
 use definitions::*;
 use proptest::prelude::*;

@@ -1,8 +1,11 @@
 //! The history checker on histories of stores whose verdict is known, from ten operations to a million.
 
-use super::stores;
+use super::{
+    spec::{Access, Store},
+    stores,
+};
 use chinwag_history::{
-    Access, ConsistencyModel, MEMORY_TRANSACTIONS_MAX, Store, Verdict, check,
+    ConsistencyModel, MEMORY_TRANSACTIONS_MAX, Verdict, check,
     formats::{self, Format},
 };
 use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};

@@ -1,6 +1,7 @@
 //! Tests of the history checker.
 
 mod definitions;
+mod spec;
 mod stores;
 
 mod formats;
