@@ -7,5 +7,5 @@
 set -eu
 cd "$(dirname "$0")/.."
 export CARGO_INCREMENTAL=1
-exec cargo mutants --package chinwag --file 'src/protocol/**' --test-package chinwag \
+exec cargo mutants --package chinwag --file 'src/protocol/**' --file 'src/types/**' --test-package chinwag \
   --baseline skip --timeout 600 --cargo-arg=--test=library "$@"

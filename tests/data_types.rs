@@ -8,7 +8,7 @@ use chinwag::{
         OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
         data::{Data, List, Map, Place, Register, Set, Sum},
     },
-    testing::commutativity::{Law, history::Move, history::World},
+    testing::commutativity::{CommutativityTest, history::Move, history::World},
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde::{Deserialize, Serialize};
@@ -380,7 +380,12 @@ fn updates_with_many_changes_obey_the_law() {
         batches.iter().map(|steps| Batch { view: view.clone(), steps: steps.clone() }).collect()
     };
 
-    Law::new().operations(operations).queries([()]).updates_before(2).histories(100).check();
+    CommutativityTest::new()
+        .operations(operations)
+        .queries([()])
+        .updates_before(2)
+        .histories(100)
+        .check();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use chinwag::{
         data::{self, Data},
         *,
     },
-    testing::commutativity::{Law, UPDATES_BEFORE},
+    testing::commutativity::{CommutativityTest, UPDATES_BEFORE},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -66,10 +66,10 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
     others.into_iter().chain(pull).collect()
 }
 
-fn registers() -> Law<Store> {
+fn registers() -> CommutativityTest<Store> {
     let get = |key: &str| StoreQuery::Get(key.into());
     let keys = StoreQuery::Keys(Page::default());
-    Law::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
+    CommutativityTest::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
 }
 
 /// Returns a post, and a reply to the last post. If there is none, the reply refers to an unknown post.
@@ -151,7 +151,7 @@ impl Service for Nested {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn data_types_keep_the_law_when_they_are_nested() {
-    Law::<Nested>::new()
+    CommutativityTest::<Nested>::new()
         .operations(|nested| {
             let leaves = nested.0.iter().flat_map(|(_, inner)| inner.iter());
             let places =
@@ -168,18 +168,21 @@ fn data_types_keep_the_law_when_they_are_nested() {
 #[test]
 fn shipped_services_obey_the_law() {
     let tried = [
-        Law::<Counter>::new().operations(|_| vec![1, -2, i64::MAX, i64::MIN]).queries([()]).check(),
-        Law::<OrSet>::new().operations(|_| or_set_operations()).queries([()]).check(),
+        CommutativityTest::<Counter>::new()
+            .operations(|_| vec![1, -2, i64::MAX, i64::MIN])
+            .queries([()])
+            .check(),
+        CommutativityTest::<OrSet>::new().operations(|_| or_set_operations()).queries([()]).check(),
         registers().check(),
-        Law::<BulletinBoard>::new().operations(posts).queries([()]).check(),
+        CommutativityTest::<BulletinBoard>::new().operations(posts).queries([()]).check(),
     ];
     assert!(tried.iter().all(|tried| tried.updates_before == UPDATES_BEFORE), "{tried:?}");
     let entries = StoreQuery::Entries(Page::default());
-    Law::<Store>::new().operations(mixed).queries([entries]).check();
+    CommutativityTest::<Store>::new().operations(mixed).queries([entries]).check();
 }
 
 /// Checks a service that breaks the law, and returns the message of the panic.
-fn broken<S: Service>(law: Law<S>) -> String {
+fn broken<S: Service>(law: CommutativityTest<S>) -> String {
     let end = catch_unwind(AssertUnwindSafe(|| law.check()));
     *end.expect_err("the service breaks the law").downcast().expect("a panic has a text")
 }
@@ -188,9 +191,13 @@ fn broken<S: Service>(law: Law<S>) -> String {
 fn services_that_break_the_law_are_found() {
     let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
     let broken = [
-        broken(Law::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
-        broken(Law::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()])),
-        broken(Law::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()])),
+        broken(CommutativityTest::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
+        broken(
+            CommutativityTest::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()]),
+        ),
+        broken(
+            CommutativityTest::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()]),
+        ),
     ];
     for text in broken {
         assert!(text.contains("two causal orders of the same updates"), "{text}");
@@ -218,7 +225,9 @@ impl Service for Arrivals {
 
 #[test]
 fn missing_methods_are_named() {
-    let text = |query| broken(Law::<Arrivals>::new().operations(|_| vec![()]).queries([query]));
+    let text = |query| {
+        broken(CommutativityTest::<Arrivals>::new().operations(|_| vec![()]).queries([query]))
+    };
     assert!(text(true).contains("needs `Service::merge_duplicate`"), "{}", text(true));
     assert!(text(false).contains("`Service::resize_timestamps` leaves"), "{}", text(false));
 }
@@ -266,7 +275,8 @@ fn an_order_dependent_assignment_is_found_every_time() {
         list.0.keys().flat_map(changes).chain([TodoOp::Add("milk".into())]).collect()
     };
     for _ in 0..100 {
-        let text = broken(Law::<TodoList>::new().operations(operations).queries([()]));
+        let text =
+            broken(CommutativityTest::<TodoList>::new().operations(operations).queries([()]));
         // The shortest history: one item, and two clients that check it off and on.
         let updates: Vec<_> = text.lines().filter(|line| line.contains(" prev ")).collect();
         assert_eq!(updates.len(), 6, "{text}");
@@ -297,7 +307,7 @@ impl Service for Heaviest {
 
 #[test]
 fn update_of_a_new_session_takes_effect_if_promised() {
-    let law = || Law::<Heaviest>::new().operations(|_| vec![1, 2]).queries([()]);
+    let law = || CommutativityTest::<Heaviest>::new().operations(|_| vec![1, 2]).queries([()]);
     law().check();
     let text = broken(law().new_sessions_take_effect(|value, op| value.2 == *op));
     assert!(text.contains("the last of these updates has no effect"), "{text}");
@@ -313,7 +323,8 @@ fn update_of_a_new_session_takes_effect_if_promised() {
 
 #[test]
 fn a_seed_repeats_the_random_histories() {
-    let law = || Law::<Counter>::new().operations(|_| vec![1]).queries([()]).histories(10);
+    let law =
+        || CommutativityTest::<Counter>::new().operations(|_| vec![1]).queries([()]).histories(10);
     let tried = law().check();
     assert_eq!(law().seed(tried.seed).check(), tried);
 }

@@ -3,7 +3,7 @@
 use crate::common::hosts;
 use chinwag::{
     AppliedUpdate, Datum, Service, Timestamp,
-    encoding::{DEPTH_MAX, Likeness, ValueDigest},
+    encoding::{DEPTH_MAX, DigestComparison, ValueDigest},
     host::{Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
     protocol::{ClientId, Membership, Sender},
     storage::MemoryStorage,
@@ -39,7 +39,7 @@ fn digest<T: Datum + Default>(value: T) -> ValueDigest {
     ValueDigest::of(&With(value), &Timestamp::zero(1)).unwrap().unwrap()
 }
 
-fn likeness<T: Datum + Default>(a: T, b: T) -> Likeness {
+fn likeness<T: Datum + Default>(a: T, b: T) -> DigestComparison {
     digest(a).compare(&digest(b))
 }
 
@@ -116,7 +116,7 @@ proptest! {
         (numbers, shuffled) in vec(any::<u16>(), 0..20)
             .prop_flat_map(|numbers| (Just(numbers.clone()), Just(numbers).prop_shuffle()))
     ) {
-        prop_assert_eq!(likeness(unordered(&numbers), unordered(&shuffled)), Likeness::Equal);
+        prop_assert_eq!(likeness(unordered(&numbers), unordered(&shuffled)), DigestComparison::Equal);
     }
 
     #[test]
@@ -124,7 +124,7 @@ proptest! {
         let digests: Vec<_> = values.iter().cloned().map(digest).collect();
         for (a, of_a) in values.iter().zip(&digests) {
             for (b, of_b) in values.iter().zip(&digests) {
-                let expected = if a == b { Likeness::Equal } else { Likeness::Different };
+                let expected = if a == b { DigestComparison::Equal } else { DigestComparison::Different };
                 prop_assert_eq!(of_a.compare(of_b), expected, "{:?} {:?}", a, b);
             }
         }
@@ -146,7 +146,7 @@ fn order_in_lists_counts() {
         likeness(HashMap::from([(1, 1), (2, 2)]), HashMap::from([(1, 2), (2, 1)])),
     ];
 
-    assert_eq!(found, [Likeness::Different; 9]);
+    assert_eq!(found, [DigestComparison::Different; 9]);
 }
 
 #[test]
@@ -158,14 +158,14 @@ fn variants_with_equal_content_differ() {
         Cancelled,
     }
 
-    assert_eq!(likeness(State::Paid, State::Cancelled), Likeness::Different);
+    assert_eq!(likeness(State::Paid, State::Cancelled), DigestComparison::Different);
 }
 
 #[test]
 fn equal_numbers_and_maps_have_equal_digests() {
-    assert_eq!(likeness(0.0, -0.0), Likeness::Equal);
-    assert_eq!(likeness(f64::NAN, -f64::NAN), Likeness::Equal);
-    assert_eq!(likeness(0.3, 0.1 + 0.2), Likeness::Different);
+    assert_eq!(likeness(0.0, -0.0), DigestComparison::Equal);
+    assert_eq!(likeness(f64::NAN, -f64::NAN), DigestComparison::Equal);
+    assert_eq!(likeness(0.3, 0.1 + 0.2), DigestComparison::Different);
     assert_eq!(digest(HashMap::from([(1, 2), (3, 4)])), digest(BTreeMap::from([(1, 2), (3, 4)])));
 }
 
@@ -184,7 +184,10 @@ impl From<Bag> for Vec<u8> {
 fn unknown_collection_is_neither_list_nor_set() {
     let found = [[1, 2], [2, 1], [1, 3]].map(|other| likeness(Bag(vec![1, 2]), Bag(other.into())));
 
-    assert_eq!(found, [Likeness::Equal, Likeness::Reordered, Likeness::Different]);
+    assert_eq!(
+        found,
+        [DigestComparison::Equal, DigestComparison::Reordered, DigestComparison::Different]
+    );
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

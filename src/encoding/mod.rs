@@ -24,9 +24,9 @@ mod value_digest;
 pub(crate) use compact::Append;
 pub use error::DataError;
 pub use strict_json::check_json_fields;
-pub use value_digest::{Likeness, ValueDigest};
+pub use value_digest::{DigestComparison, ValueDigest};
 
-use crate::protocol::{Datum, Encoding, Service};
+use crate::types::{Datum, Encoding, Service};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum nesting of an operation or a query in the self-describing encoding. Each struct, collection, tuple

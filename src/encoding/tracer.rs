@@ -7,7 +7,7 @@
 //!
 //! The output is part of the disk format, so a new sample needs a new format version.
 
-use crate::protocol::{Encoding, Service};
+use crate::types::{Encoding, Service};
 use serde::{
     Deserializer,
     de::{

@@ -7,7 +7,7 @@
 use super::{
     DEPTH_MAX, DataError, erased::ErasedService, is_compact, sequence_order::SequenceOrder,
 };
-use crate::protocol::{Service, Timestamp};
+use crate::types::{Service, Timestamp};
 use serde::{Deserialize, Serialize, Serializer, ser};
 use sha2::{Digest, Sha256};
 use std::{
@@ -28,7 +28,7 @@ pub struct ValueDigest {
 
 /// The result of comparing two digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Likeness {
+pub enum DigestComparison {
     /// The values are equal.
     Equal,
     /// The values differ.
@@ -64,13 +64,13 @@ impl ValueDigest {
     }
 
     /// Compares the digests of two values with the same types and the same value timestamp.
-    pub fn compare(&self, other: &Self) -> Likeness {
+    pub fn compare(&self, other: &Self) -> DigestComparison {
         if self.content != other.content {
-            Likeness::Different
+            DigestComparison::Different
         } else if self.exact != other.exact {
-            Likeness::Reordered
+            DigestComparison::Reordered
         } else {
-            Likeness::Equal
+            DigestComparison::Equal
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     encoding::{from_secret_toml, secret_file_name},
     http::{
-        budget::{Client, stranger},
+        budget::{Client, anonymous},
         problem::Problem,
     },
     protocol::Service,
@@ -153,7 +153,7 @@ impl Rights {
                 None
             }
         };
-        let address = stranger(from.unwrap_or(Ipv4Addr::UNSPECIFIED.into())).1;
+        let address = anonymous(from.unwrap_or(Ipv4Addr::UNSPECIFIED.into())).1;
         let name = token.as_ref().map(|token| Arc::clone(&token.name)).unwrap_or_default();
         Ok(Self { token, client: (Some(name), address) })
     }

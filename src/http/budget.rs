@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 /// All addresses of a token can hold this multiple of the free amount, which is three quarters of all.
 const TOKEN_FACTOR: usize = 3;
 
-/// The holder of a share: the name of a token, and an address. A *stranger* has no name, because the server
+/// The holder of a share: the name of a token, and an address. An *anonymous* client has no name, because the server
 /// has not accepted a request of it.
 pub type Client = (Option<Arc<str>>, IpAddr);
 
-/// Returns the stranger at this address. IPv6 addresses count by their network, because one machine can use
+/// Returns the anonymous client here. IPv6 addresses count by their network, because one machine can use
 /// all addresses of its network.
-pub fn stranger(address: IpAddr) -> Client {
+pub fn anonymous(address: IpAddr) -> Client {
     match address.to_canonical() {
         IpAddr::V6(address) => (None, Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into()),
         address => (None, address),

@@ -12,10 +12,11 @@ use std::{
 use tokio::sync::oneshot;
 
 /// Maximum number of connections without an accepted request, including those in a TLS handshake.
-const STRANGERS_MAX: usize = 2_048;
+const ANONYMOUS_MAX: usize = 2_048;
 
-/// On a full server, strangers keep one in this number of connections, because every client begins as one.
-const STRANGERS_ONE_IN: usize = 8;
+/// On a full server, anonymous clients keep one in this number of connections, because every client begins
+/// as one.
+const ANONYMOUS_ONE_IN: usize = 8;
 
 /// The open connections of a server.
 pub struct Connections {
@@ -30,7 +31,7 @@ type Closer = oneshot::Sender<()>;
 struct Table {
     /// The connections of each client by their numbers, which rise with time. Invariant: no map is empty.
     clients: BTreeMap<Client, BTreeMap<u64, Closer>>,
-    /// The number of connections for each name of a token, and for strangers.
+    /// The number of connections for each name of a token, and for anonymous clients.
     counts: BTreeMap<Option<Arc<str>>, usize>,
     opened: u64,
 }
@@ -50,8 +51,8 @@ impl Connections {
         Arc::new(Self { count_max, table: Mutex::default() })
     }
 
-    /// Adds the connection of a stranger, and closes another one if there is no room. The receiver completes
-    /// when the new connection must close.
+    /// Adds the connection of an anonymous client, and closes another one if there is no room. The receiver
+    /// completes when the new connection must close.
     pub fn open(self: &Arc<Self>, client: Client) -> (Connection, oneshot::Receiver<()>) {
         let mut table = lock(&self.table);
         if let Some((other, number)) = table.first_to_close(self.count_max) {
@@ -73,13 +74,13 @@ impl Connections {
 }
 
 impl Table {
-    /// Chooses strangers or the token with the most connections, and then its address with the most.
+    /// Chooses anonymous clients or the token with the most connections, and then its address with the most.
     fn first_to_close(&self, count_max: usize) -> Option<(Client, u64)> {
-        let strangers = self.counts.get(&None).copied().unwrap_or(0);
-        if strangers < STRANGERS_MAX && self.counts.values().sum::<usize>() < count_max {
+        let anonymous = self.counts.get(&None).copied().unwrap_or(0);
+        if anonymous < ANONYMOUS_MAX && self.counts.values().sum::<usize>() < count_max {
             return None;
         }
-        let token = if strangers >= (count_max / STRANGERS_ONE_IN).clamp(1, STRANGERS_MAX) {
+        let token = if anonymous >= (count_max / ANONYMOUS_ONE_IN).clamp(1, ANONYMOUS_MAX) {
             &None
         } else {
             self.counts.iter().max_by_key(|(token, count)| (token.is_some(), **count))?.0
@@ -111,7 +112,7 @@ impl Table {
 }
 
 impl Connection {
-    /// Returns the client of the last accepted request, or a stranger.
+    /// Returns the client of the last accepted request, or an anonymous one.
     pub fn client(&self) -> Client {
         lock(&self.client).clone()
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     http::{
-        budget::{Budget, stranger},
+        budget::{Budget, anonymous},
         connections::{Connection, Connections},
         credentials::Credentials,
         socket::Socket,
@@ -132,7 +132,7 @@ impl Listener {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let (connection, closed) = connections.open(stranger(from.ip()));
+            let (connection, closed) = connections.open(anonymous(from.ip()));
             let listener = Arc::clone(&self);
             tokio::spawn(async move {
                 select(closed, pin!(listener.serve(stream, from, Arc::new(connection)))).await;

@@ -58,7 +58,7 @@ pub struct Request {
 pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listening> {
     // These pages never block, so they are served even if the system allows no further thread.
     start(socket::listen(address)?, move |request| {
-        future::ready(match (request.page(), request.stranger()) {
+        future::ready(match (request.page(), request.refuse_remote()) {
             (Err(refusal), _) | (Ok("/state"), Some(refusal)) => refusal,
             (Ok(path), _) => pages.get(path),
         })
@@ -120,7 +120,7 @@ impl Request {
 
     /// Refuses a request that does not come from this machine, or that is not addressed to it. A page of
     /// another site whose name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site.
-    pub fn stranger(&self) -> Option<Response> {
+    pub fn refuse_remote(&self) -> Option<Response> {
         let ConnectInfo::<SocketAddr>(from) =
             self.head.extensions.get().expect("the listener adds it");
         let LocalAddress(to) = self.head.extensions.get().expect("the listener adds it");

@@ -12,12 +12,6 @@
 //!
 //! Read [`rules`] first: every decision by name. Then `replica_manager/`, from `mod.rs` downwards.
 
-mod migration;
-mod model;
-
-pub use migration::MigrateFrom;
-use pending::Pending;
-
 mod effects;
 mod feed;
 mod front_end;
@@ -25,17 +19,13 @@ mod limits;
 mod membership;
 mod message;
 mod node;
-mod panics;
 mod pending;
 mod phase;
 mod record;
 mod replica;
 mod replica_manager;
-mod request_id;
 pub mod rules;
 mod sequencer;
-mod service;
-mod timestamp;
 
 pub use effects::{Destination, Effects, Event, Sender, Timer};
 pub use feed::{Feed, Unseen};
@@ -45,25 +35,21 @@ pub use limits::{
 };
 pub use membership::{Membership, REPLACEABLE_MAX};
 pub use message::{Gossip, Message, Refusal, Watermarks};
-pub use model::model;
 pub use node::{Input, Node, NodeState};
-pub(crate) use panics::panic_message;
-#[doc(hidden)]
-pub use panics::validate;
-pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
-pub use record::{LogRecord, ProcessedRecord, RecordKey, Update};
+pub use record::{LogRecord, ProcessedRecord, Update};
 pub use replica::{Change, ClusterSecret, RESTORES_MAX, Replica, Restore};
 pub use replica_manager::{ManagerState, ReplicaManager, WaitingQuery};
-pub use request_id::{ClientId, RequestId, Serial};
 pub use rules::Rules;
 pub use sequencer::{
     BARRIER_TRIES_MAX, Ballot, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX, Proposal, Sequencing,
     View, Votes,
 };
-pub(crate) use service::reason_to_decline;
-pub use service::{
-    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Model, Order, Request, Service,
-    ServiceTypes,
+
+pub use crate::types::{
+    AppliedUpdate, ClientId, Datum, Encoding, Hashable, Interruption, MigrateFrom, Migrations,
+    Model, Order, PANIC_TEXT_MAX, RecordKey, ReplicaId, Request, RequestId, Serial, Service,
+    ServicePanic, ServiceTypes, Timestamp, model, validate,
 };
-pub use timestamp::{ReplicaId, Timestamp};
+pub(crate) use crate::types::{panic_message, reason_to_decline};
+use pending::Pending;

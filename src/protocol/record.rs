@@ -1,21 +1,10 @@
 //! Updates and their log records. `message.rs` has the messages that carry them.
 
-use super::{ReplicaId, RequestId, Serial, Service, Timestamp};
+use super::{RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
 use crate::protocol::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, fmt, sync::Arc};
-
-/// The identity of a log record: the replica that made it, and its number there.
-///
-/// An update that several replicas have accepted has several records.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RecordKey {
-    /// The replica that accepted the update.
-    pub origin: ReplicaId,
-    /// The entry of `origin` in the timestamp of the record. The first record of each replica has 1.
-    pub seq: u64,
-}
 
 /// A request to change the data.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -105,13 +94,6 @@ pub(super) fn records_cmp<S: Hashable>(
         origins.then_with(|| x.ts.total_cmp(&y.ts)).then_with(|| update_cmp(&x.update, &y.update))
     });
     pairs.fold(a.len().cmp(&b.len()), Ordering::then)
-}
-
-/// `rm1:2`.
-impl fmt::Debug for RecordKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}:{}", self.origin, self.seq)
-    }
 }
 
 /// `fe0#3 Add(1) after [0,0]`.

@@ -26,7 +26,7 @@ use tracing::warn;
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
 /// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(10);
+const ANSWER_BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
 /// The pause after a socket error.
 pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
@@ -101,7 +101,9 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             let bytes = &buffer[..length];
             let now = clock.now();
             host.handle_input(now, Input::Datagram { from, bytes })?;
-            if now > *batch_began.get_or_insert(now) + ANSWERS_WITHIN && host.has_queued_answer() {
+            if now > *batch_began.get_or_insert(now) + ANSWER_BATCH_DURATION_MAX
+                && host.has_queued_answer()
+            {
                 break;
             }
             wait = Duration::ZERO;

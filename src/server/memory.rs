@@ -23,7 +23,7 @@ pub const MEMORY_PERCENT_MAX: u64 = 60;
 const RECORD_BYTES: i64 = 500;
 
 /// If the free memory has grown by this number of bytes, the allocator has returned memory to the system.
-const GIVEN_BACK: i64 = 16 << 20;
+const RELEASED_BYTES: i64 = 16 << 20;
 
 /// The limits of this process, and how near to them it has come.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Memory {
 
     fn fitting(&mut self, headroom: i64, records: u64) -> u64 {
         let (least, _) = self.least;
-        if headroom < least || headroom > least.saturating_add(GIVEN_BACK) {
+        if headroom < least || headroom > least.saturating_add(RELEASED_BYTES) {
             self.least = (headroom, records);
         }
         let (least, records) = self.least;

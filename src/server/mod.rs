@@ -226,7 +226,7 @@ impl<S: Service> Server<S> {
         for (reason, count) in transport.dropped() {
             match reason {
                 // Every first contact begins with such a datagram.
-                SealError::Unproved => debug!(count, "{id:?}: dropped: {reason}"),
+                SealError::UnvalidatedAddress => debug!(count, "{id:?}: dropped: {reason}"),
                 _ => info!(count, "{id:?}: dropped: {reason}"),
             }
         }

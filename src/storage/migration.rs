@@ -32,7 +32,11 @@ fn recover_earlier(
     snapshot: Option<&[u8]>,
     batches: &[Vec<u8>],
 ) -> Result<Replica<ErasedService>, StateError> {
-    Ok(earlier.migrate(earlier.table().scope(|| recover(node, snapshot, batches))?))
+    let mut replica = earlier.table().scope(|| recover(node, snapshot, batches))?;
+    for (value, op) in earlier.migrations() {
+        replica = replica.migrated(value, op);
+    }
+    Ok(replica)
 }
 
 /// Recovers a replica from a backup or a copy, for a cluster with this number of writable replicas.

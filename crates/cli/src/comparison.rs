@@ -2,7 +2,7 @@
 
 use chinwag::{
     ReplicaId, Timestamp,
-    encoding::{Likeness, ValueDigest},
+    encoding::{DigestComparison, ValueDigest},
     protocol::ServiceTypes,
     wire::{NoDigest, ValueReport},
 };
@@ -146,12 +146,17 @@ impl Comparison {
         let mut distinct: Vec<(ReplicaId, ValueDigest)> = Vec::new();
         let mut groups: Vec<(ValueDigest, Vec<ReplicaId>)> = Vec::new();
         for (id, digest) in digests {
-            match groups.iter_mut().find(|(other, _)| digest.compare(other) != Likeness::Different)
+            match groups
+                .iter_mut()
+                .find(|(other, _)| digest.compare(other) != DigestComparison::Different)
             {
                 Some((_, group)) => group.push(*id),
                 None => groups.push((*digest, vec![*id])),
             }
-            match distinct.iter().find(|(_, other)| digest.compare(other) == Likeness::Equal) {
+            match distinct
+                .iter()
+                .find(|(_, other)| digest.compare(other) == DigestComparison::Equal)
+            {
                 Some((other, _)) => self.join(*other, *id),
                 None => {
                     self.unequal.extend(distinct.iter().map(|(other, _)| (*other, *id)));
@@ -161,8 +166,9 @@ impl Comparison {
         }
         for (id, digest) in digests {
             let member = self.replicas.get_mut(id).expect("only members are asked");
-            member.is_reordered |=
-                distinct.iter().any(|(_, other)| digest.compare(other) == Likeness::Reordered);
+            member.is_reordered |= distinct
+                .iter()
+                .any(|(_, other)| digest.compare(other) == DigestComparison::Reordered);
         }
         let known = self.difference.as_ref().map_or(0, |(_, groups)| groups.concat().len());
         if groups.len() > 1 && digests.len() > known {

@@ -49,7 +49,7 @@ pub fn serve(main: &Path) -> io::Result<SocketAddr> {
 }
 
 fn respond(request: &Request, looks: &Looks) -> Response {
-    if let Some(refusal) = request.stranger() {
+    if let Some(refusal) = request.refuse_remote() {
         return refusal;
     }
     match request.page() {

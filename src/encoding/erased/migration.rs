@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     encoding::{self, DataError, Origin},
-    protocol::{MigrateFrom, Migrations, Replica, Service, ServicePanic},
+    types::{MigrateFrom, Migrations, Service, ServicePanic},
 };
 use std::any::Any;
 
@@ -110,12 +110,11 @@ impl Earlier {
         answer.0.append(&mut bytes).ok().map(|()| bytes)
     }
 
-    /// Migrates a replica of the earlier version. The result contains data of the present version.
-    pub fn migrate(&self, mut replica: Replica<ErasedService>) -> Replica<ErasedService> {
-        for step in &self.steps {
-            replica = replica.migrated(step.value, step.op);
-        }
-        replica
+    /// Returns the migrations of the value and of an operation, for each version after the earlier one.
+    pub fn migrations(
+        &self,
+    ) -> impl Iterator<Item = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> ErasedOp)> {
+        self.steps.iter().map(|step| (step.value, step.op))
     }
 
     fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {

@@ -27,9 +27,7 @@ pub(crate) use migration::Earlier;
 pub use table::ServiceTable;
 
 use super::{DataError, Origin};
-use crate::protocol::{
-    AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Timestamp,
-};
+use crate::types::{AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{any::Any, fmt, marker::PhantomData, sync::Arc};
 

@@ -4,7 +4,7 @@
 use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed};
 use crate::{
     encoding::{self, DataError, Origin, ValueDigest, tracer},
-    protocol::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Timestamp},
+    types::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Timestamp},
 };
 use serde::de::Error;
 use std::{

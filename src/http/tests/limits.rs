@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     http::{
-        budget::{Budget, Client, stranger},
+        budget::{Budget, Client, anonymous},
         connections::Connections,
         sessions::SESSIONS_MAX,
         socket::Socket,
@@ -62,14 +62,14 @@ fn client_waits_only_behind_its_own_requests() {
 
 #[test]
 fn full_server_closes_connections_of_the_greediest() {
-    for greedy in [client("b", 1), client("a", 2), stranger([10, 0, 0, 1].into())] {
+    for greedy in [client("b", 1), client("a", 2), anonymous([10, 0, 0, 1].into())] {
         let connections = Connections::new(32);
         let open = |client: &Client| {
-            let (connection, closed) = connections.open(stranger(client.1));
+            let (connection, closed) = connections.open(anonymous(client.1));
             connection.assign(client);
             (connection, closed)
         };
-        let mut all = vec![open(&client("a", 1)), open(&stranger([10, 0, 0, 9].into()))];
+        let mut all = vec![open(&client("a", 1)), open(&anonymous([10, 0, 0, 9].into()))];
 
         all.extend((0..100).map(|_| open(&greedy)));
 
@@ -86,7 +86,7 @@ fn first_error(operation: impl AsyncFn(&mut Socket) -> std::io::Result<()>) -> E
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.write_all(&[b'x'; 40_000]).unwrap();
         let (stream, from) = listener.accept().await.unwrap();
-        let connection = Arc::new(Connections::new(1).open(stranger(from.ip())).0);
+        let connection = Arc::new(Connections::new(1).open(anonymous(from.ip())).0);
         let mut socket = Socket::new(stream, connection, Budget::new(50_000), Duration::ZERO);
         loop {
             if let Err(error) =

@@ -26,12 +26,12 @@ const DROPPED_AT_ONCE: usize = 16;
 #[derive_where::derive_where(Debug; T)]
 pub struct Channel<T> {
     inner: T,
-    sealer: Option<SecureChannel>,
+    secure_channel: Option<SecureChannel>,
     dropped: BTreeMap<SealError, u64>,
     #[derive_where(skip)]
     on_drop: Option<Box<dyn FnMut(SealError) + Send + Sync>>,
     /// The reason for dropped datagrams, for each address to which this channel sends.
-    obstacles: BTreeMap<SocketAddr, LinkError>,
+    link_errors: BTreeMap<SocketAddr, LinkError>,
     buffer: Vec<u8>,
     /// The only process that may use the channel of a client.
     owner: Option<Process>,
@@ -42,14 +42,14 @@ pub struct Channel<T> {
 
 impl<T: Transport> Channel<T> {
     /// Wraps a transport, and encrypts its datagrams if there is a sealer.
-    pub fn new(inner: T, sealer: Option<SecureChannel>) -> Self {
+    pub fn new(inner: T, secure_channel: Option<SecureChannel>) -> Self {
         let buffer = vec![0; SEALED_BYTES_MAX + 1];
         Self {
             inner,
-            sealer,
+            secure_channel,
             dropped: BTreeMap::new(),
             on_drop: None,
-            obstacles: BTreeMap::new(),
+            link_errors: BTreeMap::new(),
             buffer,
             keys: None,
             reload: None,
@@ -71,7 +71,9 @@ impl<T: Transport> Channel<T> {
     /// Begins a session of a client, and returns its identifier: see [`SecureChannel::begin_session`].
     pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
         self.update_keys();
-        self.sealer.as_mut().map_or(seed, |sealer| sealer.begin_session(seed))
+        self.secure_channel
+            .as_mut()
+            .map_or(seed, |secure_channel| secure_channel.begin_session(seed))
     }
 
     /// Makes the channel fail in other processes. The child of a `fork` would encrypt with the nonces of its
@@ -115,7 +117,10 @@ impl<T: Transport> Channel<T> {
     }
 
     fn update_keys(&mut self) {
-        let (Some((keys, used)), Some(sealer)) = (&mut self.keys, &mut self.sealer) else { return };
+        let (Some((keys, used)), Some(secure_channel)) = (&mut self.keys, &mut self.secure_channel)
+        else {
+            return;
+        };
         if self.reload.as_ref().is_some_and(|asked| asked.swap(false, Ordering::Relaxed)) {
             match keys.reload() {
                 Ok(()) => info!("read the key ring again: {:?}", keys.ring().keys()),
@@ -124,7 +129,7 @@ impl<T: Transport> Channel<T> {
         }
         if *used != keys.version() {
             *used = keys.version();
-            sealer.change_keys(keys.ring());
+            secure_channel.change_keys(keys.ring());
         }
     }
 }
@@ -132,8 +137,10 @@ impl<T: Transport> Channel<T> {
 impl<T: Transport> Transport for Channel<T> {
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         self.check_owner()?;
-        let Some(sealer) = &mut self.sealer else { return self.inner.send(to, bytes) };
-        match sealer.seal(to, bytes) {
+        let Some(secure_channel) = &mut self.secure_channel else {
+            return self.inner.send(to, bytes);
+        };
+        match secure_channel.seal(to, bytes) {
             Ok(sealed) => self.inner.send(to, &sealed),
             Err(why) => {
                 self.count(why);
@@ -152,9 +159,11 @@ impl<T: Transport> Transport for Channel<T> {
         self.update_keys();
         let mut wait = wait;
         for _ in 0..DROPPED_AT_ONCE {
-            let Some(sealer) = &mut self.sealer else { return self.inner.receive(buffer, wait) };
+            let Some(secure_channel) = &mut self.secure_channel else {
+                return self.inner.receive(buffer, wait);
+            };
             let Some((length, from)) = self.inner.receive(&mut self.buffer, wait)? else { break };
-            match sealer.open(from, &self.buffer[..length]) {
+            match secure_channel.open(from, &self.buffer[..length]) {
                 Ok(Opened::Plain(plain)) => {
                     let length = plain.len().min(buffer.len());
                     buffer[..length].copy_from_slice(&plain[..length]);
@@ -169,8 +178,8 @@ impl<T: Transport> Transport for Channel<T> {
                 }
                 Err(why) => {
                     // Anyone can send datagrams, so only known addresses are remembered.
-                    let link_error = link_error_of(why).filter(|_| sealer.sends_to(from));
-                    self.obstacles.extend(link_error.map(|link_error| (from, link_error)));
+                    let link_error = link_error_of(why).filter(|_| secure_channel.sends_to(from));
+                    self.link_errors.extend(link_error.map(|link_error| (from, link_error)));
                     self.count(why);
                 }
             }
@@ -180,11 +189,11 @@ impl<T: Transport> Transport for Channel<T> {
     }
 
     fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
-        self.obstacles.pop_first()
+        self.link_errors.pop_first()
     }
 
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {
-        self.sealer.as_mut().is_some_and(|sealer| sealer.take_back(from))
+        self.secure_channel.as_mut().is_some_and(|secure_channel| secure_channel.take_back(from))
     }
 
     fn refused(&self) -> u64 {

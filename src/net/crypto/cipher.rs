@@ -1,6 +1,6 @@
 //! The keys of one process start, and the format of an encrypted datagram.
 //!
-//! `"CS" | version u8 | key u16 | boot u64 | number u48 | proof u64 | sealed | tag of 16 bytes`, numbers
+//! `"CS" | version u8 | key u16 | boot u64 | number u48 | cookie u64 | sealed | tag of 16 bytes`, numbers
 //! little-endian. `sealed` is the plain datagram without the first 12 bytes of its header, behind one byte:
 //! the kind, and above its five bits how many zeros were added at the end. The cluster is associated data, as
 //! is all that stands before.
@@ -57,7 +57,7 @@ pub(super) struct Header {
     pub key: u16,
     pub boot: u64,
     pub number: u64,
-    pub proof: u64,
+    pub cookie: u64,
 }
 
 impl Header {
@@ -71,7 +71,7 @@ impl Header {
             key: u16::from_le_bytes([header[3], header[4]]),
             boot: number(5, 13),
             number: number(13, 19),
-            proof: number(19, 27),
+            cookie: number(19, 27),
         })
     }
 
@@ -82,7 +82,7 @@ impl Header {
         bytes[3..5].copy_from_slice(&self.key.to_le_bytes());
         bytes[5..13].copy_from_slice(&self.boot.to_le_bytes());
         bytes[13..19].copy_from_slice(&self.number.to_le_bytes()[..6]);
-        bytes[19..].copy_from_slice(&self.proof.to_le_bytes());
+        bytes[19..].copy_from_slice(&self.cookie.to_le_bytes());
         bytes
     }
 }
@@ -138,19 +138,19 @@ impl Cipher {
 
 /// A secret of this boot of a replica, from which proofs of addresses are made.
 #[derive(Clone)]
-pub(super) struct ProofKey(Hkdf<Sha256>);
+pub(super) struct CookieKey(Hkdf<Sha256>);
 
-impl ProofKey {
+impl CookieKey {
     pub fn new(secret: &[u8; 32]) -> Self {
         Self(Hkdf::new(None, secret))
     }
 
     /// A token of eight bytes (a MAC) that is known only to a receiver of datagrams at this address.
-    pub fn proof(&self, generation: u64, boot: u64, address: std::net::SocketAddr) -> u64 {
+    pub fn cookie(&self, generation: u64, boot: u64, address: std::net::SocketAddr) -> u64 {
         let info = format!("{generation} {boot} {address}");
-        let mut proof = [0; 8];
-        self.0.expand(info.as_bytes(), &mut proof).expect("8 bytes can be derived");
+        let mut cookie = [0; 8];
+        self.0.expand(info.as_bytes(), &mut cookie).expect("8 bytes can be derived");
         // Zero means "no proof".
-        u64::from_le_bytes(proof).max(1)
+        u64::from_le_bytes(cookie).max(1)
     }
 }

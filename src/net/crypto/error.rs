@@ -19,14 +19,14 @@ pub enum SealError {
     NotAllowed,
     /// The datagram was sent to an earlier start of this process, or from an address that is not validated.
     /// The sender was asked to validate its address.
-    Unproved,
+    UnvalidatedAddress,
     /// The datagram is for another process.
     NotForUs,
     /// This process sent the datagram itself.
     Mine,
     /// An outgoing datagram cannot be encrypted: there is no key, or the receiving client has sent no
     /// request.
-    Unsealable,
+    EncryptionFailed,
 }
 
 impl SealError {
@@ -39,10 +39,10 @@ impl SealError {
             Self::Forged => "authentication failed",
             Self::Replayed => "replayed",
             Self::NotAllowed => "key not permitted",
-            Self::Unproved => "unvalidated address",
+            Self::UnvalidatedAddress => "unvalidated address",
             Self::NotForUs => "wrong receiver",
             Self::Mine => "sent by this process",
-            Self::Unsealable => "encryption failed",
+            Self::EncryptionFailed => "encryption failed",
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::{
     protocol::ClientId,
     wire::{self, ClusterId, Direction, WIRE_VERSION, payload::direction},
 };
-use cipher::{Cipher, Class, HEADER, Header, NUMBER_MAX, ProofKey, TAG};
+use cipher::{Cipher, Class, CookieKey, HEADER, Header, NUMBER_MAX, TAG};
 use senders::Senders;
 use std::{borrow::Cow, collections::BTreeMap, fmt, net::SocketAddr};
 
@@ -76,7 +76,7 @@ pub enum Role {
 #[derive(Default)]
 struct Route {
     /// The other side's proof of our address; zero: none yet.
-    proof: u64,
+    cookie: u64,
     /// The last plain datagram for this address, to be sent once there is a proof.
     last: Vec<u8>,
 }
@@ -119,7 +119,7 @@ impl SecureChannel {
             number: 0,
             ciphers: BTreeMap::new(),
             routes: BTreeMap::new(),
-            senders: Senders::new(ProofKey::new(secret)),
+            senders: Senders::new(CookieKey::new(secret)),
         }
     }
 
@@ -152,7 +152,7 @@ impl SecureChannel {
     /// ever done so.
     pub(crate) fn take_back(&mut self, from: &[SocketAddr]) -> bool {
         let is_proved = |address: &SocketAddr| {
-            self.routes.get(&canonical(*address)).is_some_and(|route| route.proof != 0)
+            self.routes.get(&canonical(*address)).is_some_and(|route| route.cookie != 0)
         };
         let none_left = !from.iter().any(is_proved);
         if none_left {
@@ -181,22 +181,22 @@ impl SecureChannel {
         let kind = *plain.get(wire::KIND_AT).ok_or(SealError::Length)?;
         let class = class(kind).ok_or(SealError::NotAllowed)?;
         if class == Class::Reply {
-            let receiver = self.senders.receiver(to).ok_or(SealError::Unsealable)?;
+            let receiver = self.senders.receiver(to).ok_or(SealError::EncryptionFailed)?;
             return self.seal_as(class, receiver.key, receiver.boot, plain);
         }
-        let key = self.ring.primary(class.key_use()).ok_or(SealError::Unsealable)?.id;
+        let key = self.ring.primary(class.key_use()).ok_or(SealError::EncryptionFailed)?.id;
         if self.routes.len() >= ROUTES_MAX {
             // Names changed their addresses very often. Forgotten routes start with a hello again.
             self.routes.clear();
         }
         let route = self.routes.entry(canonical(to)).or_default();
         plain.clone_into(&mut route.last);
-        match route.proof {
+        match route.cookie {
             0 => {
                 let hello = special(KIND_HELLO, 0);
                 self.finish(class, key, 0, WIRE_VERSION, &hello)
             }
-            proof => self.seal_as(class, key, proof, plain),
+            cookie => self.seal_as(class, key, cookie, plain),
         }
     }
 
@@ -204,7 +204,7 @@ impl SecureChannel {
         &mut self,
         class: Class,
         key: u16,
-        proof: u64,
+        cookie: u64,
         plain: &[u8],
     ) -> Result<Vec<u8>, SealError> {
         let mut plain = Cow::Borrowed(plain);
@@ -219,30 +219,30 @@ impl SecureChannel {
         inside.push(first);
         inside.extend_from_slice(rest);
         inside.resize(1 + rest.len() + padding, 0);
-        self.finish(class, key, proof, plain[wire::KIND_AT - 1], &inside)
+        self.finish(class, key, cookie, plain[wire::KIND_AT - 1], &inside)
     }
 
     fn finish(
         &mut self,
         class: Class,
         key: u16,
-        proof: u64,
+        cookie: u64,
         version: u8,
         inside: &[u8],
     ) -> Result<Vec<u8>, SealError> {
         let boot = self.boot;
         let number = self.number;
         if number > NUMBER_MAX {
-            return Err(SealError::Unsealable);
+            return Err(SealError::EncryptionFailed);
         }
         if !self.ciphers.contains_key(&(key, class)) {
             let found = self.keys.get(&key).filter(|key| key.used_by == class.key_use());
-            let secret = found.ok_or(SealError::Unsealable)?;
+            let secret = found.ok_or(SealError::EncryptionFailed)?;
             let cipher = Cipher::new(secret, self.cluster, class, boot);
             self.ciphers.insert((key, class), cipher);
         }
         self.number += 1;
-        let header = Header { version, key, boot, number, proof };
+        let header = Header { version, key, boot, number, cookie };
         Ok(self.ciphers[&(key, class)].seal(&header, inside))
     }
 
@@ -266,7 +266,7 @@ impl SecureChannel {
             (Role::Client, KeyUse::Peer) => return Err(SealError::NotForUs),
         };
         let name = (key.id, class, header.boot);
-        if self.senders.has_come(name, header.number) {
+        if self.senders.is_duplicate(name, header.number) {
             return Err(SealError::Replayed);
         }
         let opened = match self.senders.cipher(name) {
@@ -295,7 +295,7 @@ impl SecureChannel {
         let name = (header.key, class_of_key, header.boot);
         if kind == KIND_CHALLENGE && class_of_key != Class::Request {
             self.for_this_boot(header)?;
-            self.senders.came(name, header.number, from, 0, new);
+            self.senders.record_arrival(name, header.number, from, 0, new);
             return self.on_challenge(from, rest);
         }
         if kind != KIND_HELLO && class(kind) != Some(class_of_key) {
@@ -303,14 +303,16 @@ impl SecureChannel {
         }
         if class_of_key == Class::Reply {
             self.for_this_boot(header)?;
-            self.senders.came(name, header.number, from, 0, new);
+            self.senders.record_arrival(name, header.number, from, 0, new);
         } else {
-            let proof = self.senders.proof(name, from);
-            if kind == KIND_HELLO || header.proof != proof {
-                let why = (kind != KIND_HELLO).then_some(SealError::Unproved);
-                return self.challenge(header, class_of_key, proof).map(|c| Opened::Answer(c, why));
+            let cookie = self.senders.cookie(name, from);
+            if kind == KIND_HELLO || header.cookie != cookie {
+                let why = (kind != KIND_HELLO).then_some(SealError::UnvalidatedAddress);
+                return self
+                    .challenge(header, class_of_key, cookie)
+                    .map(|c| Opened::Answer(c, why));
             }
-            self.senders.came(name, header.number, from, proof, new);
+            self.senders.record_arrival(name, header.number, from, cookie, new);
         }
         let mut plain = self.plain(header.version, kind, first >> KIND_BITS, rest)?;
         if let Some(name) = self.client_name(class_of_key, header.key) {
@@ -320,7 +322,7 @@ impl SecureChannel {
     }
 
     fn for_this_boot(&self, header: &Header) -> Result<(), SealError> {
-        if header.proof == self.boot { Ok(()) } else { Err(SealError::NotForUs) }
+        if header.cookie == self.boot { Ok(()) } else { Err(SealError::NotForUs) }
     }
 
     /// A challenge is never longer than the hello, and nothing is stored.
@@ -328,22 +330,22 @@ impl SecureChannel {
         &mut self,
         header: &Header,
         class: Class,
-        proof: u64,
+        cookie: u64,
     ) -> Result<Vec<u8>, SealError> {
         let answer = if class == Class::Peer { Class::Peer } else { Class::Reply };
-        let inside = special(KIND_CHALLENGE, proof);
+        let inside = special(KIND_CHALLENGE, cookie);
         self.finish(answer, header.key, header.boot, WIRE_VERSION, &inside)
     }
 
     /// Handles a challenge, and sends the waiting datagrams.
     fn on_challenge(&mut self, from: SocketAddr, rest: &[u8]) -> Result<Opened, SealError> {
-        let proof = rest.try_into().map(u64::from_le_bytes).map_err(|_| SealError::Length)?;
+        let cookie = rest.try_into().map(u64::from_le_bytes).map_err(|_| SealError::Length)?;
         let route = self.routes.get_mut(&canonical(from)).ok_or(SealError::NotForUs)?;
-        if route.proof == proof {
+        if route.cookie == cookie {
             // This answers a hello that was sent before the first challenge.
-            return Err(SealError::Unproved);
+            return Err(SealError::UnvalidatedAddress);
         }
-        route.proof = proof;
+        route.cookie = cookie;
         let last = route.last.clone();
         self.seal(from, &last).map(|sealed| Opened::Answer(sealed, None))
     }

@@ -1,7 +1,7 @@
 //! The senders that have proved their key and address. Their number is limited.
 
 use super::{
-    cipher::{Cipher, Class, ProofKey},
+    cipher::{Cipher, Class, CookieKey},
     window::Window,
 };
 use crate::net::canonical;
@@ -18,8 +18,8 @@ struct Sender {
     cipher: Cipher,
     window: Window,
     address: SocketAddr,
-    proof: u64,
-    heard: u64,
+    cookie: u64,
+    last_seen: u64,
 }
 
 /// Where a reply goes.
@@ -30,7 +30,7 @@ pub(super) struct Receiver {
 }
 
 pub(super) struct Senders {
-    secret: ProofKey,
+    secret: CookieKey,
     /// Increased to invalidate all earlier proofs.
     generation: u64,
     known: BTreeMap<Name, Sender>,
@@ -39,11 +39,11 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    pub fn new(secret: ProofKey) -> Self {
+    pub fn new(secret: CookieKey) -> Self {
         Self { secret, generation: 0, known: BTreeMap::new(), clients: BTreeMap::new(), clock: 0 }
     }
 
-    pub fn has_come(&self, name: Name, number: u64) -> bool {
+    pub fn is_duplicate(&self, name: Name, number: u64) -> bool {
         self.known.get(&name).is_some_and(|sender| !sender.window.is_new(number))
     }
 
@@ -52,35 +52,35 @@ impl Senders {
     }
 
     /// Returns the proof that this sender receives datagrams at this address.
-    pub fn proof(&self, name: Name, from: SocketAddr) -> u64 {
+    pub fn cookie(&self, name: Name, from: SocketAddr) -> u64 {
         match self.known.get(&name) {
-            Some(sender) if sender.address == from && sender.proof != 0 => sender.proof,
-            _ => self.secret.proof(self.generation, name.2, canonical(from)),
+            Some(sender) if sender.address == from && sender.cookie != 0 => sender.cookie,
+            _ => self.secret.cookie(self.generation, name.2, canonical(from)),
         }
     }
 
     /// Records an authentic and fresh datagram. `new` is its cipher, if the sender was not known.
-    pub fn came(
+    pub fn record_arrival(
         &mut self,
         name: Name,
         number: u64,
         from: SocketAddr,
-        proof: u64,
+        cookie: u64,
         new: Option<Cipher>,
     ) {
         if let Some(cipher) = new {
             if self.known.len() >= SENDERS_MAX {
-                self.forget_half();
+                self.evict_half();
             }
             let window = Window::default();
-            self.known.insert(name, Sender { cipher, window, address: from, proof, heard: 0 });
+            self.known.insert(name, Sender { cipher, window, address: from, cookie, last_seen: 0 });
         }
         self.clock += 1;
         if let Some(sender) = self.known.get_mut(&name) {
             sender.window.mark(number);
             sender.address = from;
-            sender.proof = proof;
-            sender.heard = self.clock;
+            sender.cookie = cookie;
+            sender.last_seen = self.clock;
         }
         let (key, class, boot) = name;
         if class == Class::Request {
@@ -106,22 +106,22 @@ impl Senders {
     pub fn forget_keys(&mut self, gone: &[u16]) {
         if !gone.is_empty() {
             self.known.retain(|(key, ..), _| !gone.contains(key));
-            self.void_proofs();
+            self.invalidate_cookies();
         }
     }
 
-    fn forget_half(&mut self) {
-        let mut heard: Vec<_> = self.known.values().map(|sender| sender.heard).collect();
-        heard.sort_unstable();
-        let middle = heard[heard.len() / 2];
-        self.known.retain(|_, sender| sender.heard >= middle);
-        self.void_proofs();
+    fn evict_half(&mut self) {
+        let mut last_seen: Vec<_> = self.known.values().map(|sender| sender.last_seen).collect();
+        last_seen.sort_unstable();
+        let middle = last_seen[last_seen.len() / 2];
+        self.known.retain(|_, sender| sender.last_seen >= middle);
+        self.invalidate_cookies();
     }
 
-    fn void_proofs(&mut self) {
+    fn invalidate_cookies(&mut self) {
         self.generation += 1;
         for sender in self.known.values_mut() {
-            sender.proof = 0;
+            sender.cookie = 0;
         }
         self.keep_clients();
     }

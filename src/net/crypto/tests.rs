@@ -26,16 +26,16 @@ fn ring() -> KeyRing {
     ring
 }
 
-fn sealer(role: Role, ring: &KeyRing, boot: u8) -> SecureChannel {
+fn secure_channel(role: Role, ring: &KeyRing, boot: u8) -> SecureChannel {
     SecureChannel::new(role, cluster(), ring.clone(), [boot; 40])
 }
 
 fn replica(ring: &KeyRing, boot: u8) -> SecureChannel {
-    sealer(Role::Replica, ring, boot)
+    secure_channel(Role::Replica, ring, boot)
 }
 
 fn client(ring: &KeyRing, boot: u8) -> SecureChannel {
-    sealer(Role::Client, &ring.for_clients(), boot)
+    secure_channel(Role::Client, &ring.for_clients(), boot)
 }
 
 fn encode(sender: Sender, packet: &Packet<Counter>) -> Vec<u8> {
@@ -162,7 +162,7 @@ fn replies_to_unvalidated_addresses_are_not_amplified() {
         let sealed = c.seal(at(2), &plain).unwrap();
         let challenge = answer(b.open(at(9), &sealed));
         assert!(challenge.len() <= sealed.len(), "{} {}", challenge.len(), sealed.len());
-        assert_eq!(b.seal(at(9), &refused()), Err(SealError::Unsealable));
+        assert_eq!(b.seal(at(9), &refused()), Err(SealError::EncryptionFailed));
     }
 }
 
@@ -172,13 +172,13 @@ fn client_key_cannot_impersonate_a_peer() {
     let mut b = replica(&ring, 2);
     let mut c = client(&ring, 3);
     deliver(&mut c, &mut b, &query(0));
-    assert_eq!(c.seal(at(2), &pull()), Err(SealError::Unsealable));
+    assert_eq!(c.seal(at(2), &pull()), Err(SealError::EncryptionFailed));
 
     // A malicious client with a valid key and a valid proof.
     let key = ring.primary(KeyUse::Client).unwrap();
     let number = 77;
-    let proof = b.senders.proof((key.id, Class::Request, c.boot), at(1));
-    let header = Header { version: 1, key: key.id, boot: c.boot, number, proof };
+    let cookie = b.senders.cookie((key.id, Class::Request, c.boot), at(1));
+    let header = Header { version: 1, key: key.id, boot: c.boot, number, cookie };
     for kind in [5, 6, 12, 13, 14, 15, 16, 17] {
         let inside = [&[kind], &[0; 20][..]].concat();
         for class in [Class::Peer, Class::Request, Class::Reply] {
@@ -261,12 +261,15 @@ fn datagrams_of_an_evicted_sender_cannot_be_replayed() {
         let name = (2, Class::Request, n + 1_000);
         let cipher = b.senders.cipher((2, Class::Request, c.boot)).cloned();
         let cipher = cipher.or_else(|| b.senders.cipher((2, Class::Request, n + 999)).cloned());
-        b.senders.came(name, 0, at(3), 1, cipher);
+        b.senders.record_arrival(name, 0, at(3), 1, cipher);
     }
     assert!(b.senders.cipher((2, Class::Request, c.boot)).is_none(), "it is forgotten");
     assert!(b.senders.len().0 <= SENDERS_MAX);
     let challenge = b.open(at(1), &recorded);
-    assert!(matches!(challenge, Ok(Opened::Answer(_, Some(SealError::Unproved)))), "{challenge:?}");
+    assert!(
+        matches!(challenge, Ok(Opened::Answer(_, Some(SealError::UnvalidatedAddress)))),
+        "{challenge:?}"
+    );
     deliver(&mut c, &mut b, &query(1));
 }
 
@@ -277,10 +280,10 @@ fn request_of(session: ClientId) -> Vec<u8> {
 #[test]
 fn named_key_cannot_use_another_clients_session() {
     let mut ring = ring();
-    let mut alice = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
+    let mut alice = secure_channel(Role::Client, &ring.issue("alice").unwrap(), 3);
     let mut stolen_name = ring.issue("mallory").unwrap();
     stolen_name.keys[0].name = Some("alice".into());
-    let mut mallory = sealer(Role::Client, &stolen_name, 4);
+    let mut mallory = secure_channel(Role::Client, &stolen_name, 4);
     let mut b = replica(&ring, 2);
     let request = request_of(alice.begin_session(ClientId(7)));
     deliver(&mut alice, &mut b, &request);
@@ -300,7 +303,7 @@ fn named_key_cannot_forge_a_reply() {
 
     for victim in [&alice, &ring.for_clients(), &ring] {
         for id in 2..=4 {
-            let mut victim = sealer(Role::Client, victim, 3);
+            let mut victim = secure_channel(Role::Client, victim, 3);
             let mut keys = mallory.clone();
             keys.keys[0].id = id;
             let reply =
@@ -315,17 +318,17 @@ fn named_key_cannot_forge_a_reply() {
 #[test]
 fn revoked_key_stays_invalid_after_a_new_one() {
     let mut ring = ring();
-    let mut old = sealer(Role::Client, &ring.issue("alice").unwrap(), 3);
+    let mut old = secure_channel(Role::Client, &ring.issue("alice").unwrap(), 3);
     let request = request_of(old.begin_session(ClientId(7)));
     let mut b = replica(&ring, 2);
     deliver(&mut old, &mut b, &request);
 
     ring.revoke("alice").unwrap();
-    let mut new = sealer(Role::Client, &ring.issue("alice").unwrap(), 4);
+    let mut new = secure_channel(Role::Client, &ring.issue("alice").unwrap(), 4);
     b.change_keys(ring);
 
     assert_eq!(b.open(at(1), &old.seal(at(2), &request).unwrap()), Err(SealError::UnknownKey));
-    assert_eq!(b.seal(at(1), &refused()), Err(SealError::Unsealable));
+    assert_eq!(b.seal(at(1), &refused()), Err(SealError::EncryptionFailed));
     assert_ne!(old.ring.keys[0].secret, new.ring.keys[0].secret);
     new.begin_session(ClientId(7));
     deliver(&mut new, &mut b, &request);

@@ -50,23 +50,23 @@ mod tests {
     #[test]
     fn replay_window_accepts_recent_numbers_once() {
         let mut window = Window::default();
-        let mut came = BTreeSet::new();
+        let mut record_arrival = BTreeSet::new();
         let mut state = 7u64;
         let mut refused = 0;
         for _ in 0..100_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let highest = came.last().copied();
+            let highest = record_arrival.last().copied();
             let jump = if state >> 54 == 0 { 5_000 } else { 3 };
             let back = if state >> 62 == 0 { 1_500 } else { 20 };
             let number = highest.unwrap_or(0) + (state >> 33) % jump;
             let number = number.saturating_sub((state >> 40) % back);
             let near = highest.is_none_or(|highest| number + REPLAY_WINDOW > highest);
-            let expected = near && !came.contains(&number);
+            let expected = near && !record_arrival.contains(&number);
             assert_eq!(window.is_new(number), expected, "{number} at {highest:?}");
             refused += u32::from(!expected);
             if expected {
                 window.mark(number);
-                came.insert(number);
+                record_arrival.insert(number);
             }
         }
         assert!((10_000..90_000).contains(&refused), "{refused}");

@@ -12,8 +12,8 @@ use super::{
     Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
     Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
     Update, View,
-    panics::validate,
     rules::{self, Repeat},
+    validate,
 };
 use crate::protocol::Hashable;
 use derive_where::derive_where;

@@ -1,7 +1,7 @@
 //! Tests the law of a [`Service`]: concurrent updates commute, so replicas that execute the same updates in
 //! different causal orders answer alike.
 //!
-//! [`Law`] needs nothing but a list of operations and queries. It does not run the protocol, which has its
+//! [`CommutativityTest`] needs nothing but a list of operations and queries. It does not run the protocol, which has its
 //! own properties: `pairs.rs` makes timestamps for short histories, and [`history`] has a small stand-in for
 //! replicas.
 
@@ -10,14 +10,14 @@ mod pairs;
 
 use crate::protocol::{RequestId, Service};
 use history::{Move, Operations, Record, World};
-use pairs::Past;
+use pairs::CommonPrefix;
 use quickcheck::{Arbitrary, Gen};
 use std::{any::type_name, collections::BTreeSet, env, fmt, rc::Rc, time::SystemTime};
 
-/// Random histories, unless the environment variable `QUICKCHECK_TESTS` or [`Law::histories`] says otherwise.
+/// Random histories, unless the environment variable `QUICKCHECK_TESTS` or [`CommutativityTest::histories`] says otherwise.
 pub const HISTORIES: u64 = 1000;
 
-/// Updates before a pair of concurrent ones, unless [`Law::updates_before`] says otherwise.
+/// Updates before a pair of concurrent ones, unless [`CommutativityTest::updates_before`] says otherwise.
 pub const UPDATES_BEFORE: usize = 3;
 
 /// Pairs of updates that are tried. Longer histories are left out if there would be more, and the test says
@@ -31,13 +31,13 @@ const REPLICAS: usize = 3;
 ///
 /// ```
 /// # use chinwag::services::{OrSet, OrSetOp};
-/// # use chinwag::testing::commutativity::Law;
-/// Law::<OrSet>::new()
+/// # use chinwag::testing::commutativity::CommutativityTest;
+/// CommutativityTest::<OrSet>::new()
 ///     .operations(|_| vec![OrSetOp::Add("tea".into()), OrSetOp::Remove("tea".into())])
 ///     .queries([()])
 ///     .check();
 /// ```
-pub struct Law<S: Service> {
+pub struct CommutativityTest<S: Service> {
     operations: Option<Operations<S>>,
     queries: Vec<S::Query>,
     shows: Option<Shows<S>>,
@@ -48,9 +48,9 @@ pub struct Law<S: Service> {
 
 type Shows<S> = Box<dyn Fn(&S, &<S as Service>::Op) -> bool>;
 
-/// How much [`Law::check`] has tried.
+/// How much [`CommutativityTest::check`] has tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct Coverage {
     /// Pairs of concurrent updates, each in both orders.
     pub pairs: usize,
     /// Maximum number of updates before a pair. All histories up to this length were tried.
@@ -61,13 +61,13 @@ pub struct Tried {
     pub seed: u64,
 }
 
-impl<S: Service> Default for Law<S> {
+impl<S: Service> Default for CommutativityTest<S> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<S: Service> Law<S> {
+impl<S: Service> CommutativityTest<S> {
     /// A test without operations and queries.
     pub fn new() -> Self {
         let queries = Vec::new();
@@ -127,11 +127,11 @@ impl<S: Service> Law<S> {
     /// The order is: all pairs of concurrent updates after all short histories, the shortest first; then
     /// random histories of three replicas and three sessions, in which two replicas may record the same
     /// update.
-    pub fn check(&self) -> Tried {
+    pub fn check(&self) -> Coverage {
         let name = type_name::<S>().rsplit("::").next().unwrap_or_default();
         match self.find() {
             Ok(tried) => {
-                let Tried { pairs, updates_before, histories, seed } = tried;
+                let Coverage { pairs, updates_before, histories, seed } = tried;
                 println!(
                     "{name}: {pairs} pairs of updates commute after all histories of up to {updates_before} \
                      updates; {histories} random histories of seed {seed} converge"
@@ -142,7 +142,7 @@ impl<S: Service> Law<S> {
         }
     }
 
-    fn find(&self) -> Result<Tried, Broken> {
+    fn find(&self) -> Result<Coverage, Counterexample> {
         let operations = self.operations.as_ref().expect("the law needs .operations(..)");
         assert!(!self.queries.is_empty(), "the law needs .queries([..]) to compare values");
         let (pairs, updates_before) = self.all_pairs(operations)?;
@@ -163,12 +163,12 @@ impl<S: Service> Law<S> {
             broken.0 += &format!("\n(found by a random history: .seed({seed}) repeats it)");
             return Err(broken);
         }
-        Ok(Tried { pairs, updates_before, histories, seed })
+        Ok(Coverage { pairs, updates_before, histories, seed })
     }
 
     /// Tries all pairs after all short histories. Returns their number, and the updates before them.
-    fn all_pairs(&self, operations: &Operations<S>) -> Result<(usize, usize), Broken> {
-        let mut pasts = vec![Past::new(Rc::clone(operations))];
+    fn all_pairs(&self, operations: &Operations<S>) -> Result<(usize, usize), Counterexample> {
+        let mut pasts = vec![CommonPrefix::new(Rc::clone(operations))];
         let mut pairs = 0;
         let mut length = 0;
         loop {
@@ -178,7 +178,7 @@ impl<S: Service> Law<S> {
                     past.takes_effect(shows)?;
                 }
             }
-            let most = pasts.iter().map(Past::pairs_after_one_more).sum::<usize>();
+            let most = pasts.iter().map(CommonPrefix::pairs_after_one_more).sum::<usize>();
             let goes_on = match self.updates_before {
                 Some(wanted) => length < wanted,
                 None => length < UPDATES_BEFORE && pairs + most <= PAIRS_MAX,
@@ -186,13 +186,17 @@ impl<S: Service> Law<S> {
             if !goes_on {
                 return Ok((pairs, length));
             }
-            pasts = pasts.iter().flat_map(Past::longer).collect();
+            pasts = pasts.iter().flat_map(CommonPrefix::longer).collect();
             length += 1;
         }
     }
 
     /// Executes a random history in several causal orders.
-    fn converges(&self, operations: &Operations<S>, history: &History) -> Result<(), Broken> {
+    fn converges(
+        &self,
+        operations: &Operations<S>,
+        history: &History,
+    ) -> Result<(), Counterexample> {
         let mut world = World::of(REPLICAS, 3, Rc::clone(operations));
         for step in &history.moves {
             world.step(step);
@@ -213,7 +217,7 @@ impl<S: Service> Law<S> {
         if resized == wide {
             Ok(())
         } else {
-            Err(Broken(format!(
+            Err(Counterexample(format!(
                 "it stores timestamps, and `Service::resize_timestamps` leaves some at their old length. \
                  Pass the call on to every `Timestamp`, and to every type of `chinwag::services::data`, in the \
                  value\n  after the call: {resized:?}\n  expected: {wide:?}"
@@ -241,7 +245,7 @@ fn compare<S: Service>(
     queries: &[S::Query],
     values: [&S; 2],
     records: impl Fn() -> [Vec<Record<S::Op>>; 2],
-) -> Result<(), Broken> {
+) -> Result<(), Counterexample> {
     for query in queries {
         let answers = values.map(|value| value.answer(query));
         if answers[0] != answers[1] {
@@ -257,7 +261,7 @@ fn compare<S: Service>(
                 let lines: Vec<_> = records.iter().map(|record| format!("{record:?}")).collect();
                 lines.join("\n  ")
             });
-            return Err(Broken(format!(
+            return Err(Counterexample(format!(
                 "two causal orders of the same updates lead to different answers to {query:?}\n  {one}\n  \
                  answers {:?}\nbut\n  {other}\n  answers {:?}{hint}",
                 answers[0], answers[1]
@@ -268,9 +272,9 @@ fn compare<S: Service>(
 }
 
 /// The reason why a service breaks the law.
-struct Broken(String);
+struct Counterexample(String);
 
-impl fmt::Debug for Broken {
+impl fmt::Debug for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

@@ -1,7 +1,7 @@
 //! Concurrent updates after short histories: all pairs of them, in both orders.
 
 use super::{
-    Broken, Shows, compare, execute,
+    Counterexample, Shows, compare, execute,
     history::{Operations, Record},
 };
 use crate::protocol::{ClientId, ReplicaId, RequestId, Serial, Service, Timestamp};
@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, rc::Rc};
 const REPLICAS: [ReplicaId; 3] = [ReplicaId(0), ReplicaId(1), ReplicaId(2)];
 
 /// A history of updates that one session made, each after it had seen the ones before.
-pub struct Past<S: Service> {
+pub struct CommonPrefix<S: Service> {
     operations: Operations<S>,
     updates: Vec<Record<S::Op>>,
     value: S,
@@ -19,7 +19,7 @@ pub struct Past<S: Service> {
     seen: Vec<Vec<S::Op>>,
 }
 
-impl<S: Service> Past<S> {
+impl<S: Service> CommonPrefix<S> {
     /// Creates an empty history.
     pub fn new(operations: Operations<S>) -> Self {
         let value = S::default();
@@ -86,7 +86,7 @@ impl<S: Service> Past<S> {
     }
 
     /// Fails if two concurrent updates do not commute. Returns the number of pairs.
-    pub fn commutes(&self, queries: &[S::Query]) -> Result<usize, Broken> {
+    pub fn commutes(&self, queries: &[S::Query]) -> Result<usize, Counterexample> {
         let firsts = self.concurrent(1);
         let seconds = self.concurrent(2);
         let mut pairs = 0;
@@ -106,7 +106,7 @@ impl<S: Service> Past<S> {
         &self,
         queries: &[S::Query],
         first: &Record<S::Op>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Counterexample> {
         let again = Record { ts: first.prev.with(REPLICAS[2], 1), ..first.clone() };
         for op in (self.operations)(&self.after(&[first])) {
             let mut later = self.record(0, self.updates.len(), &op);
@@ -124,7 +124,7 @@ impl<S: Service> Past<S> {
         queries: &[S::Query],
         one: &[&Record<S::Op>],
         other: &[&Record<S::Op>],
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Counterexample> {
         let values = [self.after(one), self.after(other)];
         if values[0] == values[1] {
             return Ok(());
@@ -156,13 +156,15 @@ impl<S: Service> Past<S> {
 
     /// Fails if a session that has seen nothing makes an update after the whole history, and no effect is
     /// seen.
-    pub fn takes_effect(&self, shows: &Shows<S>) -> Result<(), Broken> {
+    pub fn takes_effect(&self, shows: &Shows<S>) -> Result<(), Counterexample> {
         for op in self.seen.last().expect("it begins with the initial value") {
             let record = self.record(1, 0, op);
             if !shows(&self.after(&[&record]), op) {
                 let all = self.updates.iter().chain([&record]).map(|record| format!("{record:?}"));
                 let all = all.collect::<Vec<_>>().join("\n  ");
-                return Err(Broken(format!("the last of these updates has no effect\n  {all}")));
+                return Err(Counterexample(format!(
+                    "the last of these updates has no effect\n  {all}"
+                )));
             }
         }
         Ok(())

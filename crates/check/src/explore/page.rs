@@ -44,7 +44,7 @@ pub fn serve(listener: TcpListener, setting: Setting, explorer: Explorer) -> io:
 }
 
 fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response {
-    if let Some(refusal) = request.stranger() {
+    if let Some(refusal) = request.refuse_remote() {
         return refusal;
     }
     match (request.method(), request.path()) {

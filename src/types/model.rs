@@ -1,6 +1,6 @@
 //! Builds a [`Model`]: a small cluster for the model checker, described in terms of a service.
 
-use crate::protocol::{ClientId, Model, Request, RequestId, Serial, Service};
+use crate::types::{ClientId, Model, Request, RequestId, Serial, Service};
 use std::{fmt, sync::Arc};
 
 /// Begins the description of a small cluster for the model checker.

@@ -1,5 +1,5 @@
-//! Panics in the methods of a service. `replica/failures.rs` keeps a record blocked after such a panic, and
-//! the runtime reloads a value that the panic has left incomplete.
+//! Panics in the methods of a service. The protocol keeps a record blocked after such a panic, and
+//! the host reloads a value that the panic has left incomplete.
 
 use super::{RecordKey, RequestId, Service};
 use serde::{Deserialize, Serialize};

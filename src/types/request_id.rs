@@ -1,5 +1,6 @@
 //! The identifiers of clients and of their requests.
 
+use super::ReplicaId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::SerializeStruct};
 use std::{borrow::Cow, fmt, ops::RangeInclusive, str::FromStr};
 
@@ -34,7 +35,7 @@ impl Serial {
     /// Returns the lowest serial that the client can still send while this request is its oldest one.
     ///
     /// Updates with one key and different digests have no order, so none of them acknowledges another.
-    pub(super) fn first_unfinished(self) -> Self {
+    pub(crate) fn first_unfinished(self) -> Self {
         if self.incarnation < KEYED {
             return self;
         }
@@ -190,5 +191,23 @@ impl<'de> Deserialize<'de> for RequestId {
         }
         let (front_end, serial) = Deserialize::deserialize(deserializer)?;
         Ok(Self { front_end, serial })
+    }
+}
+
+/// The identity of a log record: the replica that made it, and its number there.
+///
+/// An update that several replicas have accepted has several records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RecordKey {
+    /// The replica that accepted the update.
+    pub origin: ReplicaId,
+    /// The entry of `origin` in the timestamp of the record. The first record of each replica has 1.
+    pub seq: u64,
+}
+
+/// `rm1:2`.
+impl fmt::Debug for RecordKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}:{}", self.origin, self.seq)
     }
 }

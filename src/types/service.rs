@@ -400,7 +400,7 @@ pub struct Model<S: Service> {
 
 /// How a service reads data of earlier versions.
 pub struct Migrations<S: Service> {
-    /// The migration from the version before. Its type belongs to `encoding`, which the protocol does not know.
+    /// The migration from the version before. Its type belongs to `encoding`, a higher layer.
     pub(crate) last: Option<&'static (dyn Any + Send + Sync)>,
     service: PhantomData<S>,
 }

@@ -1,0 +1,22 @@
+//! The types that every layer uses: the trait [`Service`], timestamps and identifiers. `protocol` makes the
+//! decisions with them.
+
+mod migration;
+mod model;
+mod panics;
+mod request_id;
+mod service;
+mod timestamp;
+
+pub use migration::MigrateFrom;
+pub use model::model;
+pub(crate) use panics::panic_message;
+pub use panics::validate;
+pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
+pub use request_id::{ClientId, RecordKey, RequestId, Serial};
+pub(crate) use service::reason_to_decline;
+pub use service::{
+    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Model, Order, Request, Service,
+    ServiceTypes,
+};
+pub use timestamp::{ReplicaId, Timestamp};
